@@ -81,7 +81,7 @@ impl Clock {
     }
 }
 
-/// Reads the wall clock, which is meant for display and may jump.
+/// Reads the wall clock, which may jump and may differ between machines.
 #[derive(Clone, Debug, Default)]
 pub struct Wall(Option<Arc<Simulated>>);
 
@@ -129,7 +129,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 fn system_time() -> Duration {
-    #[expect(clippy::disallowed_methods, reason = "for display; no decision depends on it")]
+    #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
     let now = std::time::SystemTime::now();
     now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
 }

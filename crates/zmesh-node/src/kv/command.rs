@@ -29,14 +29,16 @@ pub mod edit;
 mod entry;
 #[doc(hidden)]
 pub mod extension;
+mod kind;
 mod query;
 mod range;
 mod response;
 mod transaction;
 
-pub use attributes::{Annotated, Annotation, Attributes, Kind, LogTime, RESERVED};
+pub use attributes::{Annotated, Annotation, Attributes, LogTime, RESERVED};
 pub use entry::{Entry, Event, Events, Page};
 pub use extension::{Eviction, Usage};
+pub use kind::Kind;
 pub use query::{EventQuery, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Selection};
 pub use range::KeyRange;
 pub use response::{Failure, InvalidResponse, Lease, Response, Settled, State, StepResult, Unmet};

@@ -3,6 +3,8 @@
 //!
 //! Pure except for the [`Log`], which may read from disk.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 
 use crate::consensus::{Consensus, Log};
@@ -25,6 +27,19 @@ pub trait AppliedLog {
     ///
     /// [`AppliedLogError`]: the commands cannot be read on this replica.
     fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError>;
+
+    /// The current log time, if the log has a replicated clock. It is usually later than the stamp
+    /// of the last applied command.
+    #[doc(hidden)]
+    fn now(&self) -> Option<u64> {
+        None
+    }
+
+    /// Reports that a response depends on a timer that is due [now](Self::now), but not by the last
+    /// stamp. A linearizable read is then repeated after a tick, so that no later leader with a
+    /// slower clock can contradict it.
+    #[doc(hidden)]
+    fn depends_on_now(&self) {}
 }
 
 /// A range of the applied log.
@@ -76,9 +91,19 @@ pub struct LogReader<'a, L: Log> {
     pub(super) consensus: &'a Consensus<L>,
     /// The last readable index.
     pub(super) applied: u64,
+    pub(super) now: Option<u64>,
+    pub(super) depends_on_now: Cell<bool>,
 }
 
 impl<L: Log> AppliedLog for LogReader<'_, L> {
+    fn now(&self) -> Option<u64> {
+        self.now
+    }
+
+    fn depends_on_now(&self) {
+        self.depends_on_now.set(true);
+    }
+
     fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError> {
         let first = self.consensus.first_index();
         if from < first {

@@ -10,6 +10,7 @@
 //! committed with the term in which it was proposed; a read is served from a state that contains
 //! every write acknowledged before the read started.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ use acks::Acknowledgements;
 use leadership::LeadershipTransfer;
 use slow_disk::SlowDiskDetector;
 use snapshots::Snapshots;
+use stamping::Stamping;
 use state_hashes::Marks;
 use timers::Timers;
 use transfer::Frame;
@@ -40,6 +42,7 @@ use transfer::Frame;
 mod acks;
 mod agreement;
 mod applying;
+mod clock;
 mod damage;
 mod deadlines;
 mod inquiry;
@@ -50,6 +53,7 @@ mod reads;
 mod retention;
 mod slow_disk;
 mod snapshots;
+mod stamping;
 mod state_hashes;
 mod timers;
 pub(super) mod transfer;
@@ -110,6 +114,7 @@ pub struct Core<M, T, L: Log = SharedLog> {
     /// The total number of reads in `reads`, `rounds`, `confirmed` and `pending`.
     read_count: usize,
     timers: Timers,
+    stamping: Stamping,
     effects: Effects,
     /// A lower bound on the deadlines of all accepted operations.
     expiry: Option<Time>,
@@ -136,6 +141,8 @@ struct Operation<T> {
     size: usize,
     deadline: Time,
     acks: Acks,
+    /// Whether this read has waited for a tick.
+    has_ticked: bool,
     /// `None` if the caller was answered before the operation was decided.
     ticket: Option<T>,
 }
@@ -145,7 +152,7 @@ impl<T> Operation<T> {
     fn new(bytes: Bytes, deadline: Time, ticket: T) -> Self {
         let size = bytes.len();
         let (id, acks, ticket) = (None, Acks::Quorum, Some(ticket));
-        Self { id, bytes, size, deadline, acks, ticket }
+        Self { id, bytes, size, deadline, acks, has_ticked: false, ticket }
     }
 }
 
@@ -228,6 +235,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             transfer_requests: Vec::new(),
             read_count: 0,
             timers: Timers::default(),
+            stamping: Stamping::default(),
             effects: Effects::default(),
             expiry: None,
             persists: VecDeque::new(),
@@ -332,6 +340,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         self.observe();
         self.answer_transfer_requests();
+        self.run_clock();
         self.propose_due_timers();
         self.propose_mark();
         self.transfer_if_unfit();
@@ -353,6 +362,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let due = crate::time::earliest(Some(self.consensus.poll_timeout()), self.expiry);
         let due = crate::time::earliest(due, self.snapshots.transfers.poll_timeout());
         let due = crate::time::earliest(due, self.mark_due());
+        let due = crate::time::earliest(due, self.clock_due());
         crate::time::earliest(due, self.timers.poll_timeout())
     }
 
@@ -442,6 +452,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         let mut frames = self.consensus.take_frames();
         frames.append(&mut sums);
+        frames.append(&mut self.stamping.take_frames());
         frames.append(&mut self.snapshots.transfers.take_frames());
         frames
     }
@@ -485,7 +496,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// The applied commands that are still in the log.
     #[doc(hidden)]
     pub fn past(&self) -> LogReader<'_, L> {
-        LogReader { consensus: &self.consensus, applied: self.applied }
+        let (now, depends_on_now) = (self.log_now(), Cell::new(false));
+        LogReader { consensus: &self.consensus, applied: self.applied, now, depends_on_now }
     }
 
     /// The reason the replica stopped, if it has.
@@ -554,6 +566,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 self.read_count -= 1;
                 self.answer(operation.ticket, Err(self.not_leader()));
             }
+            self.stamping.end_term();
             self.repair = Repair::default();
             self.repair_matched.clear();
         }

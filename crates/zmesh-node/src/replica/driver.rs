@@ -313,12 +313,14 @@ impl<M: Machine> Driver<M> {
     }
 
     async fn turn(&mut self) {
+        self.read_wall_clock();
         self.take_inputs();
         self.check_levels();
         let now = self.shared.clock.now();
         self.core.turn(now);
         if self.cached_status.1 <= now {
             self.cached_status = (self.status(), now + STATUS_INTERVAL);
+            *self.shared.clock_skew.lock() = self.core.clock_skew();
             self.core.prefer_as_leader(&labels::preferred_leaders(&self.node));
         }
         let mut work = Work::new(self.syncing.is_some());
@@ -381,6 +383,15 @@ impl<M: Machine> Driver<M> {
                 // The caller may have stopped waiting.
                 let _ = resigned.send(());
             }
+        }
+    }
+
+    /// Reads the wall clock before the monotonic one: a pause in between then looks like a wall clock
+    /// that is behind, which ends no key early.
+    fn read_wall_clock(&mut self) {
+        if self.core.machine().takes_stamps() {
+            let wall = self.node.wall().unix_ms();
+            self.core.set_wall(self.shared.clock.now(), wall);
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::applied_log::AppliedLog;
+use super::stamp::Stamp;
 use super::submission::CommandId;
 use crate::member::{LEVEL_MAX, LEVEL_MIN};
 
@@ -76,6 +77,34 @@ pub trait Machine {
     /// All active timers. Called when the replica becomes the leader.
     fn alarms(&self) -> Vec<Alarm> {
         Vec::new()
+    }
+
+    /// The log time of the last applied [`Stamp`], or 0 before the first. `None` if the state
+    /// machine does not use the replicated clock.
+    #[doc(hidden)]
+    fn log_time(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether [`apply`](Self::apply) detaches stamps from commands, and passes them to
+    /// [`advance`](Self::advance) and [`tick`](Self::tick). Only then does a leader attach them.
+    #[doc(hidden)]
+    fn takes_stamps(&self) -> bool {
+        false
+    }
+
+    /// Sets the clock, before the stamped command is applied. The clock must never decrease.
+    #[doc(hidden)]
+    fn advance(&mut self, _stamp: Stamp, _effects: &mut Effects) {}
+
+    /// Runs some of the timers that are due. The leader proposes ticks until none is left.
+    #[doc(hidden)]
+    fn tick(&mut self, _index: u64, _effects: &mut Effects) {}
+
+    /// The first log time later than `after` at which a tick has work to do.
+    #[doc(hidden)]
+    fn next_timer(&self, _after: u64) -> Option<u64> {
+        None
     }
 
     /// A no-op command that [marks](Effects::mark) its position in the log, if the state machine
@@ -145,6 +174,7 @@ pub struct Alarm {
 /// | 1 | the first release |
 /// | 2 | [raising assigned numbers](crate::replica::submission::Submission::Above); commands bound to one incarnation of a topic |
 /// | 3 | [named](crate::replica::CommandId) commands; mirrors; records with [headers](crate::log::WithHeaders) |
+/// | 4 | the store's replicated clock; [expiry](crate::kv::Set::ttl), typed keys and [eviction](crate::kv::Eviction); promotion of mirrors |
 pub const FEATURE_LEVEL: u32 = LEVEL_MAX;
 
 thread_local! {

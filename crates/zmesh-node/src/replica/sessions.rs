@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use super::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use super::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
+use super::stamp::{self, Stamp};
 use crate::replica::submission::CommandId;
 
 mod names;
@@ -301,8 +302,17 @@ impl<M: Machine> Sessions<M> {
     }
 
     fn apply_inner(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
+        self.with_inner(effects, |inner, effects| inner.apply(index, command, effects))
+    }
+
+    /// Changes the inner state machine, and translates its effects.
+    fn with_inner<T>(
+        &mut self,
+        effects: &mut Effects,
+        change: impl FnOnce(&mut M, &mut Effects) -> T,
+    ) -> T {
         let mut inner = Effects { lift: self.lift, ..Effects::at_level(effects.level()) };
-        let response = self.inner.apply(index, command, &mut inner);
+        let response = change(&mut self.inner, &mut inner);
         if inner.marked {
             effects.mark();
         }
@@ -318,6 +328,18 @@ impl<M: Machine> Sessions<M> {
 
 impl<M: Machine> Machine for Sessions<M> {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
+        if let Some((stamp, submission)) = Stamp::detach(command) {
+            if effects.level() < stamp::LEVEL {
+                // Respond exactly like builds that do not support stamps.
+                self.skip(index, command);
+                return Outcome::Refused(SessionError::Malformed).encode();
+            }
+            self.with_inner(effects, |inner, effects| inner.advance(stamp, effects));
+            if submission.is_empty() {
+                self.with_inner(effects, |inner, effects| inner.tick(index, effects));
+                return Outcome::Done { index, response: Bytes::new() }.encode();
+            }
+        }
         let outcome = match Submission::decode(command) {
             Ok(submission) => self.submit(index, submission, effects),
             Err(error) => Outcome::Refused(error),
@@ -378,6 +400,18 @@ impl<M: Machine> Machine for Sessions<M> {
     fn alarms(&self) -> Vec<Alarm> {
         let own = self.sessions.iter().map(|(id, session)| session.alarm(*id));
         self.inner.alarms().into_iter().map(wrap_timer).chain(own).collect()
+    }
+
+    fn log_time(&self) -> Option<u64> {
+        self.inner.log_time()
+    }
+
+    fn takes_stamps(&self) -> bool {
+        self.inner.log_time().is_some()
+    }
+
+    fn next_timer(&self, after: u64) -> Option<u64> {
+        self.inner.next_timer(after)
     }
 
     fn mark(&self) -> Option<Bytes> {
@@ -452,6 +486,14 @@ impl AppliedLog for InnerLog<'_> {
         let inside = commands.into_iter();
         let inside = inside.filter_map(|(index, bytes)| Some((index, inner_command(&bytes)?)));
         Ok(AppliedCommands { commands: inside.collect(), next })
+    }
+
+    fn now(&self) -> Option<u64> {
+        self.0.now()
+    }
+
+    fn depends_on_now(&self) {
+        self.0.depends_on_now();
     }
 }
 

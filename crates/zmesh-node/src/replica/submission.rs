@@ -23,12 +23,15 @@
 //! with the highest bit set to distinguish it from a session id. Builds that predate names find no
 //! such session, and reject the command as expired. Newer builds do the same below feature level 3.
 //!
+//! In the log, a submission may follow the leader's [stamp](super::stamp), which decoding skips.
+//!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::stamp::Stamp;
 use crate::error::ErrorCode;
 
 /// The minimum idle timeout of a session, regardless of what its client requests.
@@ -326,7 +329,7 @@ impl Submission {
     ///
     /// [`SessionError::Malformed`]: the bytes are not a valid submission. This includes an empty command, a sequence number of 0 or below `lowest`, and a number above the limit.
     pub fn decode(bytes: &Bytes) -> Result<Self, SessionError> {
-        let mut input = bytes.clone();
+        let mut input = Stamp::detach(bytes).map_or_else(|| bytes.clone(), |(_, rest)| rest);
         let kind = input.try_get_u8().map_err(|_| SessionError::Malformed)?;
         if kind == ONCE {
             return if input.is_empty() {
@@ -547,7 +550,7 @@ mod tests {
         #[test]
         fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let bytes = Bytes::from(bytes);
-            if let Ok(submission) = Submission::decode(&bytes) {
+            if let (Ok(submission), None) = (Submission::decode(&bytes), Stamp::detach(&bytes)) {
                 prop_assert_eq!(submission.encode(), bytes.clone());
             }
             if let Some(outcome) = Outcome::decode(&bytes) {

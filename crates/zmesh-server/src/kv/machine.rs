@@ -1,55 +1,82 @@
 //! The state machine of the key-value store.
 //!
-//! [`store`] holds the keys and their history, and [`leases`] the leases that keys are attached to.
-//! [`pages`] answers paginated queries, [`transaction`] evaluates transactions, and [`redis`]
-//! implements the Redis commands.
+//! From the bottom up: [`store`] holds versioned rows, and [`index`] what is derived from them.
+//! [`view`] reads rows as logical keys, and [`keyspace`] changes those on a [`draft`]. On top are
+//! [`queries`], native [`transaction`]s, the [`redis`] commands, and the ticks of [`upkeep`].
+//!
+//! The rules of feature level 4 apply from the first stamp in the log, which starts the store's
+//! clock. Entries before it must have exactly the effect that they have in earlier releases.
 //!
 //! Pure and deterministic: equal commands produce equal states, and equal states produce equal
 //! snapshots.
 
-use std::collections::BTreeMap;
 use std::io::Read;
 
 use bytes::Bytes;
 
+use super::command::edit::{Edit, Step};
+use super::command::extension::{NewCommand, Pinned};
 use super::command::{
-    Command, EventQuery, Failure, Limits, PAGE_LIMIT_MAX, Query, Response, Transaction,
+    Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response,
 };
-use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Machine};
+use super::layout::{Row, header_row};
+use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Machine, Stamp};
 
+mod capacity;
+mod draft;
+mod events;
 mod fence;
 mod history;
+mod index;
 mod key;
+mod keyspace;
 mod leases;
+mod loading;
+mod merge;
 mod mirrors;
+mod moment;
 mod pages;
+mod pins;
+mod queries;
 #[doc(hidden)]
 pub mod redis;
 mod snapshot;
 mod store;
+mod timers;
 mod transaction;
+mod upkeep;
 mod version;
+mod view;
 
 pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
 
-use leases::Leases;
+use capacity::Gauge;
+use draft::{Access, Changes, Draft, Drafted};
+use index::{Index, is_inner};
+use keyspace::Keyspace;
+use leases::{Leases, Timing};
+use moment::Moment;
+use pins::Pins;
+use queries::Request;
 use redis::batch::{BATCH, Batch};
-use redis::keyspace;
 use store::{NewValue, Store};
-use version::{Version, cost};
+use transaction::Transactor;
+use version::cost;
+use view::View;
 
 /// The replicated map. Clones share unchanged data.
 #[derive(Clone, Debug, Default)]
 pub struct KvMachine {
     store: Store,
     leases: Leases,
-    /// Converts log indexes to revisions for waiting queries. Not part of the replicated state.
+    /// The last stamp.
+    time: LogTime,
+    index: Index,
+    /// Converts log indexes to revisions for waiting queries. This and the following fields are not
+    /// part of the replicated state.
     revision_offset: RevisionOffset,
-    /// Whether any [mirror marks](mirrors) exist. Derived from the keys.
-    has_mirrors: bool,
-    /// The number of [internal keys](keyspace::is_inner) that back Redis keys. Derived from the
-    /// keys.
-    inner_keys: usize,
+    pins: Pins,
+    gauge: Gauge,
 }
 
 /// The offset `by` that is added to a log index to get a revision, and the log index `from` at
@@ -72,7 +99,7 @@ impl KvMachine {
         Self { store: Store::at(0, 0, limits), ..Self::default() }
     }
 
-    /// The number of keys.
+    /// The number of stored rows. A key with an expiry or with elements has several.
     pub fn len(&self) -> usize {
         self.store.live.len()
     }
@@ -92,17 +119,19 @@ impl KvMachine {
         self.store.get(key).map(|version| (version.revision, version.value()))
     }
 
+    fn has_clock(&self) -> bool {
+        self.time.now > 0
+    }
+
     fn change(
         &mut self,
         revision: u64,
         command: Command,
         effects: &mut Effects,
     ) -> Result<Response, Response> {
+        let now = self.time.now;
         match command {
-            Command::Clear { key } => {
-                self.check_mirrors(std::iter::once(&key), effects)?;
-                self.write(revision, [(key, None)], effects);
-            }
+            Command::Clear { key } => self.write_one(revision, key, None, effects)?,
             Command::Compact { revision } => self.store.compact(revision),
             Command::Expire { lease, kept } => {
                 if self.leases.is_expired(lease, kept) {
@@ -110,11 +139,13 @@ impl KvMachine {
                 }
             }
             Command::Grant { ttl } => {
-                let granted = self.leases.grant(revision, ttl, effects).map_err(failed)?;
+                let timing = Timing { now, timers: &mut self.index.timers, effects };
+                let granted = self.leases.grant(revision, ttl, timing).map_err(failed)?;
                 return Ok(Response::Leases { revision: self.revision(), leases: vec![granted] });
             }
             Command::Keep { lease } => {
-                let kept = self.leases.keep(revision, lease, effects).map_err(failed)?;
+                let timing = Timing { now, timers: &mut self.index.timers, effects };
+                let kept = self.leases.keep(revision, lease, timing).map_err(failed)?;
                 return Ok(Response::Leases { revision: self.revision(), leases: vec![kept] });
             }
             Command::Limits(limits) => {
@@ -122,56 +153,86 @@ impl KvMachine {
                 self.store.trim();
             }
             Command::Revoke { lease } => self.end_lease(revision, lease, effects)?,
-            Command::Set { key, value } => {
-                self.check_mirrors(std::iter::once(&key), effects)?;
-                self.set(revision, key, value, effects)?;
-            }
+            Command::Set { key, value } => self.write_one(revision, key, Some(value), effects)?,
             Command::Transaction(transaction) => {
-                return self.transact(revision, &transaction, effects);
+                return self.transact(revision, &transaction.into(), effects);
             }
         }
         Ok(Response::Done { revision: self.revision() })
     }
 
-    fn set(
+    fn change_new(&mut self, revision: u64, command: NewCommand, effects: &Effects) -> Bytes {
+        match command {
+            NewCommand::Edit(edit) => {
+                return self.transact(revision, &edit, effects).unwrap_or_else(|it| it).encode();
+            }
+            NewCommand::Eviction(eviction) => {
+                self.index.set_eviction(&self.store, eviction);
+                self.gauge.forget_rejection();
+            }
+            NewCommand::Pin { id } => {
+                self.pins.pin(id, &self.store, self.time.now);
+                return Pinned { revision: self.revision(), time: self.time }.encode();
+            }
+            NewCommand::Unpin { id } => drop(self.pins.remove(id)),
+        }
+        Response::Done { revision: self.revision() }.encode()
+    }
+
+    /// Sets or deletes one key.
+    fn write_one(
         &mut self,
         revision: u64,
         key: Bytes,
-        value: Bytes,
+        value: Option<Bytes>,
         effects: &Effects,
     ) -> Result<(), Response> {
-        let added = cost(key.len(), value.len());
-        // Look up the size of the old value only if the write does not fit the quota without it.
-        let removed = || self.store.get(&key).map_or(0, |version| version.cost());
-        if !self.store.fits_quota(added, 0) && !self.store.fits_quota(added, removed()) {
-            return Err(failed(Failure::Quota { bytes_max: self.store.limits.bytes_max }));
+        if self.has_marks(effects) {
+            mirrors::check(&self.store, std::iter::once(&key)).map_err(failed)?;
         }
-        self.write(revision, [(key, Some(NewValue { value, lease: 0 }))], effects);
-        Ok(())
+        let added = value.as_ref().map_or(0, |value| cost(key.len(), value.len()));
+        let has_header = self.index.headers > 0 && self.store.get(&header_row(&key)).is_some();
+        // The common case needs no draft.
+        if !has_header && self.store.fits_quota(added, 0) {
+            let new = value.map(|value| NewValue { value, lease: 0, is_new: false });
+            self.commit(revision, [(key, new)], false);
+            return Ok(());
+        }
+        let operation = match value {
+            Some(value) => Operation::set(key, value),
+            None => Operation::clear(key),
+        };
+        let edit = Edit { then: vec![Step::Operation(operation)], ..Edit::default() };
+        self.transact(revision, &edit, effects).map(drop)
     }
 
-    /// Rejects changes to keys that only a mirror may change.
-    fn check_mirrors<'a>(
-        &self,
-        keys: impl Iterator<Item = &'a Bytes> + Clone,
-        effects: &Effects,
-    ) -> Result<(), Response> {
-        match self.has_mirrors && effects.level() >= mirrors::LEVEL {
-            true => mirrors::check(&self.store, keys).map_err(failed),
-            false => Ok(()),
-        }
+    /// Whether some keys may be changed only by a mirror.
+    fn has_marks(&self, effects: &Effects) -> bool {
+        self.index.has_mirrors && effects.level() >= mirrors::LEVEL
     }
 
     fn transact(
         &mut self,
         revision: u64,
-        transaction: &Transaction,
+        edit: &Edit,
         effects: &Effects,
     ) -> Result<Response, Response> {
-        let Self { store, leases, .. } = &*self;
-        let (changes, mut settled) = transaction::evaluate(store, leases, revision, transaction)?;
-        self.check_mirrors(changes.keys(), effects)?;
-        self.write(revision, changes, effects);
+        let moment = Moment::new(self.time, None);
+        let is_logical = self.has_clock() && !edit.names_reserved_row();
+        let before = if is_logical { self.view(&moment) } else { View::rows(&self.store) };
+        let draft = Draft::new(&self.store, &self.index, is_logical, Access::Native);
+        let transactor =
+            Transactor::new(Keyspace::new(draft, &moment), before, &self.leases, revision);
+        let (drafted, mut settled) =
+            transactor.run(edit, self.has_marks(effects)).inspect_err(|it| {
+                if let Response::Failed { failure: Failure::Quota { .. }, .. } = it {
+                    self.gauge.reject(&self.store);
+                }
+            })?;
+        match is_logical {
+            true => self.commit_draft(revision, drafted),
+            false => self.commit_rows(revision, drafted.changes, effects),
+        }
         settled.revision = self.revision();
         Ok(Response::Transaction(settled))
     }
@@ -182,100 +243,93 @@ impl KvMachine {
         lease: u64,
         effects: &mut Effects,
     ) -> Result<(), Response> {
-        let keys = self.leases.end(lease, effects).map_err(failed)?;
-        self.write(revision, keys.into_iter().map(|key| (key, None)), effects);
+        let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+        let attached = self.leases.end(lease, timing).map_err(failed)?;
+        if !self.has_clock() {
+            self.commit_rows(
+                revision,
+                attached.into_iter().map(|key| (key, None)).collect(),
+                effects,
+            );
+            return Ok(());
+        }
+        let moment = Moment::new(self.time, None);
+        let mut keys = self.keyspace(&moment, Access::Upkeep);
+        for key in &attached {
+            keys.delete(key);
+        }
+        let drafted = keys.draft.finish();
+        self.commit_draft(revision, drafted);
         Ok(())
     }
 
+    fn keyspace<'a>(&'a self, moment: &'a Moment, access: Access) -> Keyspace<'a> {
+        Keyspace::new(Draft::new(&self.store, &self.index, moment.has_clock(), access), moment)
+    }
+
     /// Runs a batch of Redis commands, and returns the changes and the response.
-    fn run_batch(&self, batch: &Bytes, may_write: bool) -> (redis::Changes, Bytes) {
-        let draft = redis::Draft::new(&self.store, self.has_mirrors, self.inner_keys);
-        match Batch::decode(batch.clone()).map(|batch| redis::run(draft, &batch, may_write)) {
-            Ok((changes, outcome)) => (changes, outcome.encode()),
-            Err(malformed) => (redis::Changes::new(), Response::Refused(malformed.into()).encode()),
+    fn run_batch(&self, batch: &Bytes, moment: &Moment, may_write: bool) -> (Drafted, Bytes) {
+        let batch = match Batch::decode(batch.clone()) {
+            Ok(batch) => batch,
+            Err(malformed) => {
+                return (Drafted::default(), Response::Refused(malformed.into()).encode());
+            }
+        };
+        let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
+        let draft = Draft::new(&self.store, &self.index, moment.has_clock(), Access::Redis);
+        let keyspace = Keyspace::new(draft, if moment.has_clock() { moment } else { &of_port });
+        let (drafted, outcome) = redis::run(keyspace, &batch, may_write);
+        (drafted, outcome.encode())
+    }
+
+    /// Commits changes that were made to rows rather than keys. Overwriting or deleting a string
+    /// also removes its expiry.
+    fn commit_rows(&mut self, revision: u64, mut changes: Changes, effects: &Effects) {
+        if self.index.inner_rows > 0 && effects.level() >= redis::LEVEL {
+            let has_expiry = |key: &Bytes, header: &Bytes| {
+                let row = self.store.get(header);
+                row.is_some_and(|it| is_inner(header, it.value())) && self.store.get(key).is_some()
+            };
+            let headers = changes.keys().map(|key| (key, header_row(key)));
+            let headers = headers.filter(|(key, header)| has_expiry(key, header)).map(|it| it.1);
+            for header in Vec::from_iter(headers) {
+                changes.entry(header).or_insert(None);
+            }
+        }
+        self.commit(revision, changes, false);
+    }
+
+    fn commit_draft(&mut self, revision: u64, drafted: Drafted) {
+        self.commit(revision, drafted.changes, self.has_clock());
+        self.gauge.evicted += drafted.evicted;
+        if drafted.was_rejected {
+            self.gauge.reject(&self.store);
         }
     }
 
-    /// Commits changes. Overwriting or deleting a key also removes any expiry set by a Redis
-    /// client.
-    fn write(
-        &mut self,
-        revision: u64,
-        changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
-        effects: &Effects,
-    ) {
-        if self.inner_keys == 0 || effects.level() < redis::LEVEL {
-            return self.commit(revision, changes);
-        }
-        let mut all = BTreeMap::new();
-        for (key, new) in changes {
-            keyspace::expiry_key(&self.store, &key).map(|key| all.entry(key).or_insert(None));
-            all.insert(key, new);
-        }
-        self.commit(revision, all);
-    }
-
+    /// For `leaves_traces`, see [`Store::commit`].
     fn commit(
         &mut self,
         revision: u64,
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
+        leaves_traces: bool,
     ) {
-        let Self { store, leases, inner_keys, .. } = self;
-        let inner =
-            |it: &Version| usize::from(!it.is_clear() && keyspace::is_inner(it.key(), it.value()));
+        let Self { store, leases, index, .. } = self;
+        let is_traced = |row: &[u8]| leaves_traces && Row::of(row).key().is_some();
         let mut has_marks_changed = false;
-        store.commit(revision, changes, |before, after| {
+        store.commit(revision, changes, is_traced, |before, after| {
             has_marks_changed |= mirrors::is_mark(after.key());
-            *inner_keys = *inner_keys + inner(after) - before.map_or(0, inner);
+            index.replaced(before, after);
             leases.replaced(before, after);
         });
         if has_marks_changed {
-            self.has_mirrors = mirrors::any(&self.store);
+            self.index.has_mirrors = mirrors::any(&self.store);
         }
     }
 
-    fn answer(&self, query: &Query) -> Result<Response, Failure> {
-        let revision = self.revision();
-        Ok(match query {
-            Query::AtLeast { revision: least, .. } if revision < *least => {
-                return Err(Failure::Behind { revision });
-            }
-            Query::AtLeast { query, .. } => self.answer(query)?,
-            Query::Entry { key, revision: at } => {
-                let at = self.store.readable(*at)?;
-                match self.store.get_at(key, at) {
-                    Some(version) => Response::Entry { revision, entry: version.entry() },
-                    None => Response::Absent { revision },
-                }
-            }
-            Query::Events(events) => Response::Events(self.store.events(events)?),
-            Query::Get { key } => match self.store.get(key) {
-                Some(version) => {
-                    let value = Bytes::copy_from_slice(version.value());
-                    Response::Value { revision: version.revision, value }
-                }
-                None => Response::Absent { revision },
-            },
-            Query::History { key, after, limit } => {
-                Response::Events(self.store.history(key, *after, *limit))
-            }
-            Query::Leases { after, limit } => {
-                let limit = (*limit).clamp(1, PAGE_LIMIT_MAX) as usize;
-                let leases = self.leases.after(*after).take(limit).collect();
-                Response::Leases { revision, leases }
-            }
-            Query::List(selection) => Response::Page(self.store.page(selection)?),
-            Query::State => Response::State(self.store.state()),
-        })
-    }
-
-    /// Answers a waiting events query, or returns `None` if it must keep waiting.
-    fn answer_events(&self, query: &EventQuery) -> Option<Response> {
-        match self.store.events(query) {
-            Ok(found) if !self.store.is_answered(query, &found) => None,
-            Ok(found) => Some(Response::Events(found)),
-            Err(failure) => Some(failed(failure)),
-        }
+    fn update_gauge(&mut self) {
+        let can_evict = self.index.evictable.as_ref().is_some_and(|keys| !keys.is_empty());
+        self.gauge.update(&self.store, can_evict);
     }
 }
 
@@ -283,7 +337,8 @@ impl Eq for KvMachine {}
 
 impl PartialEq for KvMachine {
     fn eq(&self, other: &Self) -> bool {
-        (&self.store, &self.leases) == (&other.store, &other.leases)
+        (&self.store, &self.leases, self.time, &self.index)
+            == (&other.store, &other.leases, other.time, &other.index)
     }
 }
 
@@ -305,43 +360,55 @@ impl Machine for KvMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         let revision = effects.number(index);
         self.revision_offset.observe(index, revision);
-        if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {
-            let (changes, response) = self.run_batch(command, true);
-            let new = |value| NewValue { value, lease: 0 };
-            self.commit(revision, changes.into_iter().map(|(key, value)| (key, value.map(new))));
-            return response;
-        }
-        let response = match Command::decode(command) {
-            Ok(command) => self.change(revision, command, effects).unwrap_or_else(|it| it),
-            Err(reason) => Response::Refused(reason),
+        let refused = |reason: InvalidCommand| Response::Refused(reason).encode();
+        let response = if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {
+            let (drafted, response) = self.run_batch(command, &Moment::new(self.time, None), true);
+            self.commit_draft(revision, drafted);
+            response
+        } else if NewCommand::is_one(command) && self.has_clock() {
+            NewCommand::decode(command)
+                .map_or_else(refused, |it| self.change_new(revision, it, effects))
+        } else {
+            let change = |it| self.change(revision, it, effects).unwrap_or_else(|it| it).encode();
+            Command::decode(command).map_or_else(refused, change)
         };
-        response.encode()
+        self.update_gauge();
+        response
     }
 
-    fn query(&self, query: &Bytes, _: &dyn AppliedLog) -> Bytes {
-        if query.first() == Some(&BATCH) {
-            return self.run_batch(query, false).1;
+    fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
+        let moment = Moment::new(self.time, past.now());
+        let response = self.answer(query, &moment);
+        if moment.is_ahead_of_log() {
+            past.depends_on_now();
         }
-        let response = match Query::decode(query) {
-            Ok(query) => self.answer(&query).unwrap_or_else(failed),
-            Err(reason) => Response::Refused(reason),
-        };
-        response.encode()
+        response
     }
 
-    fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
-        match Query::decode(query) {
-            Ok(Query::AtLeast { revision, .. }) if self.revision() < revision => None,
-            Ok(Query::Events(events)) => self.answer_events(&events).map(|it| it.encode()),
-            _ => Some(self.query(query, past)),
+    fn poll_query(&self, bytes: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
+        match Request::decode(bytes) {
+            Ok(Request::Native { query: Query::AtLeast { revision, .. }, .. })
+                if self.revision() < revision =>
+            {
+                None
+            }
+            Ok(Request::Native { query: Query::Events(query), lens, .. }) => {
+                match self.store.events(&query, lens) {
+                    Ok(found) if !self.store.is_answered(&query, &found) => None,
+                    found => Some(found.map_or_else(failed, Response::Events).encode()),
+                }
+            }
+            _ => Some(self.query(bytes, past)),
         }
     }
 
     fn may_answer(&self, query: &Bytes, since: u64) -> bool {
-        match Query::decode(query) {
-            Ok(Query::AtLeast { revision, .. }) => self.revision() >= revision,
-            Ok(Query::Events(events)) => {
-                self.store.may_answer(&events, self.revision_offset.revision(since))
+        match Request::decode(query) {
+            Ok(Request::Native { query: Query::AtLeast { revision, .. }, .. }) => {
+                self.revision() >= revision
+            }
+            Ok(Request::Native { query: Query::Events(events), lens, .. }) => {
+                self.store.may_answer(&events, lens, self.revision_offset.revision(since))
             }
             _ => true,
         }
@@ -355,8 +422,10 @@ impl Machine for KvMachine {
     }
 
     fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
-        self.store.prefetch(queries.filter_map(|query| match Query::decode(&query) {
-            Ok(Query::Entry { key, .. } | Query::Get { key }) => Some(key),
+        self.store.prefetch(queries.filter_map(|query| match Request::decode(&query) {
+            Ok(Request::Native {
+                query: Query::Entry { key, .. } | Query::Get { key }, ..
+            }) => Some(key),
             _ => None,
         }));
     }
@@ -365,14 +434,33 @@ impl Machine for KvMachine {
         self.leases.alarms()
     }
 
+    fn log_time(&self) -> Option<u64> {
+        Some(self.time.now)
+    }
+
+    fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {
+        self.advance_clock(stamp, effects);
+    }
+
+    fn tick(&mut self, index: u64, effects: &mut Effects) {
+        let revision = effects.number(index);
+        self.revision_offset.observe(index, revision);
+        self.run_timers(revision, effects);
+        self.update_gauge();
+    }
+
+    fn next_timer(&self, after: u64) -> Option<u64> {
+        self.next_work(after)
+    }
+
     fn snapshot(&self) -> Image {
-        snapshot::image(&self.store, &self.leases)
+        snapshot::image(self)
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
-        *self = snapshot::read(snapshot)?;
-        self.has_mirrors = mirrors::any(&self.store);
-        self.inner_keys = keyspace::count_inner(&self.store);
+        let (restored, pins) = (snapshot::read(snapshot)?, std::mem::take(&mut self.pins));
+        *self = Self { pins, gauge: self.gauge, ..restored };
+        self.update_gauge();
         Ok(())
     }
 }

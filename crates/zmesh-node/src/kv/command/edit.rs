@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::attributes::{Kind, RESERVED};
+use super::attributes::RESERVED;
+use super::kind::Kind;
 use super::{
     Condition, InvalidCommand, KEY_BYTES_MAX, OPERATIONS_MAX, Operation, Transaction, check_key,
     check_value,

@@ -113,7 +113,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Transfers leadership if this replica's disk is corrupt, full or slow.
+    /// Transfers leadership if this replica's disk is corrupt, full or slow, or its clock is wrong.
     pub(super) fn transfer_if_unfit(&mut self) {
         if !self.may_start_transfer() {
             return;
@@ -124,6 +124,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             "the disk is full, and other members have free space"
         } else if self.slow_disk.is_slow(self.now) {
             "the disk is much slower than those of the others"
+        } else if self.stamping.clock.is_outvoted(None) {
+            "the clock differs from those of the others"
         } else {
             return;
         };
@@ -141,6 +143,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         let eligible = nodes.iter().filter_map(|node| self.may_transfer_to(node).ok());
         let eligible = eligible.filter(|to| self.consensus.has_room(*to) != Some(false));
+        let eligible = eligible.filter(|to| !self.stamping.clock.is_outvoted(Some(*to)));
         if let Some(successor) = eligible.min_by_key(|to| self.lag(*to)) {
             tracing::info!("transferring leadership to a member in the preferred leader zone");
             self.leadership_transfer.due = self.now + self.transfer_cooldown();
@@ -205,15 +208,16 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Starts a leadership transfer to the most up-to-date responsive voter, preferring voters
-    /// known to have free space.
+    /// known to have free space, and then those with a correct clock.
     pub(super) fn transfer_to_best_voter(&mut self) {
         let voters = self.consensus.membership().members().filter(|member| member.voter);
         let others = voters.map(|member| member.raft_id).filter(|other| *other != self.raft_id());
         let others = others.filter_map(|other| {
             let has_space = self.consensus.has_room(other) == Some(true);
-            Some((!has_space, self.lag(other)?, other))
+            let is_skewed = self.stamping.clock.is_outvoted(Some(other));
+            Some((!has_space, is_skewed, self.lag(other)?, other))
         });
-        if let Some((_, _, successor)) = others.min() {
+        if let Some((.., successor)) = others.min() {
             self.begin_transfer(successor);
         }
     }

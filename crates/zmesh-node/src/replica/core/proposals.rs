@@ -10,6 +10,7 @@ use crate::replica::ack::Applied;
 use crate::replica::ack::{AckLevel, Acks};
 use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
+use crate::replica::stamp::Stamp;
 use crate::time::Time;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
@@ -66,6 +67,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.queued.is_empty()
             || self.consensus.is_transferring()
             || self.awaits_voter_with_space()
+            || self.awaits_clock()
         {
             return;
         }
@@ -77,9 +79,17 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             }
             return;
         }
-        let commands = queued.iter().map(|operation| operation.bytes.clone()).collect();
-        match self.consensus.propose(commands) {
+        let mut stamp = self.stamp();
+        let commands = queued.iter().map(|operation| match &mut stamp {
+            // Only the first command announces a step.
+            Some(Stamp { time, step }) => {
+                Stamp { time: *time, step: step.take() }.attach(&operation.bytes)
+            }
+            None => operation.bytes.clone(),
+        });
+        match self.consensus.propose(commands.collect()) {
             Ok((first, term)) => {
+                self.stamping.clock.stamped();
                 for (index, mut operation) in (first..).zip(queued) {
                     operation.bytes = Bytes::new();
                     match operation.acks {

@@ -10,6 +10,7 @@ use super::{Core, Operation, PREFETCHED_MAX};
 use crate::consensus::Log;
 use crate::replica::ack::AckLevel;
 use crate::replica::ack::Applied;
+use crate::replica::applied_log::LogReader;
 use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
 use crate::replica::submission::CommandId;
@@ -35,10 +36,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         // read round.
         let is_cheaper =
             self.options.read_leases || !self.rounds.is_empty() || !self.reads.is_empty();
-        if is_cheaper || !is_current || !self.consensus.leads_with(followers) {
+        if is_cheaper || !is_current || self.awaits_clock() || !self.consensus.leads_with(followers)
+        {
             return self.read(query, deadline, ticket);
         }
-        let (index, response) = self.read_stale(&query);
+        let (index, past) = (self.applied, self.past());
+        let response = self.machine.query(&query, &past);
+        if past.depends_on_now.get() {
+            return self.read(query, deadline, ticket);
+        }
         let level = AckLevel::Leader.held(self.consensus.is_durable());
         self.answer(ticket, Ok(Applied { index, term: self.consensus.term(), level, response }));
     }
@@ -116,6 +122,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     pub(super) fn answer_reads(&mut self) {
+        if self.confirmed.is_empty() || self.awaits_clock() {
+            return;
+        }
+        // Start or correct log time, which the reads see.
+        self.stamp();
         while let Some(waiting) = self.confirmed.first_entry() {
             if *waiting.key() > self.applied {
                 break;
@@ -130,12 +141,39 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     fn answer_read(&mut self, operation: Operation<T>) {
-        self.read_count -= 1;
         let response = match operation.id {
-            Some(id) => self.machine.inquire(id, self.is_in_flight(id)),
-            None => self.machine.query(&operation.bytes, &self.past()),
+            Some(id) => Ok(self.machine.inquire(id, self.is_in_flight(id))),
+            None => self.evaluate(&operation),
         };
-        self.answer_query(operation.ticket, response);
+        match response {
+            Ok(response) => {
+                self.read_count -= 1;
+                self.answer_query(operation.ticket, response);
+            }
+            Err(tick) => {
+                let read = Operation { has_ticked: true, ..operation };
+                self.confirmed.entry(tick).or_default().push(read);
+            }
+        }
+    }
+
+    /// Runs a linearizable query, or returns the index of a tick that must be applied first.
+    fn evaluate(&mut self, read: &Operation<T>) -> Result<Bytes, u64> {
+        if !read.has_ticked {
+            let past = self.past();
+            let response = self.machine.query(&read.bytes, &past);
+            if !past.depends_on_now.get() {
+                return Ok(response);
+            }
+            match self.require_tick() {
+                Ok(index) => return Err(index),
+                // Keys must also expire while the log cannot grow.
+                Err(ReplicaError::NoSpace) => return Ok(response),
+                Err(_) => {}
+            }
+        }
+        // Only the time in the log is certain to be seen by the next leader.
+        Ok(self.machine.query(&read.bytes, &LogReader { now: None, ..self.past() }))
     }
 
     /// Polls the blocking queries, if commands were applied since the last poll.

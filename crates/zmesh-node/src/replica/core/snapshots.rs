@@ -376,6 +376,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.handle_peer_hash(from, StateHash { point: frame.point, hash, bytes }, format);
             return Ok(());
         }
+        if self.handle_clock_frame(&frame) {
+            return Ok(());
+        }
         let Snapshots { transfers, retention, .. } = &mut self.snapshots;
         let known = retention.file(frame.point);
         transfers.handle(frame, known, self.now);

@@ -347,7 +347,7 @@ impl Transfers {
             }
             Content::End { arrived, damaged } => self.end(from, point, arrived, damaged),
             // Not part of a transfer; the core has already handled it.
-            Content::Hash { .. } => {}
+            Content::Clock { .. } | Content::Hash { .. } | Content::Probe { .. } => {}
             Content::Hold => {
                 if let Some(outgoing) = self.outgoing.get_mut(&from) {
                     outgoing.last_received = now;

@@ -13,6 +13,8 @@ use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
 use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
+use crate::kv::{Eviction, Usage};
+use crate::problem::Problem;
 use crate::tcp::connection::CONNECTIONS_MAX;
 
 /// The Redis version that the port reports. Client libraries use it to decide which commands to
@@ -82,33 +84,53 @@ async fn section(port: &Port, name: &str) -> Option<String> {
             port.clients.lock().blocked(),
         ),
         "Memory" => {
-            let state = port.store.kv.state().await.ok()?;
+            let usage = port.store.kv.usage().await.ok()?;
             format!(
-                "used_memory:{}\nmaxmemory:{}\nmaxmemory_policy:noeviction\n",
-                state.bytes, state.limits.bytes_max
+                "used_memory:{}\nmaxmemory:{}\nmaxmemory_policy:{}\n",
+                usage.state.bytes,
+                usage.state.limits.bytes_max,
+                policy(&usage)
             )
         }
         "Persistence" => "loading:0\n".to_owned(),
         "Stats" => format!(
-            "total_connections_received:{}\nrejected_connections:{}\nevicted_keys:0\n",
+            "total_connections_received:{}\nrejected_connections:{}\nevicted_keys:{}\n",
             port.clients.lock().total,
-            port.traffic.refused()
+            port.traffic.refused(),
+            port.store.kv.usage().await.map_or(0, |usage| usage.evicted),
         ),
         // Every node accepts writes, so clients need not know the other nodes.
         "Replication" => "role:master\nconnected_slaves:0\n".to_owned(),
         "Cluster" => "cluster_enabled:0\n".to_owned(),
-        _ => format!("db0:keys={}\n", port.store.number("dbsize").await?),
+        _ => {
+            let (keys, usage) = tokio::join!(port.store.number("dbsize"), port.store.kv.usage());
+            format!("db0:keys={},expires={},avg_ttl=0\n", keys?, usage.ok()?.expiring)
+        }
     })
 }
 
-pub(super) fn config(args: &mut Args<'_>) -> Answer {
+/// The Redis policy that is closest to the store's.
+fn policy(usage: &Usage) -> &'static str {
+    if usage.eviction == Eviction::Off { "noeviction" } else { "volatile-lru" }
+}
+
+pub(super) async fn config(port: &Port, args: &mut Args<'_>) -> Answer {
+    // Clients ask for the other settings when they connect, so only the policy waits for the store.
+    let names_policy = args.all.iter().any(|word| {
+        let glob = Glob::new(&word.to_ascii_lowercase());
+        glob.is_ok_and(|glob| glob.matches(b"maxmemory-policy", &mut 0))
+    });
+    let usage = match names_policy {
+        true => port.store.kv.usage().await.map_err(|error| Problem::from(error).of_read())?,
+        false => Usage::default(),
+    };
     let (clients, bytes) = (CONNECTIONS_MAX.to_string(), VALUE_BYTES_MAX.to_string());
     let settings = [
         ("appendonly", "yes"),
         ("cluster-enabled", "no"),
         ("databases", "1"),
         ("maxclients", &clients),
-        ("maxmemory-policy", "noeviction"),
+        ("maxmemory-policy", policy(&usage)),
         ("notify-keyspace-events", ""),
         ("proto-max-bulk-len", &bytes),
         ("save", ""),

@@ -22,6 +22,7 @@ use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::listen::Quota;
+use crate::problem::Problem;
 use crate::tcp::connection::{REQUEST_TIMEOUT, SMALL_BYTES};
 use crate::time::Time;
 
@@ -330,7 +331,7 @@ impl Session<'_> {
         match name {
             "client" => port.clients.lock().answer(self.id, args),
             "command" => introspection::command(args),
-            "config" => introspection::config(args),
+            "config" => introspection::config(port, args).await,
             "hello" => self.hello(args),
             "info" => Ok(introspection::info(port, args.rest()).await),
             "ping" if args.len() > 1 => Err(args.wrong_number()),
@@ -346,7 +347,9 @@ impl Session<'_> {
             }
             "script" => scripts::manage(args),
             "time" => {
-                let now = port.node.wall().unix_ms();
+                let usage = port.store.kv.usage().await;
+                let usage = usage.map_err(|error| Problem::from(error).of_read())?;
+                let now = usage.unix_ms().unwrap_or_else(|| port.node.wall().unix_ms());
                 Ok(Reply::pair((now / 1_000).to_string(), (now % 1_000 * 1_000).to_string()))
             }
             _ => self.change(name, args).map(|()| OK),

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;
-use crate::kv::redis::keyspace::HEADERS;
 use crate::kv::{KeyRange, Kv};
 
 /// How long the watch stays open without any waiters.

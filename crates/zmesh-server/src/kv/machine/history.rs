@@ -151,6 +151,12 @@ impl History {
         self.events.partition_point(|event| event.revision() < revision)
     }
 
+    /// The changes of one revision, starting at a key.
+    pub(super) fn of_revision(&self, revision: u64, from: &[u8]) -> impl Iterator<Item = &Event> {
+        let start = self.events.partition_point(|it| (it.revision(), it.key()) < (revision, from));
+        self.range(start, self.len()).take_while(move |event| event.revision() == revision)
+    }
+
     /// The newest version at or before `revision`, which may be a tombstone.
     pub(super) fn at<'a>(&'a self, latest: &'a Latest, revision: u64) -> Option<&'a Version> {
         if latest.version.revision <= revision {

@@ -1,8 +1,10 @@
 //! Leases: attached keys are deleted when the lease is not renewed in time.
 //!
-//! As with [sessions](crate::replica::sessions), the leader's timer only proposes an expiry
-//! command, and the outcome is decided when that command is applied. The command names the last
-//! renewal known to the timer, and has no effect if the lease was renewed since.
+//! A lease has a deadline in log time, and a tick after that deadline ends it. Every
+//! [step](crate::replica::Stamp::step) of the clock restarts all leases, so none ends early.
+//!
+//! Until the store has a clock, the leader runs an [`Alarm`] for each lease. Its command names the
+//! last renewal known to the alarm, and has no effect if the lease was renewed since.
 //!
 //! Pure. Invariant: a key is attached to a lease here if and only if its current version names that
 //! lease.
@@ -12,8 +14,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::super::command::edit::Expiry;
 use super::super::command::{Command, Failure, Lease};
 use super::key::Key;
+use super::timers::{Timer, Timers};
 use super::version::Version;
 use crate::cow::Map;
 use crate::replica::{Alarm, Effects};
@@ -41,6 +45,37 @@ pub(super) struct Terms {
     pub(super) ttl: Duration,
     /// The revision of the command that last granted or renewed the lease.
     pub(super) kept: u64,
+    /// The last log time at which the lease exists, or 0 while the store has no clock.
+    pub(super) deadline: u64,
+}
+
+/// What times the leases.
+pub(super) struct Timing<'a> {
+    /// Log time, or 0 while the store has no clock.
+    pub(super) now: u64,
+    pub(super) timers: &'a mut Timers,
+    pub(super) effects: &'a mut Effects,
+}
+
+impl Timing<'_> {
+    /// Starts or restarts the TTL of a lease.
+    fn start(&mut self, lease: u64, terms: &mut Terms) {
+        if self.now == 0 {
+            return self.effects.set_alarm(terms.alarm(lease));
+        }
+        if terms.deadline > 0 {
+            self.stop(lease, *terms);
+        }
+        terms.deadline = self.now + Expiry::millis(terms.ttl);
+        self.timers.insert(terms.deadline, Timer::Lease(lease));
+    }
+
+    fn stop(&mut self, lease: u64, terms: Terms) {
+        match terms.deadline {
+            0 => self.effects.clear_alarm(lease),
+            deadline => self.timers.remove(deadline, Timer::Lease(lease)),
+        }
+    }
 }
 
 impl Leases {
@@ -48,13 +83,14 @@ impl Leases {
         &mut self,
         index: u64,
         ttl: Duration,
-        effects: &mut Effects,
+        mut timing: Timing<'_>,
     ) -> Result<Lease, Failure> {
         if self.open.len() >= LEASES_MAX {
             return Err(Failure::LeaseFull);
         }
-        let terms = Terms { ttl: ttl.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX), kept: index };
-        effects.set_alarm(terms.alarm(index));
+        let ttl = ttl.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX);
+        let mut terms = Terms { ttl, kept: index, deadline: 0 };
+        timing.start(index, &mut terms);
         self.open.insert(index, terms);
         Ok(self.describe(index, terms))
     }
@@ -63,13 +99,24 @@ impl Leases {
         &mut self,
         index: u64,
         lease: u64,
-        effects: &mut Effects,
+        mut timing: Timing<'_>,
     ) -> Result<Lease, Failure> {
         let terms = self.open.get_mut(&lease).ok_or(Failure::LeaseUnknown { lease })?;
         terms.kept = index;
+        timing.start(lease, terms);
         let terms = *terms;
-        effects.set_alarm(terms.alarm(lease));
         Ok(self.describe(lease, terms))
+    }
+
+    /// Restarts the TTL of every lease, on the store's clock.
+    pub(super) fn restart(&mut self, mut timing: Timing<'_>) {
+        for (lease, mut terms) in Vec::from_iter(self.open.iter().map(|(id, terms)| (*id, *terms)))
+        {
+            timing.stop(lease, terms);
+            terms.deadline = 0;
+            timing.start(lease, &mut terms);
+            self.open.insert(lease, terms);
+        }
     }
 
     /// Whether the lease exists and has not been renewed since `kept`.
@@ -78,9 +125,13 @@ impl Leases {
     }
 
     /// Removes a lease and returns its attached keys.
-    pub(super) fn end(&mut self, lease: u64, effects: &mut Effects) -> Result<Vec<Bytes>, Failure> {
-        self.open.remove(&lease).ok_or(Failure::LeaseUnknown { lease })?;
-        effects.clear_alarm(lease);
+    pub(super) fn end(
+        &mut self,
+        lease: u64,
+        mut timing: Timing<'_>,
+    ) -> Result<Vec<Bytes>, Failure> {
+        let (_, terms) = self.open.remove(&lease).ok_or(Failure::LeaseUnknown { lease })?;
+        timing.stop(lease, terms);
         let attached = self.attached.get(&lease);
         let keys = attached.into_iter().flatten().map(|key| Bytes::copy_from_slice(key.bytes()));
         Ok(keys.collect())
@@ -118,7 +169,8 @@ impl Leases {
     }
 
     pub(super) fn alarms(&self) -> Vec<Alarm> {
-        self.open.iter().map(|(id, terms)| terms.alarm(*id)).collect()
+        let untimed = self.open.iter().filter(|(_, terms)| terms.deadline == 0);
+        untimed.map(|(id, terms)| terms.alarm(*id)).collect()
     }
 
     fn describe(&self, id: u64, terms: Terms) -> Lease {

@@ -37,6 +37,11 @@ pub(super) fn check<'a>(
     if keys.clone().any(is_marked) { Err(Failure::Mirrored) } else { Ok(()) }
 }
 
+/// Whether only a mirror may change a key.
+pub(super) fn is_marked(store: &Store, key: &[u8]) -> bool {
+    mark(store, key).is_some_and(|mark| mark != key)
+}
+
 /// Finds the mark that covers a key.
 fn mark<'a>(store: &'a Store, key: &[u8]) -> Option<&'a [u8]> {
     if is_of_system(key) {
@@ -69,8 +74,8 @@ mod tests {
         let mut store = Store::default();
         for (revision, prefix) in (1..).zip(prefixes) {
             let key = Bytes::from([MARKS, prefix.as_bytes()].concat());
-            let new = NewValue { value: Bytes::new(), lease: 0 };
-            store.commit(revision, [(key, Some(new))], |_, _| {});
+            let new = NewValue { value: Bytes::new(), lease: 0, is_new: false };
+            store.commit(revision, [(key, Some(new))], |_| false, |_, _| {});
         }
         store
     }

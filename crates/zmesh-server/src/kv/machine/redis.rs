@@ -1,27 +1,27 @@
 //! Redis commands, implemented as store commands and queries.
 //!
-//! Every replica runs a [`Batch`] on a `draft` of the store and commits the draft in one
-//! revision. All data is stored in ordinary keys (see [`keyspace`] for the layout), so snapshots,
-//! dumps, limits and history need no special handling.
+//! Every replica runs a [`Batch`] on a draft of the store and commits the draft in one revision.
 //!
-//! Pure and deterministic: the batch supplies the time and a random seed. Any change to a command's
-//! effect, reply or limits requires a new feature level.
+//! Pure and deterministic: the log supplies the time, and the batch a random seed. Any change to a
+//! command's effect, reply or limits requires a new feature level.
 
 pub mod args;
 pub mod batch;
 pub mod commands;
-mod draft;
+mod db;
 pub mod glob;
-pub mod keyspace;
 pub mod reply;
+mod watch;
 
 use bytes::{Bytes, BytesMut};
 
+use super::capacity::Priority;
+use super::draft::{self, Access, Drafted, Limit};
+use super::keyspace::Keyspace;
 use crate::kv::command::VALUE_BYTES_MAX;
 use args::Args;
 use batch::{Batch, End, Outcome};
-pub(super) use draft::{Changes, Draft};
-use keyspace::Db;
+use db::Db;
 use reply::{Error, Reply};
 
 /// The first [feature level](crate::replica::FEATURE_LEVEL) that supports Redis batches.
@@ -33,14 +33,14 @@ const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
 
 /// Runs a batch. Unless `may_write` is set, stops before the first command that writes.
-pub(super) fn run(draft: Draft<'_>, batch: &Batch, may_write: bool) -> (Changes, Outcome) {
-    let mut db = Db::new(draft, batch.now, batch.seed);
+pub(super) fn run(keyspace: Keyspace<'_>, batch: &Batch, may_write: bool) -> (Drafted, Outcome) {
+    let mut db = Db::new(keyspace, batch.seed);
     let mut replies = Replies { is_resp3: batch.is_resp3, ..Replies::default() };
     let end = match &batch.watched {
         None => pipeline(&mut db, &batch.commands, may_write, &mut replies),
         Some(watched) => {
             let end = transaction(&mut db, watched, &batch.commands, &mut replies);
-            let end = if may_write || db.draft.mark() == 0 { end } else { End::Writes };
+            let end = if may_write || !db.draft.has_written_since(0) { end } else { End::Writes };
             if matches!(end, End::Failed(_) | End::Writes) {
                 db.draft.roll_back(0);
                 replies.all.clear();
@@ -48,7 +48,7 @@ pub(super) fn run(draft: Draft<'_>, batch: &Batch, may_write: bool) -> (Changes,
             end
         }
     };
-    (db.draft.into_changes(), Outcome { replies: replies.all, numbered: db.numbered, end })
+    (db.keyspace.draft.finish(), Outcome { replies: replies.all, numbered: db.numbered, end })
 }
 
 /// Runs a pipeline, in which each command is atomic on its own.
@@ -61,7 +61,7 @@ fn pipeline(
     for words in commands {
         let mark = db.draft.mark();
         let reply = call(db, words);
-        if !may_write && db.draft.mark() > mark {
+        if !may_write && db.draft.has_written_since(mark) {
             db.draft.roll_back(mark);
             return End::Writes;
         }
@@ -92,11 +92,11 @@ fn transaction(
     commands: &[Vec<Bytes>],
     replies: &mut Replies,
 ) -> End {
-    let has_changed = watched.iter().any(|(version, key)| db.version(key) != *version);
-    let all = db.draft.check().and_then(|()| {
+    let has_changed = watched.iter().any(|(version, key)| db.has_changed(key, *version));
+    let all = db.check(0).and_then(|()| {
         commands.iter().filter(|_| !has_changed).try_for_each(|words| {
             replies.push(&call(db, words)?)?;
-            if db.end == End::Again { Err(draft::TOO_MUCH) } else { Ok(()) }
+            if db.end == End::Again { Err(Limit::Work.error()) } else { Ok(()) }
         })
     });
     match all {
@@ -110,15 +110,19 @@ fn transaction(
 /// limit.
 fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
     let mark = db.draft.mark();
-    db.end = End::Done;
+    (db.end, db.priority) = (End::Done, Priority::Ordinary);
     let reply = commands::find(words).and_then(|command| {
+        if db.draft.has_clock {
+            db.priority = command.priority;
+            db.draft.access = if command.shrinks { Access::Shrinking } else { Access::Redis };
+        }
         db.draft.spend(words.len() * draft::STEP);
         (command.run)(db, &mut Args::new(words))
     });
     if reply.is_err() {
         db.draft.roll_back(mark);
     }
-    db.draft.check().map(|()| reply.unwrap_or_else(Reply::from))
+    db.check(mark).map(|()| reply.unwrap_or_else(Reply::from))
 }
 
 /// The encoded replies of a batch.

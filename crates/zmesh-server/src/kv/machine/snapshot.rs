@@ -3,8 +3,9 @@
 //!
 //! ```text
 //! snapshot  version u8 | revision u64 | first u64 | limits u64, three times
+//!           | in version 3: log time u64 | ahead u64 | eviction u64
 //!           | leases u64 | lease... | versions u64 | version...
-//! lease     id u64 | time to live in ms u64 | kept u64
+//! lease     id u64 | time to live in ms u64 | kept u64 | in version 3: deadline u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
 //!           | key | value
 //! ```
@@ -12,37 +13,53 @@
 //! Versions are sorted by key and revision. A key's last version is its current value, or a
 //! tombstone if its `version` is 0. The versions after `first` are the events.
 //!
+//! A store without a clock is written as version 2, so that its bytes are the same in every release.
+//!
 //! Pure. Allocations while reading are bounded by the input size.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use super::super::command::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
+use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, VALUE_BYTES_MAX};
 use super::KvMachine;
+use super::index::Index;
 use super::key::Key;
 use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, Leases, Terms};
 use super::store::Store;
+use super::timers::Timer;
 use super::version::{Change, Numbers, Version};
 use crate::cow::Map;
+use crate::kv::layout::ROW_BYTES_MAX;
 use crate::replica::{Image, InvalidSnapshot};
 
-/// The version of the format.
-const FORMAT: u8 = 2;
+/// The versions of the format.
+const UNTIMED: u8 = 2;
+const TIMED: u8 = 3;
 
 /// Takes a snapshot that shares its data with the live store.
-pub(super) fn image(store: &Store, leases: &Leases) -> Image {
-    let (store, leases) = (store.clone(), leases.open.clone());
-    Box::new(move |out| write(&store, &leases, out))
+pub(super) fn image(machine: &KvMachine) -> Image {
+    let (store, leases) = (machine.store.clone(), machine.leases.open.clone());
+    let settings = (machine.time, machine.index.eviction());
+    Box::new(move |out| write(&store, &leases, settings, out))
 }
 
-fn write(store: &Store, leases: &Map<u64, Terms>, out: &mut dyn Write) -> io::Result<()> {
-    out.write_all(&[FORMAT])?;
+fn write(
+    store: &Store,
+    leases: &Map<u64, Terms>,
+    (time, eviction): (LogTime, Eviction),
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let is_timed = time.now > 0;
+    out.write_all(&[if is_timed { TIMED } else { UNTIMED }])?;
     write_numbers(out, &[store.revision, store.first])?;
     write_numbers(out, &store.limits.numbers())?;
+    if is_timed {
+        write_numbers(out, &[time.now, time.ahead, eviction as u64])?;
+    }
     write_numbers(out, &[leases.len() as u64])?;
     for (id, terms) in leases.iter() {
         let ttl = u64::try_from(terms.ttl.as_millis()).unwrap_or(u64::MAX);
-        write_numbers(out, &[*id, ttl, terms.kept])?;
+        write_numbers(out, &[*id, ttl, terms.kept, terms.deadline][..3 + usize::from(is_timed)])?;
     }
     write_numbers(out, &[store.version_count()])?;
     store.try_for_each(|version| write_version(out, version))
@@ -70,7 +87,8 @@ fn write_numbers(out: &mut dyn Write, numbers: &[u64]) -> io::Result<()> {
 pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let mut format = [0];
     input.read_exact(&mut format)?;
-    if format != [FORMAT] {
+    let is_timed = format == [TIMED];
+    if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
     }
     let (revision, first) = (number(input)?, number(input)?);
@@ -79,31 +97,45 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
         history_changes_max: number(input)?,
         history_bytes_max: number(input)?,
     };
-    let (store, leases) = (Store::at(revision, first, limits), read_leases(input)?);
-    let mut machine = KvMachine { store, leases, ..KvMachine::default() };
+    let (time, eviction) = if is_timed { read_settings(input)? } else { Default::default() };
+    let (store, leases) = (Store::at(revision, first, limits), read_leases(input, is_timed)?);
+    let mut machine = KvMachine { store, leases, time, ..KvMachine::default() };
     ensure(first <= revision, "the oldest revision is after the latest")?;
     read_versions(input, &mut machine)?;
     ensure(input.read(&mut [0])? == 0, "trailing bytes")?;
+    machine.index = Index::of(&machine.store, eviction);
+    for (id, terms) in machine.leases.open.iter().filter(|_| is_timed) {
+        machine.index.timers.insert(terms.deadline, Timer::Lease(*id));
+    }
     Ok(machine)
 }
 
-fn read_leases(input: &mut dyn Read) -> Result<Leases, InvalidSnapshot> {
+fn read_settings(input: &mut dyn Read) -> Result<(LogTime, Eviction), InvalidSnapshot> {
+    let time = LogTime { now: number(input)?, ahead: number(input)? };
+    ensure((1..1 << 47).contains(&time.now), "invalid log time")?;
+    let eviction = u8::try_from(number(input)?).ok().and_then(|it| Eviction::from_number(it).ok());
+    Ok((time, eviction.ok_or_else(|| InvalidSnapshot::new("unknown eviction policy"))?))
+}
+
+fn read_leases(input: &mut dyn Read, is_timed: bool) -> Result<Leases, InvalidSnapshot> {
     let mut leases = Leases::default();
     for _ in 0..number(input)? {
         let (id, ttl, kept) = (number(input)?, number(input)?, number(input)?);
-        let ttl = Duration::from_millis(ttl);
+        let (ttl, deadline) =
+            (Duration::from_millis(ttl), if is_timed { number(input)? } else { 0 });
         let is_valid = (LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&ttl) && kept >= id && id > 0;
         let last = leases.open.iter().next_back().map_or(0, |(last, _)| *last);
-        ensure(is_valid && id > last, "invalid lease")?;
-        leases.open.insert(id, Terms { ttl, kept });
+        ensure(is_valid && id > last && is_timed == (deadline > 0), "invalid lease")?;
+        leases.open.insert(id, Terms { ttl, kept, deadline });
     }
     Ok(leases)
 }
 
 fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), InvalidSnapshot> {
     let (mut last, mut changes) = (None::<Version>, Vec::new());
+    let is_timed = machine.time.now > 0;
     for _ in 0..number(input)? {
-        let version = read_version(input)?;
+        let version = read_version(input, if is_timed { ROW_BYTES_MAX } else { KEY_BYTES_MAX })?;
         let store = &mut machine.store;
         ensure(version.revision <= store.revision, "a change is after the latest revision")?;
         let is_change = version.revision > store.first;
@@ -125,7 +157,7 @@ fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), In
     last.map_or(Ok(()), |last| attach(&mut machine.leases, &last))?;
     // A stable sort keeps the changes of one revision in key order.
     changes.sort_by_key(|version| version.revision);
-    let is_valid = changes.into_iter().all(|version| machine.store.replay(version));
+    let is_valid = changes.into_iter().all(|version| machine.store.replay(version) || is_timed);
     ensure(is_valid, "a tombstone has no previous version")
 }
 
@@ -140,9 +172,9 @@ fn attach(leases: &mut Leases, last: &Version) -> Result<(), InvalidSnapshot> {
     Ok(())
 }
 
-fn read_version(input: &mut dyn Read) -> Result<Version, InvalidSnapshot> {
+fn read_version(input: &mut dyn Read, key_bytes_max: usize) -> Result<Version, InvalidSnapshot> {
     let (key_bytes, value_bytes) = (length(input)?, length(input)?);
-    let is_valid = (1..=KEY_BYTES_MAX).contains(&key_bytes) && value_bytes <= VALUE_BYTES_MAX;
+    let is_valid = (1..=key_bytes_max).contains(&key_bytes) && value_bytes <= VALUE_BYTES_MAX;
     ensure(is_valid, "invalid key or value length")?;
     let (revision, created) = (number(input)?, number(input)?);
     let (version, lease) = (number(input)?, number(input)?);

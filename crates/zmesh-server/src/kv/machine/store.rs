@@ -17,6 +17,7 @@ use bytes::Bytes;
 use super::super::command::{Failure, KeyRange, Limits, State};
 use super::history::{Event, History, Latest};
 use super::key::Key;
+use super::merge::{directed, merged};
 use super::version::{Numbers, Version};
 use crate::cow::Map;
 
@@ -51,6 +52,8 @@ pub(super) struct NewValue {
     pub(super) value: Bytes,
     /// The lease to attach, or 0 for none.
     pub(super) lease: u64,
+    /// Whether the key counts as created now, because its earlier value has expired.
+    pub(super) is_new: bool,
 }
 
 impl Store {
@@ -139,31 +142,45 @@ impl Store {
         self.live.range::<[u8]>(bounds(range)).map(|(_, latest)| &latest.version)
     }
 
-    /// The first (or last) key in a range that is either live or tombstoned.
-    pub(super) fn any_key(&self, range: &KeyRange, is_last: bool) -> Option<&[u8]> {
-        let mut live = self.live.range::<[u8]>(bounds(range)).map(|(key, _)| key.bytes());
-        let mut cleared = self.cleared.range::<[u8]>(bounds(range)).map(|(key, _)| key.bytes());
-        match is_last {
-            true => live.next_back().max(cleared.next_back()),
-            false => match (live.next(), cleared.next()) {
-                (Some(live), Some(cleared)) => Some(live.min(cleared)),
-                (live, cleared) => live.or(cleared),
-            },
-        }
+    /// The keys in a range with their versions at a [readable](Self::readable) revision. Keys that
+    /// exist only at another revision have `None`, so that the caller can bound its work.
+    pub(super) fn range_at<'a>(
+        &'a self,
+        range: &KeyRange,
+        revision: u64,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = (&'a [u8], Option<&'a Version>)> + use<'a> {
+        let at = move |(key, latest): &'a (Key, Latest)| {
+            (key.bytes(), self.events.at(latest, revision).filter(|it| !it.is_clear()))
+        };
+        let of = |map: &'a Map<Key, Latest>, is_wanted: bool| {
+            let rows = (is_wanted && !range.is_empty()).then(|| map.range::<[u8]>(bounds(range)));
+            directed(rows.into_iter().flatten(), is_reverse).map(at)
+        };
+        merged(of(&self.live, true), of(&self.cleared, revision < self.revision), is_reverse)
     }
 
     /// Commits one command's changes, which must be in key order with at most one per key. Passes
     /// each key's old and new version to `replaced`.
+    ///
+    /// The deletion of a key that does not exist is recorded only if the key `leaves_trace`. Such a
+    /// tombstone tells `WATCH` of a key that one command created and deleted.
     pub(super) fn commit(
         &mut self,
         revision: u64,
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
+        leaves_trace: impl Fn(&[u8]) -> bool,
         mut replaced: impl FnMut(Option<&Version>, &Version),
     ) {
         for (key, new) in changes {
             let event = match new {
                 Some(new) => Some(self.put(&key, |before| next(revision, &key, before, &new))),
-                None => self.clear(&key, |before| Version::cleared(before.key.clone(), revision)),
+                None => self
+                    .clear(&key, |before| Version::cleared(before.key.clone(), revision))
+                    .or_else(|| {
+                        leaves_trace(&key)
+                            .then(|| self.trace(Version::cleared(Key::new(&key), revision)))
+                    }),
             };
             let Some(event) = event else { continue };
             replaced(event.replaced(), &event.now);
@@ -198,6 +215,17 @@ impl Store {
         let event = latest.change(make(&latest.version), self.events.next());
         self.cleared.insert(key, latest);
         Some(event)
+    }
+
+    /// Stores a tombstone for a key that does not exist.
+    fn trace(&mut self, tombstone: Version) -> Event {
+        let number = self.events.next();
+        if let Some(latest) = self.cleared.get_mut(tombstone.key()) {
+            return latest.change(tombstone, number);
+        }
+        let (latest, event) = Latest::first(tombstone, number);
+        self.cleared.insert(latest.version.key.clone(), latest);
+        event
     }
 
     fn record(&mut self, event: Event) {
@@ -261,6 +289,11 @@ impl Store {
         added <= removed || after <= self.limits.bytes_max
     }
 
+    /// The size of the current versions.
+    pub(super) fn bytes(&self) -> u64 {
+        self.live_bytes
+    }
+
     pub(super) fn state(&self) -> State {
         State {
             revision: self.revision,
@@ -293,15 +326,16 @@ impl Store {
             true => self.clear(version.key(), |_| made),
             false => Some(self.put(version.key(), |_| made)),
         };
-        let is_done = event.is_some();
-        event.into_iter().for_each(|event| self.record(event));
-        is_done
+        let has_existed = event.is_some();
+        let event = event.unwrap_or_else(|| self.trace(version));
+        self.record(event);
+        has_existed
     }
 }
 
 /// Builds the version that follows `before`, or a key's first version.
 fn next(revision: u64, key: &[u8], before: Option<&Version>, new: &NewValue) -> Version {
-    let (key, created, version) = match before {
+    let (key, created, version) = match before.filter(|_| !new.is_new) {
         Some(before) => (before.key.clone(), before.created, before.version + 1),
         None => (Key::new(key), revision, 1),
     };

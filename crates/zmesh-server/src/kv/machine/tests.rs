@@ -10,16 +10,20 @@ use proptest::prelude::*;
 use super::*;
 use crate::kv::Error;
 use crate::kv::command::{
-    Condition, Entry, Event, KeyRange, Limits, Operation, Page, Position, Selection, Settled,
-    State, StepResult,
+    Condition, Entry, Event, EventQuery, KeyRange, Limits, Operation, Page, Position, Selection,
+    Settled, State, StepResult, Transaction,
 };
 use crate::replica::{AppliedCommands, AppliedLogError, image_bytes};
 use model::Model;
 use steps::{Step, range, step};
 
+mod capacity;
+mod expiry;
+mod keys;
 mod model;
 mod revision_jump;
 mod steps;
+mod timed;
 
 /// The store keeps its own history and never reads the Raft log.
 struct NoAppliedLog;

@@ -1,19 +1,25 @@
-//! Transactions: evaluated on a draft of the store, and committed as a whole.
+//! Transactions and edits: evaluated on a draft of the store, and committed as a whole.
+//!
+//! With a clock, they work on logical keys. Without one they work on rows, and so does a transaction
+//! that names a reserved row: it comes from a restore or mirror of an earlier release.
 //!
 //! Pure. Invariant: a failed transaction has changed nothing.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
+use super::super::command::edit::{Edit, Expiry, Step};
 use super::super::command::{
     Condition, Entry, Failure, Field, KeyRange, Operation, Page, Response, Selection, Settled,
-    StepResult, Transaction, Unmet, VALUE_BYTES_MAX,
+    StepResult, Unmet, VALUE_BYTES_MAX,
 };
-use super::fence;
+use super::capacity::Priority;
+use super::draft::Drafted;
+use super::keyspace::{Keyspace, Object};
 use super::leases::Leases;
-use super::store::{NewValue, Store};
-use super::version::cost;
+use super::view::{Found, View};
+use super::{fence, mirrors};
+use crate::kv::layout::{Row, header_row};
+use crate::kv::mirror::{is_note, is_of_system};
 
 /// Maximum keys that one operation deletes.
 const CLEARED_MAX: usize = 4_096;
@@ -21,97 +27,92 @@ const CLEARED_MAX: usize = 4_096;
 const RESULT_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
 /// A counter is a decimal number; the longest has a sign and 19 digits.
 const COUNTER_BYTES_MAX: usize = 20;
+/// The largest value with which a leased key or a mirror's checkpoint may use the reserve.
+const TRANSIENT_BYTES_MAX: usize = 4_096;
+/// The latest expiry. Redis replies hold it in a signed number.
+const EXPIRY_MAX: u64 = 1 << 62;
 
-/// The uncommitted changes of a transaction.
-pub(super) struct Draft<'a> {
-    store: &'a Store,
+/// A transaction in progress.
+pub(super) struct Transactor<'a> {
+    keys: Keyspace<'a>,
+    /// The state before the transaction.
+    before: View<'a>,
     leases: &'a Leases,
-    index: u64,
-    /// New values by key; `None` deletes the key.
-    changes: BTreeMap<Bytes, Option<NewValue>>,
+    revision: u64,
+    /// The keys that the operations have written or deleted.
+    named: Vec<Bytes>,
     /// The size of the results so far.
     result_bytes: usize,
 }
 
-/// The changes of a transaction, by key, and its results.
-pub(super) type Outcome = (BTreeMap<Bytes, Option<NewValue>>, Settled);
-
-/// Computes the changes and results of a transaction; its revision is set when it is committed.
-///
-/// # Errors
-///
-/// The failure response, if the transaction is rejected.
-pub(super) fn evaluate(
-    store: &Store,
-    leases: &Leases,
-    index: u64,
-    transaction: &Transaction,
-) -> Result<Outcome, Response> {
-    let unmet = check(store, &transaction.conditions)?;
-    let operations = if unmet.is_none() { &transaction.then } else { &transaction.otherwise };
-    let mut draft = Draft { store, leases, index, changes: BTreeMap::new(), result_bytes: 0 };
-    let mut results = Vec::with_capacity(operations.len());
-    for (number, operation) in operations.iter().enumerate() {
-        let result = draft.step(operation).map_err(|failure| failed(number, failure))?;
-        results.push(result);
+impl<'a> Transactor<'a> {
+    pub(super) fn new(
+        keys: Keyspace<'a>,
+        before: View<'a>,
+        leases: &'a Leases,
+        revision: u64,
+    ) -> Self {
+        Self { keys, before, leases, revision, named: Vec::new(), result_bytes: 0 }
     }
-    let last = operations.len().saturating_sub(1);
-    draft.check_quota().map_err(|failure| failed(last, failure))?;
-    Ok((draft.changes, Settled { revision: store.revision, unmet, results }))
-}
 
-fn failed(operation: usize, failure: Failure) -> Response {
-    let operation = u8::try_from(operation).unwrap_or(u8::MAX);
-    Response::Failed { operation, failure }
-}
-
-/// Returns the first failed condition, if any. A failed fence rejects the whole transaction.
-fn check(store: &Store, conditions: &[Condition]) -> Result<Option<Unmet>, Response> {
-    let mut unmet = None;
-    for (number, condition) in conditions.iter().enumerate() {
-        if holds(store, condition) {
-            continue;
+    /// Computes the changes and results; the revision is set when they are committed.
+    ///
+    /// # Errors
+    ///
+    /// The failure response, if the transaction is rejected.
+    pub(super) fn run(
+        mut self,
+        edit: &Edit,
+        has_marks: bool,
+    ) -> Result<(Drafted, Settled), Response> {
+        let unmet = check(self.before, &edit.conditions)?;
+        let steps = if unmet.is_none() { &edit.then } else { &edit.otherwise };
+        let mut results = Vec::with_capacity(steps.len());
+        for (number, step) in steps.iter().enumerate() {
+            results.push(self.step(number, step).map_err(|failure| failed(number, failure))?);
         }
-        if let Condition::Held { .. } = condition {
-            return Err(failed(number, Failure::Fenced));
+        let store = self.before.store;
+        let fits = match self.is_logical() {
+            true => self.keys.make_fit(0, steps.iter().map(priority).min().unwrap_or_default()),
+            false => self.keys.draft.fits_quota(),
+        };
+        if !fits {
+            let failure = Failure::Quota { bytes_max: store.limits.bytes_max };
+            return Err(failed(steps.len().saturating_sub(1), failure));
         }
-        let condition_number = u8::try_from(number).unwrap_or(u8::MAX);
-        let current = store.get(condition.key()).map_or(0, |version| version.revision);
-        unmet = unmet.or(Some(Unmet { condition: condition_number, current }));
+        if has_marks {
+            mirrors::check(store, self.named.iter()).map_err(|failure| failed(0, failure))?;
+        }
+        Ok((self.keys.draft.finish(), Settled { revision: store.revision, unmet, results }))
     }
-    Ok(unmet)
-}
 
-fn holds(store: &Store, condition: &Condition) -> bool {
-    let present = store.get(condition.key());
-    match condition {
-        Condition::Absent { .. } => present.is_none(),
-        Condition::Exists { .. } => present.is_some(),
-        Condition::Held { token, .. } => fence::is_held(present, *token),
-        Condition::Number { field, comparison, number, .. } => {
-            let found = present.map_or(0, |version| match field {
-                Field::Created => version.created,
-                Field::Lease => version.lease,
-                Field::Revision => version.revision,
-                Field::Version => version.version,
-            });
-            comparison.holds(found, *number)
-        }
-        Condition::Value { is_equal, value, .. } => {
-            present.is_some_and(|version| version.value() == value) == *is_equal
-        }
+    fn is_logical(&self) -> bool {
+        self.keys.draft.has_clock
     }
-}
 
-impl Draft<'_> {
-    fn step(&mut self, operation: &Operation) -> Result<StepResult, Failure> {
+    fn step(&mut self, number: usize, step: &Step) -> Result<StepResult, Failure> {
+        let is_found = match step {
+            Step::Operation(operation) => return self.operate(operation),
+            Step::Expire { key, expiry } => return Ok(StepResult::Got(self.expire(key, *expiry))),
+            Step::Stage { id, is_first, elements } => self.keys.stage(*id, *is_first, elements),
+            Step::Discard { id } => self.keys.unstage(*id),
+            Step::Publish { key, shape, id } => self.keys.publish(key, *shape, *id),
+            Step::Patch { key, shape, elements, trims } => {
+                self.keys.patch(key, *shape, elements, trims)
+            }
+        };
+        self.named.extend(step.key().cloned());
+        is_found
+            .then_some(StepResult::Got(None))
+            .ok_or(Failure::NoCollection { step: number as u64 })
+    }
+
+    fn operate(&mut self, operation: &Operation) -> Result<StepResult, Failure> {
         Ok(match operation {
             Operation::Add { key, delta } => self.add(key, *delta)?,
             Operation::Clear { key, wants_previous } => {
-                let was_there = self.has(key);
                 let previous = self.previous(key, *wants_previous)?;
-                self.put(key, None);
-                StepResult::Cleared { was_there, previous }
+                StepResult::Cleared { was_there: self.clear(key), previous }
             }
             Operation::ClearRange { range } => self.clear_range(range),
             Operation::Get { key } => StepResult::Got(self.previous(key, true)?),
@@ -120,52 +121,89 @@ impl Draft<'_> {
                 let previous = self.previous(key, *wants_previous)?;
                 let lease = lease.unwrap_or(0);
                 if lease != 0 {
-                    // Count every changed key as newly attached: slightly strict, but cheap.
-                    self.leases.check(lease, self.changes.len() + 1)?;
+                    // Count every changed row as newly attached: slightly strict, but cheap.
+                    self.leases.check(lease, self.keys.draft.changes.len() + 1)?;
                 }
-                self.put(key, Some(NewValue { value: value.clone(), lease }));
+                self.named.push(key.clone());
+                match self.is_logical() {
+                    true => self.keys.set_leased(key, value.clone(), lease),
+                    false => self.keys.draft.put_leased(key.clone(), value.clone(), lease),
+                }
                 StepResult::Set { previous }
             }
         })
     }
 
+    fn expire(&mut self, key: &Bytes, expiry: Expiry) -> Option<Entry> {
+        self.named.push(key.clone());
+        let entry = self.entry(key, false)?;
+        let expiry = match expiry {
+            Expiry::Never => None,
+            Expiry::After(ttl) => Some(self.keys.now.saturating_add(Expiry::millis(ttl))),
+            Expiry::At(time) => Some(self.keys.moment.time.to_log(time)),
+        };
+        let object = self.keys.find(key)?;
+        if expiry.is_some() || object.expiry.is_some() {
+            self.keys.expire(object, expiry.map(|expiry| expiry.min(EXPIRY_MAX)));
+        }
+        Some(entry)
+    }
+
     fn add(&mut self, key: &Bytes, delta: i64) -> Result<StepResult, Failure> {
-        let present = self.entry(key);
-        let (number, lease) = match &present {
+        let (number, lease) = match self.entry(key, true) {
             None => (0, 0),
             Some(entry) => (counter(&entry.value)?, entry.lease.unwrap_or(0)),
         };
         let sum = number.checked_add(delta).ok_or(Failure::NotNumber)?;
-        self.put(key, Some(NewValue { value: sum.to_string().into(), lease }));
+        self.named.push(key.clone());
+        self.keys.draft.put_leased(key.clone(), sum.to_string().into(), lease);
         Ok(StepResult::Added(sum))
     }
 
-    fn clear_range(&mut self, range: &KeyRange) -> StepResult {
-        let keys = self.keys(range);
-        let (cleared, has_more) = (keys.len().min(CLEARED_MAX), keys.len() > CLEARED_MAX);
-        for key in keys.into_iter().take(CLEARED_MAX) {
-            self.put(&key, None);
+    /// Deletes a key. Returns whether it existed.
+    fn clear(&mut self, key: &Bytes) -> bool {
+        self.named.push(key.clone());
+        if self.is_logical() {
+            return self.keys.delete(key);
         }
-        let cleared = u32::try_from(cleared).unwrap_or(u32::MAX);
-        StepResult::ClearedRange { cleared, has_more }
+        let was_there = self.keys.draft.has(key);
+        self.keys.draft.change(key.clone(), None);
+        was_there
     }
 
-    /// The existing keys in a range, in order. Reads at most [`CLEARED_MAX`] + 1 keys from the
-    /// store, which is enough to detect that more remain.
-    fn keys(&self, range: &KeyRange) -> Vec<Bytes> {
-        let untouched = self.store.range(range).map(|version| version.key());
-        let untouched = untouched.filter(|key| !self.changes.contains_key(*key));
-        let untouched = untouched.take(CLEARED_MAX + 1).map(Bytes::copy_from_slice);
-        let mut keys: Vec<Bytes> = untouched.collect();
-        let touched = self.changes.iter().filter(|(key, new)| new.is_some() && range.contains(key));
-        keys.extend(touched.map(|(key, _)| key.clone()));
+    fn clear_range(&mut self, range: &KeyRange) -> StepResult {
+        // One more than the maximum is enough to detect that keys remain.
+        let mut keys = self.changed(range);
+        let untouched = self.before.range(range, false).filter_map(|(_, found)| Some(found?.key));
+        let untouched =
+            untouched.filter(|key| keys.binary_search_by(|it| it[..].cmp(key)).is_err());
+        let untouched: Vec<_> =
+            untouched.take(CLEARED_MAX + 1).map(Bytes::copy_from_slice).collect();
+        keys.retain(|key| self.find(key).is_some());
+        keys.extend(untouched);
         keys.sort_unstable();
+        let (cleared, has_more) = (keys.len().min(CLEARED_MAX), keys.len() > CLEARED_MAX);
+        for key in &keys[..cleared] {
+            self.clear(key);
+        }
+        StepResult::ClearedRange { cleared: u32::try_from(cleared).unwrap_or(u32::MAX), has_more }
+    }
+
+    /// The keys in a range that the transaction has changed so far, in order.
+    fn changed(&self, range: &KeyRange) -> Vec<Bytes> {
+        let keys = self.keys.draft.changes.keys().filter_map(|row| match self.is_logical() {
+            true => Row::of(row).key().map(|key| row.slice_ref(key)),
+            false => Some(row.clone()),
+        });
+        let mut keys: Vec<Bytes> = keys.filter(|key| range.contains(key)).collect();
+        keys.sort_unstable();
+        keys.dedup();
         keys
     }
 
     /// Reads a page that includes the transaction's changes so far.
     fn list(&mut self, selection: &Selection) -> Result<Page, Failure> {
-        let mut page = self.store.page(selection)?;
+        let (mut page, _) = self.before.page(selection);
         let seen = match (&page.next, selection.is_reverse) {
             (None, _) => selection.range.clone(),
             (Some(next), true) => {
@@ -173,18 +211,14 @@ impl Draft<'_> {
             }
             (Some(next), false) => KeyRange::between(selection.range.start.clone(), next.clone()),
         };
-        for key in self.changes.keys().filter(|key| seen.contains(key)) {
-            let was_there = self.store.get(key).is_some();
-            let now = self.entry(key);
+        for key in self.changed(&seen) {
+            let was_there = self.before.get(&key).is_some();
+            let now = self.entry(&key, !selection.keys_only);
             page.matched = page.matched + u64::from(now.is_some()) - u64::from(was_there);
-            if selection.count_only {
-                continue;
+            if !selection.count_only {
+                page.entries.retain(|entry| entry.key != key);
+                page.entries.extend(now);
             }
-            page.entries.retain(|entry| entry.key != *key);
-            page.entries.extend(now.map(|entry| match selection.keys_only {
-                true => Entry { value: Bytes::new(), ..entry },
-                false => entry,
-            }));
         }
         page.entries.sort_by(|left, right| match selection.is_reverse {
             true => right.key.cmp(&left.key),
@@ -196,7 +230,7 @@ impl Draft<'_> {
     }
 
     fn previous(&mut self, key: &Bytes, is_wanted: bool) -> Result<Option<Entry>, Failure> {
-        let previous = if is_wanted { self.entry(key) } else { None };
+        let previous = if is_wanted { self.entry(key, true) } else { None };
         self.count(previous.as_ref().map_or(0, |entry| entry.value.len()))?;
         Ok(previous)
     }
@@ -206,41 +240,102 @@ impl Draft<'_> {
         if self.result_bytes > RESULT_BYTES_MAX { Err(Failure::ResultsTooLarge) } else { Ok(()) }
     }
 
-    fn put(&mut self, key: &Bytes, new: Option<NewValue>) {
-        self.changes.insert(key.clone(), new);
-    }
-
-    fn has(&self, key: &Bytes) -> bool {
-        self.changes.get(key).map_or_else(|| self.store.get(key).is_some(), Option::is_some)
+    fn find(&mut self, key: &Bytes) -> Option<Object> {
+        match self.is_logical() {
+            true => self.keys.find(key),
+            false => self.keys.draft.has(key).then(|| Object::string(key)),
+        }
     }
 
     /// The key's entry as it would be after committing the changes so far.
-    fn entry(&self, key: &Bytes) -> Option<Entry> {
-        let present = self.store.get(key);
-        let Some(changed) = self.changes.get(key) else {
-            return present.map(|version| version.entry());
+    fn entry(&mut self, key: &Bytes, wants_value: bool) -> Option<Entry> {
+        let object = self.find(key)?;
+        let row = if object.is_collection() { header_row(key) } else { key.clone() };
+        let (draft, stored) = (&self.keys.draft, self.before.store.get(&row));
+        let value = match object.is_collection() {
+            _ if !wants_value => Bytes::new(),
+            true => object.kind.describe(object.length as u64),
+            false => Bytes::copy_from_slice(draft.get(&row)?),
         };
-        let NewValue { value, lease } = changed.as_ref()?;
-        let (created, version) = present.map_or((self.index, 0), |it| (it.created, it.version));
+        let Some(new) = draft.changes.get(&row).and_then(Option::as_ref) else {
+            return Some(Entry {
+                key: key.clone(),
+                value,
+                ..Found::plain(stored?).entry_without_value()
+            });
+        };
+        let stored = stored.filter(|_| !new.is_new);
+        let (created, version) = stored.map_or((self.revision, 0), |it| (it.created, it.version));
+        let lease = Some(new.lease).filter(|lease| *lease != 0);
         Some(Entry {
             key: key.clone(),
-            value: value.clone(),
-            revision: self.index,
+            value,
+            revision: self.revision,
             created,
             version: version + 1,
-            lease: Some(*lease).filter(|lease| *lease != 0),
+            lease,
         })
     }
+}
 
-    fn check_quota(&self) -> Result<(), Failure> {
-        let (mut added, mut removed) = (0, 0);
-        for (key, new) in &self.changes {
-            removed += self.store.get(key).map_or(0, |version| version.cost());
-            added += new.as_ref().map_or(0, |new| cost(key.len(), new.value.len()));
+/// How much of the reserve a step may use. Steps that take no space do not restrict the others.
+fn priority(step: &Step) -> Priority {
+    match step {
+        Step::Operation(Operation::Set { key, value, lease, .. }) => match is_note(key) {
+            false if is_of_system(key) => Priority::Lock,
+            is_note if (is_note || lease.is_some()) && value.len() <= TRANSIENT_BYTES_MAX => {
+                Priority::Transient
+            }
+            _ => Priority::Ordinary,
+        },
+        Step::Expire { .. } => Priority::Transient,
+        Step::Operation(Operation::Add { .. }) | Step::Patch { .. } | Step::Stage { .. } => {
+            Priority::Ordinary
         }
-        match self.store.fits_quota(added, removed) {
-            true => Ok(()),
-            false => Err(Failure::Quota { bytes_max: self.store.limits.bytes_max }),
+        Step::Operation(_) | Step::Discard { .. } | Step::Publish { .. } => Priority::Lock,
+    }
+}
+
+fn failed(operation: usize, failure: Failure) -> Response {
+    let operation = u8::try_from(operation).unwrap_or(u8::MAX);
+    Response::Failed { operation, failure }
+}
+
+/// Returns the first failed condition, if any. A failed fence rejects the whole transaction.
+fn check(view: View<'_>, conditions: &[Condition]) -> Result<Option<Unmet>, Response> {
+    let mut unmet = None;
+    for (number, condition) in conditions.iter().enumerate() {
+        let present = view.get(condition.key());
+        if holds(present, condition) {
+            continue;
+        }
+        if let Condition::Held { .. } = condition {
+            return Err(failed(number, Failure::Fenced));
+        }
+        let condition_number = u8::try_from(number).unwrap_or(u8::MAX);
+        let current = present.map_or(0, |found| found.row.revision);
+        unmet = unmet.or(Some(Unmet { condition: condition_number, current }));
+    }
+    Ok(unmet)
+}
+
+fn holds(present: Option<Found<'_>>, condition: &Condition) -> bool {
+    let row = present.map(|found| found.row);
+    match condition {
+        Condition::Absent { .. } => row.is_none(),
+        Condition::Exists { .. } => row.is_some(),
+        Condition::Held { token, .. } => fence::is_held(row, *token),
+        Condition::Number { field, comparison, number, .. } => {
+            let found = row.map_or(0, |version| match field {
+                Field::Created => version.created,
+                Field::Lease => version.lease,
+                Field::Revision => version.revision,
+                Field::Version => version.version,
+            });
+            comparison.holds(found, *number)
+        }
+        Condition::Value { is_equal, value, .. } => {
+            (present.and_then(|found| found.value()) == Some(&value[..])) == *is_equal
         }
     }
 }

@@ -5,10 +5,8 @@
 use std::hint::black_box;
 use std::ops::Deref;
 
-use bytes::Bytes;
 use triomphe::ThinArc;
 
-use super::super::command::Entry;
 use super::key::Key;
 
 /// The bytes charged per version in addition to its key and value; roughly its memory overhead.
@@ -68,21 +66,6 @@ impl Version {
     /// The size charged against the store's limits.
     pub(super) fn cost(&self) -> u64 {
         cost(self.key().len(), self.value().len())
-    }
-
-    pub(super) fn entry(&self) -> Entry {
-        Entry { value: Bytes::copy_from_slice(self.value()), ..self.entry_without_value() }
-    }
-
-    pub(super) fn entry_without_value(&self) -> Entry {
-        Entry {
-            key: Bytes::copy_from_slice(self.key()),
-            value: Bytes::new(),
-            revision: self.revision,
-            created: self.created,
-            version: self.version,
-            lease: Some(self.lease).filter(|lease| *lease != 0),
-        }
     }
 }
 

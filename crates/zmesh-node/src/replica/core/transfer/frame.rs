@@ -1,4 +1,5 @@
-//! The wire format of the frames in which replicas transfer snapshots and compare state hashes.
+//! The wire format of the frames in which replicas transfer snapshots, and compare their state
+//! hashes and clocks.
 //!
 //! Numbers are little endian. The first byte distinguishes these frames from consensus frames.
 //!
@@ -10,6 +11,8 @@
 //!        4 end   flags u8: 1 the snapshot has arrived, 2 its file is damaged
 //!        5 hash  of the state after that entry u64 | bytes hashed u64
 //!        6 hash  the same | format of the state u32, unless it is 0
+//!        7 probe the sender's monotonic time in ms u64, of feature level 4
+//!        8 clock that time u64 | the sender's wall clock in ms u64
 //! ```
 //!
 //! Pure. Decoding never panics and copies nothing.
@@ -40,6 +43,8 @@ pub(in crate::replica) struct Frame {
 pub(in crate::replica) enum Content {
     /// Requests the chunk at `offset`.
     Ask { offset: u64, bytes: u32 },
+    /// The response to a probe, with the wall clock in milliseconds since the Unix epoch.
+    Clock { probed: u64, wall: u64 },
     /// Ends the transfer. Either side may send it.
     End { arrived: bool, damaged: bool },
     /// The hash of the sender's state after the entry at the frame's `point`.
@@ -48,6 +53,8 @@ pub(in crate::replica) enum Content {
     Hold,
     /// The chunk at `offset`.
     Part { offset: u64, data: Bytes },
+    /// Asks for the recipient's wall clock.
+    Probe { sent: u64 },
 }
 
 impl Frame {
@@ -59,7 +66,12 @@ impl Frame {
     pub(in crate::replica) fn encode(&self) -> Bytes {
         let data = match &self.content {
             Content::Part { data, .. } => data.len(),
-            Content::Ask { .. } | Content::End { .. } | Content::Hash { .. } | Content::Hold => 0,
+            Content::Ask { .. }
+            | Content::End { .. }
+            | Content::Hash { .. }
+            | Content::Hold
+            | Content::Clock { .. }
+            | Content::Probe { .. } => 0,
         };
         let mut out = BytesMut::with_capacity(HEADER_BYTES + 12 + data);
         out.put_u8(VERSION);
@@ -70,6 +82,8 @@ impl Frame {
             Content::End { .. } => 4,
             Content::Hash { format: 0, .. } => 5,
             Content::Hash { .. } => 6,
+            Content::Probe { .. } => 7,
+            Content::Clock { .. } => 8,
         });
         out.put_u16_le(0);
         out.put_slice(self.cluster.as_bytes());
@@ -91,7 +105,12 @@ impl Frame {
                     out.put_u32_le(*format);
                 }
             }
+            Content::Clock { probed, wall } => {
+                out.put_u64_le(*probed);
+                out.put_u64_le(*wall);
+            }
             Content::Hold => {}
+            Content::Probe { sent } => out.put_u64_le(*sent),
             Content::Part { offset, data } => {
                 out.put_u64_le(*offset);
                 out.put_u32_le(crc32c::crc32c(data));
@@ -144,6 +163,8 @@ impl Frame {
                 let format = if kind == 6 { input.try_get_u32_le()? } else { 0 };
                 Content::Hash { hash, bytes, format }
             }
+            7 => Content::Probe { sent: input.try_get_u64_le()? },
+            8 => Content::Clock { probed: input.try_get_u64_le()?, wall: input.try_get_u64_le()? },
             kind => return Err(WireError::UnknownKind { kind }),
         };
         match input.remaining() {

@@ -22,7 +22,8 @@ const OUTCOME: u8 = 11;
 /// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Batch {
-    /// Milliseconds since the Unix epoch.
+    /// The port's wall clock, in milliseconds since the Unix epoch. A store that has its own clock
+    /// ignores it.
     pub now: u64,
     pub seed: u64,
     pub is_resp3: bool,

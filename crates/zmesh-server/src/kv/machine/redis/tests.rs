@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::kv::{Command, KeyRange, KvMachine, Limits};
-use crate::replica::{Effects, Machine, image_bytes};
+use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
 
 #[derive(Default)]
 struct World {
@@ -31,6 +31,13 @@ impl World {
         self.machine.apply(self.index, command, &mut Effects::at_level(LEVEL))
     }
 
+    /// Starts or advances the store's clock, and runs the timers.
+    fn tick(&mut self) {
+        self.index += 1;
+        self.machine.advance(Stamp { time: self.now, step: None }, &mut Effects::default());
+        self.machine.tick(self.index, &mut Effects::default());
+    }
+
     fn outcome(&mut self, batch: &Batch) -> Outcome {
         Outcome::decode(self.apply(&batch.encode())).unwrap()
     }
@@ -41,7 +48,7 @@ impl World {
     }
 
     fn query(&self, text: &str) -> End {
-        Outcome::decode(self.machine.run_batch(&self.batch(text).encode(), false).1).unwrap().end
+        Outcome::decode(self.machine.query(&self.batch(text).encode(), &NoAppliedLog)).unwrap().end
     }
 }
 
@@ -132,10 +139,13 @@ proptest! {
 
     /// A panic would crash every replica, and again on every restart.
     #[test]
-    fn any_commands_on_any_keys_leave_a_sound_store(seed: u64, is_damaged: bool) {
+    fn any_commands_on_any_keys_leave_a_sound_store(seed: u64, is_damaged: bool, has_clock: bool) {
         let (mut world, mut rng) = (World::default(), fastrand::Rng::with_seed(seed));
         for _ in 0..10 {
             world.now += 3;
+            if has_clock {
+                world.tick();
+            }
             world.run(EVERY_TYPE);
             let victim = rng.choice(world.machine.store.range(&KeyRange::all()).collect::<Vec<_>>());
             if let Some(victim) = victim.filter(|_| is_damaged) {
@@ -147,8 +157,11 @@ proptest! {
         }
         let mut restored = KvMachine::new();
         restored.restore(&mut &image_bytes(world.machine.snapshot())[..]).unwrap();
-        prop_assert!(restored == world.machine && restored.inner_keys == world.machine.inner_keys);
+        prop_assert!(restored == world.machine);
         world.run("flushall; _sweep");
+        if has_clock {
+            world.tick();
+        }
         prop_assert!(is_damaged || world.machine.is_empty(), "keys remain after the flush");
     }
 }

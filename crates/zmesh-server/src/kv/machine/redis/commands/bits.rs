@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use super::super::args::{Args, parsed};
-use super::super::keyspace::Db;
+use super::super::db::Db;
 use super::super::reply::{Answer, Error, Reply, require};
 use super::command::{Command, read, write};
 use super::strings::part;

@@ -3,8 +3,9 @@
 //! Pure.
 
 use super::super::args::Args;
-use super::super::keyspace::Db;
+use super::super::db::Db;
 use super::super::reply::Answer;
+use crate::kv::machine::capacity::Priority;
 
 type Run = fn(&mut Db<'_>, &mut Args<'_>) -> Answer;
 
@@ -16,13 +17,31 @@ pub struct Command {
     pub arity: i8,
     /// Whether the command writes. Other commands are tried as a query first.
     pub is_write: bool,
+    /// Whether the command deletes data, and so has no work budget.
+    pub(in crate::kv::machine) shrinks: bool,
+    pub(in crate::kv::machine) priority: Priority,
     pub(crate) run: Run,
 }
 
 pub(super) const fn read(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { name, arity, is_write: false, run }
+    Command { name, arity, is_write: false, shrinks: false, priority: Priority::Ordinary, run }
 }
 
 pub(super) const fn write(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { name, arity, is_write: true, run }
+    Command { is_write: true, ..read(name, arity, run) }
+}
+
+/// A write that deletes data.
+pub(super) const fn shrink(name: &'static str, arity: i8, run: Run) -> Command {
+    Command { shrinks: true, ..consume(name, arity, run) }
+}
+
+/// A write by which a consumer drains a queue.
+pub(super) const fn consume(name: &'static str, arity: i8, run: Run) -> Command {
+    Command { priority: Priority::Consumer, ..write(name, arity, run) }
+}
+
+/// A write that takes a lock or sets an expiry.
+pub(super) const fn transient(name: &'static str, arity: i8, run: Run) -> Command {
+    Command { priority: Priority::Transient, ..write(name, arity, run) }
 }

@@ -5,15 +5,15 @@
 use std::collections::BTreeSet;
 
 use super::super::args::Args;
-use super::super::keyspace::Db;
+use super::super::db::Db;
 use super::super::reply::{Answer, Reply, require, shown};
-use super::command::{Command, read, write};
+use super::command::{Command, read, transient, write};
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("expire", -3, |db, args| expire(db, args, "EX")),
-    write("pexpire", -3, |db, args| expire(db, args, "PX")),
-    write("expireat", -3, |db, args| expire(db, args, "EXAT")),
-    write("pexpireat", -3, |db, args| expire(db, args, "PXAT")),
+    transient("expire", -3, |db, args| expire(db, args, "EX")),
+    transient("pexpire", -3, |db, args| expire(db, args, "PX")),
+    transient("expireat", -3, |db, args| expire(db, args, "EXAT")),
+    transient("pexpireat", -3, |db, args| expire(db, args, "PXAT")),
     write("persist", 2, persist),
     read("ttl", 2, |db, args| time(db, args, "EX")),
     read("pttl", 2, |db, args| time(db, args, "PX")),
@@ -27,10 +27,11 @@ pub(super) const FORMS: &[&str] = &["EX", "PX", "EXAT", "PXAT"];
 
 /// The unit and origin of an expiry format, in milliseconds.
 fn scale(db: &Db<'_>, form: &str) -> (u32, u64) {
-    (if form.starts_with('E') { 1_000 } else { 1 }, if form.ends_with("AT") { 0 } else { db.now })
+    let origin = if form.ends_with("AT") { db.moment.time.to_log(0) } else { db.now };
+    (if form.starts_with('E') { 1_000 } else { 1 }, origin)
 }
 
-/// Parses a time in the expiry format `form` and converts it to milliseconds since the Unix epoch.
+/// Parses a time in the expiry format `form` and converts it to log time.
 /// Rejects a time below `least`.
 pub(super) fn parse_expiry(
     db: &Db<'_>,
@@ -80,8 +81,8 @@ fn time(db: &mut Db<'_>, args: &mut Args<'_>, form: &str) -> Answer {
     Ok(match db.find(args.word()?).map(|object| object.expiry) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),
-        Some(Some(expiry)) => {
-            ((expiry - start).saturating_add((unit / 2).into()) / u64::from(unit)).into()
-        }
+        Some(Some(expiry)) => (expiry.saturating_sub(start).saturating_add((unit / 2).into())
+            / u64::from(unit))
+        .into(),
     })
 }

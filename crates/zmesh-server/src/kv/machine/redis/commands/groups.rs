@@ -14,19 +14,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::super::args::Args;
-use super::super::keyspace::Db;
+use super::super::db::Db;
 use super::super::reply::{Answer, Error, OK, Reply, require, shown};
-use super::command::{Command, read, write};
+use super::command::{Command, consume, read, shrink};
 use super::stream_id::{Id, Reading, numbers, packed};
 use super::streams::{Stream, found_or_wait};
 use crate::kv::command::KeyRange;
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("xgroup", -2, manage),
-    write("xreadgroup", -7, deliver),
-    write("xack", -4, acknowledge),
-    write("xclaim", -6, claim),
-    write("xautoclaim", -6, claim_idle),
+    shrink("xgroup", -2, manage),
+    consume("xreadgroup", -7, deliver),
+    shrink("xack", -4, acknowledge),
+    consume("xclaim", -6, claim),
+    consume("xautoclaim", -6, claim_idle),
     read("xpending", -3, pending),
     read("xinfo", -2, info),
 ];
@@ -82,7 +82,8 @@ impl Group {
     fn touch(&self, db: &mut Db<'_>, consumer: &[u8], is_active: bool) {
         let key = self.element(b'c', consumer);
         let [_, active] = numbers(db.draft.get(&key).unwrap_or_default());
-        db.draft.put(key, packed(&[db.now, if is_active { db.now } else { active }], &[]));
+        let times = packed(&[db.now, if is_active { db.now } else { active }], &[]);
+        db.draft.put(key, times);
     }
 
     fn consumers<'a, 'd>(

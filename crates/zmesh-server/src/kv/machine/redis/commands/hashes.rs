@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::super::args::{Args, float, integer};
-use super::super::keyspace::{Db, Kind, Object};
+use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, OK, Reply, require};
-use super::command::{Command, read, write};
+use super::command::{Command, read, shrink, write};
 use super::{members, strings};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[
     write("hsetnx", 4, |db, args| {
         if field(db, &mut args.clone())?.is_none() { set(db, args) } else { Ok(false.into()) }
     }),
-    write("hdel", -3, delete),
+    shrink("hdel", -3, delete),
     write("hgetdel", -5, get_and_delete),
     write("hincrby", 4, add),
     write("hincrbyfloat", 4, add_float),

@@ -6,17 +6,17 @@ use bytes::Bytes;
 
 use super::super::args::Args;
 use super::super::batch::End;
+use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
-use super::super::keyspace::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require};
-use super::command::{Command, read, write};
+use super::command::{Command, read, shrink, write};
 use super::members::Scan;
 use crate::kv::command::KeyRange;
 use crate::kv::machine::version::cost;
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("del", -2, delete),
-    write("unlink", -2, delete),
+    shrink("del", -2, delete),
+    shrink("unlink", -2, delete),
     read("exists", -2, exists),
     read("touch", -2, exists),
     read("type", 2, |db, args| {

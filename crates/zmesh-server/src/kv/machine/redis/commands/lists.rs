@@ -7,9 +7,9 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::super::args::{Args, positions};
-use super::super::keyspace::{Db, Kind, Object};
+use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require};
-use super::command::{Command, read, write};
+use super::command::{Command, consume, read, shrink, write};
 use super::pops::Pop;
 use crate::kv::command::KeyRange;
 use Side::{Left, Right};
@@ -19,20 +19,20 @@ pub(super) const COMMANDS: &[Command] = &[
     write("rpush", -3, |db, args| push(db, args, Right, true)),
     write("lpushx", -3, |db, args| push(db, args, Left, false)),
     write("rpushx", -3, |db, args| push(db, args, Right, false)),
-    write("lpop", -2, |db, args| pop(db, args, Left)),
-    write("rpop", -2, |db, args| pop(db, args, Right)),
+    shrink("lpop", -2, |db, args| pop(db, args, Left)),
+    shrink("rpop", -2, |db, args| pop(db, args, Right)),
     write("blpop", -3, |db, args| pop_any(db, &Pop::one(args, false)?, only)),
     write("brpop", -3, |db, args| pop_any(db, &Pop::one(args, true)?, only)),
     write("lmpop", -4, |db, args| pop_any(db, &Pop::many(args, false, SIDES)?, Reply::array)),
     write("blmpop", -5, |db, args| pop_any(db, &Pop::many(args, true, SIDES)?, Reply::array)),
-    write("lmove", 5, move_element),
-    write("blmove", 6, move_element),
-    write("rpoplpush", 3, move_element),
-    write("brpoplpush", 4, move_element),
+    consume("lmove", 5, move_element),
+    consume("blmove", 6, move_element),
+    consume("rpoplpush", 3, move_element),
+    consume("brpoplpush", 4, move_element),
     write("lset", 4, set),
     write("linsert", 5, insert),
-    write("lrem", 4, remove),
-    write("ltrim", 4, trim),
+    shrink("lrem", 4, remove),
+    shrink("ltrim", 4, trim),
     read("llen", 2, |db, args| Ok(open(db, args)?.length.into())),
     read("lindex", 3, get),
     read("lrange", 4, range),
@@ -240,10 +240,25 @@ fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         return Ok(OK);
     }
     for (side, count) in [(Left, kept.start), (Right, list.length - kept.end)] {
-        take(db, &mut list, side, count);
+        drop_elements(db, &mut list, side, count);
     }
     db.save(&list);
     Ok(OK)
+}
+
+/// Like [`take`], without reading the elements.
+fn drop_elements(db: &mut Db<'_>, list: &mut Object, side: Side, count: usize) {
+    if !db.trims(count) {
+        take(db, list, side, count);
+        return;
+    }
+    let start = if side == Left { 0 } else { list.length - count };
+    let [first, last] =
+        [start, start + count - 1].map(|at| [&b"l"[..], &number(list, at)].concat());
+    db.trim(list, [&first, &last], count);
+    if side == Left {
+        list.head = list.head.wrapping_add(count as u64);
+    }
 }
 
 fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {

@@ -8,18 +8,18 @@
 use bytes::Bytes;
 
 use super::super::args::Args;
-use super::super::keyspace::Db;
+use super::super::db::Db;
 use super::super::reply::{Answer, Error, Reply};
-use super::command::{Command, write};
+use super::command::{Command, transient, write};
 use super::expiry::parse_expiry;
 
 pub(super) const COMMANDS: &[Command] = &[
     write("delifeq", 3, |db, args| release(db, args.words(1)?, args.word()?)),
-    write("_lock.acquire", -5, acquire),
+    transient("_lock.acquire", -5, acquire),
     write("_lock.release", -4, |db, args| release(db, args.keys()?, args.word()?)),
     write("_lock.release-or-gone", -4, release_or_gone),
-    write("_lock.renew", -5, renew),
-    write("_lock.extend", -5, extend),
+    transient("_lock.renew", -5, renew),
+    transient("_lock.extend", -5, extend),
 ];
 
 /// Acquires all of the locks or none.

@@ -10,11 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::super::args::{Args, parsed};
-use super::super::draft::STEP;
+use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
-use super::super::keyspace::{Db, Kind, Object, mixed};
 use super::super::reply::{Answer, Reply, require};
 use crate::kv::command::{KeyRange, VALUE_BYTES_MAX};
+use crate::kv::layout::member_part;
+use crate::kv::machine::draft::STEP;
 
 /// The largest collection that a scan returns in one step, and for which random selection is always
 /// uniform.
@@ -23,7 +24,7 @@ const FEW: usize = 512;
 const SCANNED_MAX: usize = 10_000;
 
 fn element(object: &Object, member: &[u8]) -> Bytes {
-    object.element(&[b"m", &mixed(crc32c::crc32c(member).into()).to_be_bytes()[..4], member])
+    object.element(&[&member_part(member)])
 }
 
 pub(super) fn get<'a>(db: &'a Db<'_>, object: &Object, member: &[u8]) -> Option<&'a [u8]> {

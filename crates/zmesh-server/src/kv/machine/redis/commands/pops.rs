@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::super::args::Args;
-use super::super::keyspace::{Db, Kind, Object};
+use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error};
 
 /// The arguments of a multi-key pop.

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use super::super::args::{float, integer, positions};
-use super::super::keyspace::{Db, Object};
+use super::super::db::{Db, Object};
 use super::super::reply::Answer;
 use super::members;
 use crate::kv::command::KeyRange;
@@ -129,6 +129,20 @@ impl Selection {
             found.reverse();
         }
         found
+    }
+
+    /// Deletes the selected members with a trim, if there are enough of them for one. Returns their
+    /// number.
+    pub(super) fn trim(&self, db: &mut Db<'_>, set: &mut Object) -> Option<usize> {
+        if !db.trims(set.length) {
+            return None;
+        }
+        let all = db.elements(set.element(&[b"s"]), &self.range, self.is_reverse);
+        let mut found = all.skip(self.skip).take(self.count).map(|(entry, _)| entry);
+        let first = found.next()?;
+        let (count, last) = (2..).zip(found).last()?;
+        let [low, high] = [first.min(last), first.max(last)].map(|it| [b"s", it].concat());
+        db.trims(count).then(|| db.trim(set, [&low, &high], count)).map(|()| count)
     }
 }
 

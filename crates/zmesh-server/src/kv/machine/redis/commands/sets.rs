@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::super::args::Args;
-use super::super::keyspace::{Db, Kind, Object};
+use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Reply};
-use super::command::{Command, read, write};
+use super::command::{Command, read, shrink, write};
 use super::members;
 use Combination::{Difference, Intersection, Union};
 
@@ -18,11 +18,11 @@ pub(super) const COMMANDS: &[Command] = &[
     write("sadd", -3, |db, args| {
         open(db, args).map(|set| members::change_each(db, set, args.rest(), add))
     }),
-    write("srem", -3, |db, args| {
+    shrink("srem", -3, |db, args| {
         open(db, args).map(|set| members::change_each(db, set, args.rest(), members::remove))
     }),
     write("smove", 4, move_member),
-    write("spop", -2, pop),
+    shrink("spop", -2, pop),
     read("scard", 2, |db, args| Ok(open(db, args)?.length.into())),
     read("sismember", 3, |db, args| Ok(has_each(db, args)?.pop().into())),
     read("smismember", -3, |db, args| has_each(db, args).map(Reply::array)),

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::super::args::{Args, float};
-use super::super::keyspace::{Db, Kind, Object};
+use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, Reply, double, require};
-use super::command::{Command, read, write};
+use super::command::{Command, read, shrink, write};
 use super::members;
 use super::pops::Pop;
 use super::scores::{self, By, Selection};
@@ -19,14 +19,14 @@ use super::sets::limited;
 pub(super) const COMMANDS: &[Command] = &[
     write("zadd", -4, |db, args| add(db, args, &[])),
     write("zincrby", 4, |db, args| add(db, args, &["INCR"])),
-    write("zrem", -3, |db, args| {
+    shrink("zrem", -3, |db, args| {
         open(db, args).map(|set| members::change_each(db, set, args.rest(), scores::remove))
     }),
-    write("zremrangebyrank", 4, |db, args| remove_range(db, args, By::Rank)),
-    write("zremrangebyscore", 4, |db, args| remove_range(db, args, By::Score)),
-    write("zremrangebylex", 4, |db, args| remove_range(db, args, By::Member)),
-    write("zpopmin", -2, |db, args| pop(db, args, false)),
-    write("zpopmax", -2, |db, args| pop(db, args, true)),
+    shrink("zremrangebyrank", 4, |db, args| remove_range(db, args, By::Rank)),
+    shrink("zremrangebyscore", 4, |db, args| remove_range(db, args, By::Score)),
+    shrink("zremrangebylex", 4, |db, args| remove_range(db, args, By::Member)),
+    shrink("zpopmin", -2, |db, args| pop(db, args, false)),
+    shrink("zpopmax", -2, |db, args| pop(db, args, true)),
     write("bzpopmin", -3, |db, args| pop_any(db, &Pop::one(args, false)?, flat)),
     write("bzpopmax", -3, |db, args| pop_any(db, &Pop::one(args, true)?, flat)),
     write("zmpop", -4, |db, args| pop_any(db, &Pop::many(args, false, ENDS)?, nested)),
@@ -175,8 +175,12 @@ fn take(db: &mut Db<'_>, set: Object, selection: &Selection) -> Scored {
 }
 
 fn remove_range(db: &mut Db<'_>, args: &mut Args<'_>, by: By) -> Answer {
-    let set = open(db, args)?;
+    let mut set = open(db, args)?;
     let selection = Selection::between(db, &set, by, [args.word()?, args.word()?], false)?;
+    if let Some(count) = selection.trim(db, &mut set) {
+        db.save(&set);
+        return Ok(count.into());
+    }
     Ok(take(db, set, &selection).len().into())
 }
 

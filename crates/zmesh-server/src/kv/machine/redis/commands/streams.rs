@@ -7,17 +7,17 @@ use bytes::{Bytes, BytesMut};
 
 use super::super::args::Args;
 use super::super::batch::{self};
-use super::super::draft::STEP;
-use super::super::keyspace::{Db, Kind, Object};
+use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require};
-use super::command::{Command, read, write};
+use super::command::{Command, read, shrink, write};
 use super::stream_id::{Id, Reading, interval, numbers, packed};
 use crate::kv::command::KeyRange;
+use crate::kv::machine::draft::{Access, STEP};
 
 pub(super) const COMMANDS: &[Command] = &[
     write("xadd", -5, add),
-    write("xdel", -3, delete),
-    write("xtrim", -4, trim),
+    shrink("xdel", -3, delete),
+    shrink("xtrim", -4, trim),
     write("xsetid", -3, set_id),
     read("xlen", 2, |db, args| Ok(db.open(args.word()?, Kind::Stream)?.length.into())),
     read("xrange", -4, |db, args| range(db, args, false)),
@@ -157,10 +157,24 @@ impl Trim {
 
     fn apply(&self, db: &mut Db<'_>, stream: &mut Stream) -> usize {
         let count = stream.object.length.saturating_sub(self.length).min(self.limit);
+        let access = db.draft.access;
+        if db.draft.has_clock {
+            // `XADD` trims too, at any size.
+            db.draft.access = Access::Shrinking;
+        }
         let old = stream.ids(db, &KeyRange::all(), false).take(count);
         let old: Vec<Id> =
             old.take_while(|id| self.least.is_none_or(|least| *id < least)).collect();
-        old.into_iter().filter(|id| stream.remove(db, *id)).count()
+        let removed = match old[..] {
+            [first, .., last] if db.trims(old.len()) => {
+                let [first, last] = [first, last].map(|id| [&b"x"[..], &id.encode()].concat());
+                db.trim(&mut stream.object, [&first, &last], old.len());
+                old.len()
+            }
+            _ => old.into_iter().filter(|id| stream.remove(db, *id)).count(),
+        };
+        db.draft.access = access;
+        removed
     }
 }
 

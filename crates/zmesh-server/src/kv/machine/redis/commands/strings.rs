@@ -7,12 +7,13 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::super::args::{Args, float, integer, positions};
-use super::super::draft::TOO_LONG;
-use super::super::keyspace::Db;
+use super::super::db::Db;
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, write};
 use super::expiry::{FORMS, parse_expiry};
 use crate::kv::command::VALUE_BYTES_MAX;
+use crate::kv::machine::capacity::Priority;
+use crate::kv::machine::draft::Limit;
 
 pub(super) const COMMANDS: &[Command] = &[
     read("get", 2, |db, args| Ok(db.string(args.word()?)?.into())),
@@ -40,6 +41,9 @@ pub(super) const COMMANDS: &[Command] = &[
     }),
     write("incrbyfloat", 3, add_float),
 ];
+
+/// The longest value with which `SET NX` and an expiry count as taking a lock.
+const TOKEN_BYTES_MAX: usize = 256;
 
 fn get_many(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(Reply::array(args.rest().iter().map(|key| Reply::from(db.string(key).ok().flatten()))))
@@ -88,6 +92,9 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         Some(name) => (db.string(key)? == expected) == (name == "IFEQ"),
     };
     let reply = if wants_old { db.string(key)?.into() } else { holds.then_some(OK).into() };
+    if condition == Some("NX") && until.is_some() && value.len() <= TOKEN_BYTES_MAX {
+        db.priority = Priority::Transient;
+    }
     if holds {
         db.set(key, value.clone(), until);
     }
@@ -167,7 +174,7 @@ fn splice(db: &mut Db<'_>, key: &Bytes, at: Option<usize>, bytes: &[u8]) -> Answ
     let mut value = db.string(key)?.unwrap_or_default().to_vec();
     let start = at.unwrap_or(value.len());
     let length = value.len().max(start.saturating_add(bytes.len()));
-    require(length <= VALUE_BYTES_MAX, TOO_LONG)?;
+    require(length <= VALUE_BYTES_MAX, Limit::ValueSize.error())?;
     value.resize(length, 0);
     value[start..][..bytes.len()].copy_from_slice(bytes);
     db.draft.put(key.clone(), value.into());

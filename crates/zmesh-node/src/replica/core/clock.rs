@@ -1,0 +1,203 @@
+//! The cluster's time, and the log time that a leader derives from it.
+//!
+//! Every member measures the voters' wall clocks against its own monotonic clock, and takes their
+//! median as the cluster's time. A minority of wrong clocks therefore changes nothing, even if the
+//! leader's is among them.
+//!
+//! A leader starts log time at the cluster's time, or at the last stamp in the log if that is later.
+//! From there it runs on the monotonic clock, so the difference between two of its stamps is a
+//! measured duration. It steps forward only when a majority of the wall clocks has.
+//!
+//! Pure: both clocks are passed in. Invariant: within a term, log time never decreases.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::replica::stamp::{CLOCK_SKEW_MAX, Stamp};
+use crate::time::Time;
+
+/// Differences up to this many milliseconds come from rounding.
+const RESOLUTION: i64 = 2;
+/// The least difference in milliseconds for which log time steps forward. Steps restart all leases,
+/// so measurement noise must not cause them.
+const STEP_MIN: i64 = 100;
+/// A probe that takes longer says too little about a clock.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
+/// How long a member waits for more measurements while those it has disagree.
+const DISAGREEMENT_WAIT: Duration = Duration::from_millis(1_500);
+
+/// What a member knows about time. An offset is a clock's reading minus the monotonic clock's, in
+/// milliseconds.
+#[derive(Debug, Default)]
+pub(super) struct Clock {
+    /// The offset of the local wall clock.
+    own: Option<i64>,
+    /// Bounds on the offsets of the other members' wall clocks, by Raft id.
+    peers: BTreeMap<u64, (i64, i64)>,
+    estimate: Option<Estimate>,
+    /// When the measurements first disagreed.
+    undecided_since: Option<Time>,
+    /// Log time, while this replica is the leader.
+    running: Option<Running>,
+}
+
+/// The cluster's time.
+#[derive(Clone, Copy, Debug)]
+struct Estimate {
+    offset: i64,
+    /// Whether a majority of the voters' clocks is near it.
+    is_agreed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    offset: i64,
+    /// How far log time is ahead of the cluster's time.
+    ahead: u64,
+    /// Whether the next stamp must announce a step.
+    has_stepped: bool,
+}
+
+impl Clock {
+    /// Records the local wall clock. Returns whether it has moved against the monotonic clock.
+    pub(super) fn set_wall(&mut self, now: Time, wall: u64) -> bool {
+        let offset = signed(wall) - monotonic(now);
+        let has_moved = self.own.is_none_or(|own| (own - offset).abs() > RESOLUTION);
+        if has_moved {
+            self.own = Some(offset);
+        }
+        has_moved
+    }
+
+    /// Records that a peer's wall clock read `wall` between `sent` and `now`.
+    pub(super) fn measure(&mut self, peer: u64, (sent, now): (Time, Time), wall: u64) {
+        if sent > now || now - sent > ROUND_TRIP_MAX {
+            return;
+        }
+        let low = signed(wall) - monotonic(now) - RESOLUTION;
+        let high = signed(wall) - monotonic(sent) + RESOLUTION;
+        // A slow response must not widen what a fast one has established.
+        let narrowed = self.peers.get(&peer).map(|old| (old.0.max(low), old.1.min(high)));
+        self.peers.insert(peer, narrowed.filter(|(low, high)| low <= high).unwrap_or((low, high)));
+    }
+
+    /// Estimates the cluster's time from the clocks of `voters`, which may include `me`.
+    pub(super) fn estimate(&mut self, now: Time, me: u64, voters: &[u64], log_time: u64) {
+        self.peers.retain(|peer, _| voters.contains(peer));
+        let offset = |voter: &u64| if *voter == me { self.own } else { self.offset_of(*voter) };
+        let mut offsets: Vec<i64> = voters.iter().filter_map(offset).collect();
+        if offsets.len() <= voters.len() / 2 {
+            return;
+        }
+        offsets.sort_unstable();
+        let median = offsets[(offsets.len() - 1) / 2];
+        if offsets.iter().filter(|it| is_near(**it, median)).count() > voters.len() / 2 {
+            self.estimate = Some(Estimate { offset: median, is_agreed: true });
+            self.undecided_since = None;
+            return;
+        }
+        let since = *self.undecided_since.get_or_insert(now);
+        if offsets.len() == voters.len() || now - since >= DISAGREEMENT_WAIT {
+            // A late expiry is safer than an early one, but a clock behind the log is wrong.
+            let least = signed(log_time) - monotonic(now);
+            let offset = offsets.iter().copied().find(|it| *it >= least).unwrap_or(median);
+            self.estimate = Some(Estimate { offset, is_agreed: false });
+        }
+    }
+
+    /// Starts or corrects log time, on a leader. `log_time` is the last applied stamp.
+    pub(super) fn lead(&mut self, now: Time, log_time: u64) {
+        let Some(cluster) = self.estimate else { return };
+        let least = signed(log_time) - monotonic(now);
+        let offset = match self.running {
+            Some(it) if cluster.is_agreed && cluster.offset - it.offset > STEP_MIN => {
+                cluster.offset
+            }
+            Some(it) => it.offset,
+            None => cluster.offset,
+        }
+        .max(least);
+        let ahead = Some(offset - cluster.offset).filter(|ahead| !is_near(*ahead, 0));
+        let ahead = ahead.and_then(|ahead| u64::try_from(ahead).ok()).unwrap_or(0);
+        let is_same = |it: Running| {
+            it.offset == offset && (!cluster.is_agreed || is_near(signed(it.ahead), signed(ahead)))
+        };
+        if !self.running.is_some_and(is_same) {
+            self.running = Some(Running { offset, ahead, has_stepped: true });
+        }
+    }
+
+    /// Stops log time, because the term has ended.
+    pub(super) fn follow(&mut self) {
+        self.running = None;
+    }
+
+    /// Records that the [stamp](Self::stamp) was proposed.
+    pub(super) fn stamped(&mut self) {
+        if let Some(running) = &mut self.running {
+            running.has_stepped = false;
+        }
+    }
+
+    /// The stamp for the next proposal, if this replica leads and knows the time.
+    pub(super) fn stamp(&self, now: Time) -> Option<Stamp> {
+        let Running { offset, ahead, has_stepped } = self.running?;
+        Some(Stamp { time: reading(now, offset), step: has_stepped.then_some(ahead) })
+    }
+
+    /// Log time on a leader, and the cluster's time on another member.
+    pub(super) fn now(&self, now: Time) -> Option<u64> {
+        let offset = self.running.map(|it| it.offset).or_else(|| Some(self.estimate?.offset))?;
+        Some(reading(now, offset))
+    }
+
+    /// The local wall clock.
+    pub(super) fn wall(&self, now: Time) -> Option<u64> {
+        Some(reading(now, self.own?))
+    }
+
+    /// How far the local wall clock is ahead of the cluster's time, in milliseconds.
+    pub(super) fn skew(&self) -> Option<i64> {
+        Some(self.own? - self.estimate?.offset)
+    }
+
+    /// Whether a majority of the clocks agree, or `None` while the time is unknown.
+    pub(super) fn is_agreed(&self) -> Option<bool> {
+        Some(self.estimate?.is_agreed)
+    }
+
+    /// Whether a majority contradicts the clock of a peer or, with `None`, the local one.
+    pub(super) fn is_outvoted(&self, peer: Option<u64>) -> bool {
+        let offset = peer.map_or(self.own, |peer| self.offset_of(peer));
+        let cluster = self.estimate.filter(|it| it.is_agreed);
+        offset.zip(cluster).is_some_and(|(offset, cluster)| !is_near(offset, cluster.offset))
+    }
+
+    /// A peer's clock counts as equal to the local one, as far as the measurements allow. Between
+    /// synchronized clocks, network delays thus cause no error.
+    fn offset_of(&self, peer: u64) -> Option<i64> {
+        let (low, high) = *self.peers.get(&peer)?;
+        Some(self.own?.clamp(low, high))
+    }
+}
+
+fn is_near(one: i64, other: i64) -> bool {
+    Duration::from_millis(one.abs_diff(other)) <= CLOCK_SKEW_MAX
+}
+
+fn reading(now: Time, offset: i64) -> u64 {
+    u64::try_from(monotonic(now) + offset).unwrap_or(0).max(1)
+}
+
+/// Milliseconds on the monotonic clock.
+pub(super) fn monotonic(now: Time) -> i64 {
+    signed(u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Limits a time, so that sums and differences of times cannot overflow.
+fn signed(millis: u64) -> i64 {
+    millis.min(1 << 46).cast_signed()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+//! What a full store still accepts, and what it evicts.
+//!
+//! Ordinary writes stop at the limit. Beyond it lies a reserve in three tiers, so that no kind of
+//! write can use up the share of a more important one. A write that does not grow the store always
+//! fits.
+//!
+//! Pure.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::keyspace::Keyspace;
+use super::store::Store;
+use super::version::cost;
+use crate::kv::command::{Limits, RESERVED};
+use crate::kv::layout::header_row;
+
+/// The maximum number of keys that are considered for eviction on behalf of one write.
+const CANDIDATES_MAX: usize = 65_536;
+
+/// How much of the reserve a write may use, in quarters.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Priority {
+    #[default]
+    Ordinary = 0,
+    /// Small keys that end by themselves: leased keys and Redis locks. Also new expiry times.
+    Transient = 2,
+    /// The bookkeeping of consumers that drain a queue.
+    Consumer = 3,
+    Lock = 4,
+}
+
+/// Tells whether the store is full. It informs operators only, and is not replicated.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Gauge {
+    /// The size and the limit when a write was last rejected for lack of space.
+    rejected_at: Option<(u64, u64)>,
+    pub(super) evicted: u64,
+    pub(super) is_full: bool,
+}
+
+impl Gauge {
+    pub(super) fn reject(&mut self, store: &Store) {
+        self.rejected_at = Some((store.bytes(), store.limits.bytes_max));
+    }
+
+    pub(super) fn forget_rejection(&mut self) {
+        self.rejected_at = None;
+    }
+
+    /// Updates [`is_full`](Self::is_full), and logs a change.
+    pub(super) fn update(&mut self, store: &Store, can_evict: bool) {
+        let (bytes, bytes_max) = (store.bytes(), store.limits.bytes_max);
+        // The margin keeps a store near its limit from changing state with every write.
+        let margin = bytes_max / if self.is_full { 50 } else { 100 };
+        // One value that is too large for a half-empty store does not make it full.
+        self.rejected_at = self.rejected_at.filter(|&(size, limit)| {
+            limit >= bytes_max && size >= limit / 2 && bytes + margin >= size
+        });
+        let is_near = !can_evict && bytes.saturating_add(margin) >= bytes_max;
+        let is_full = is_near || self.rejected_at.is_some();
+        match (std::mem::replace(&mut self.is_full, is_full), is_full) {
+            (false, true) => tracing::warn!(
+                bytes,
+                bytes_max,
+                "the store is full: delete keys, or see `zmesh kv limits`"
+            ),
+            (true, false) => tracing::info!(bytes, bytes_max, "the store has free space again"),
+            (false, false) | (true, true) => {}
+        }
+    }
+}
+
+/// The size of the reserve.
+pub(super) fn reserve(limits: Limits) -> u64 {
+    (limits.bytes_max / 16).clamp(256 << 10, 64 << 20)
+}
+
+impl Keyspace<'_> {
+    /// Whether the changes since `mark` fit, after evicting keys if the policy allows that.
+    pub(super) fn make_fit(&mut self, mark: usize, priority: Priority) -> bool {
+        if self.draft.fits_easily() {
+            return true;
+        }
+        let (bytes, limits) = (self.draft.store.bytes(), self.draft.store.limits);
+        let (own, total) = (self.draft.growth_since(mark), self.draft.growth());
+        let over = i128::from(bytes) + total - i128::from(limits.bytes_max);
+        let needed = own.min(total).min(over);
+        let freed = if needed > 0 { self.evict(needed) } else { 0 };
+        freed >= needed || over - freed <= i128::from(reserve(limits) / 4 * priority as u64)
+    }
+
+    /// Deletes the least recently written keys that have an expiry, until they add up to `needed`
+    /// bytes. Returns their size.
+    fn evict(&mut self, needed: i128) -> i128 {
+        let index = self.draft.index;
+        let Some(evictable) = &index.evictable else { return 0 };
+        let from = self.draft.last_evicted().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut freed = 0;
+        for candidate in evictable.range((from, Bound::Unbounded)).take(CANDIDATES_MAX) {
+            let key = Bytes::copy_from_slice(candidate.1.bytes());
+            let is_written = [&key, &header_row(&key)].iter().any(|it| self.draft.is_changed(it));
+            if is_written || key.starts_with(RESERVED) || self.draft.is_mirrored(&key) {
+                continue;
+            }
+            let Some(object) = self.stored_header(&key) else { continue };
+            let mark = self.draft.mark();
+            self.discard(&object);
+            // The elements of a large collection are freed by the next ticks.
+            let least = i128::from(cost(0, 0)) * object.length as i128;
+            freed += least.max(-self.draft.growth_since(mark));
+            self.draft.note_evicted(candidate.clone());
+            if freed >= needed {
+                break;
+            }
+        }
+        freed
+    }
+}

@@ -1,0 +1,347 @@
+//! The rows of the store, overlaid with the uncommitted changes of one command.
+//!
+//! Every access is counted as work. For Redis clients, the draft also enforces limits: once one is
+//! reached, reads find nothing and writes are ignored, so the command ends quickly. The caller then
+//! finds the [limit](Draft::limit) and rolls the command back.
+//!
+//! Pure. Without a clock, the work of every access must stay as it is: replicas of feature level 3
+//! end a batch by it.
+
+use std::cell::{Cell, OnceCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::index::{Index, is_garbage};
+use super::key::Key;
+use super::merge::{directed, merged};
+use super::mirrors;
+use super::store::{NewValue, Store};
+use super::version::{Version, cost};
+use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX};
+use crate::kv::layout::{ROW_BYTES_MAX, Row};
+
+mod trims;
+
+/// The work budget of a batch. It is limited because a running batch blocks the replica. One byte
+/// counts as one unit.
+const WORK_MAX: usize = 64 << 20;
+/// The amount of work after which a batch starts no further commands.
+const WORK_ENOUGH: usize = WORK_MAX / 8;
+/// The work costs of advancing to the next row, looking up a row, and changing a row.
+pub(super) const STEP: usize = 64;
+const LOOKUP: usize = 2 * STEP;
+const CHANGE: usize = 8 * STEP;
+
+/// New values by row; `None` deletes the row.
+pub(super) type Changes = BTreeMap<Bytes, Option<NewValue>>;
+
+/// The store with uncommitted changes, an undo log and a work budget.
+pub(super) struct Draft<'a> {
+    pub(super) store: &'a Store,
+    pub(super) index: &'a Index,
+    /// Whether the rules of feature level 4 apply.
+    pub(super) has_clock: bool,
+    pub(super) access: Access,
+    pub(super) changes: Changes,
+    undo: Vec<Undo>,
+    /// The total size written, not counting what was replaced.
+    written: u64,
+    /// A mark, and the growth up to it.
+    measured: (usize, i128),
+    work: Cell<usize>,
+    /// The work that does not count against the budget.
+    free_work: Cell<usize>,
+    limit: OnceCell<Limit>,
+    has_trims: bool,
+    /// The rows of keys that have expired or were evicted. A write to one starts a new key.
+    pub(super) ended: BTreeSet<Bytes>,
+    /// The evicted keys, each with the mark after its eviction.
+    evicted: Vec<(usize, (u64, Key))>,
+    /// The ids of the mirrored collections that were opened.
+    pub(super) mirrored: BTreeSet<u64>,
+}
+
+/// On whose behalf the draft is used.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Access {
+    /// A Redis command, to which all limits apply.
+    Redis,
+    /// A Redis command that deletes data. It has no work budget, so that it works at any size.
+    Shrinking,
+    /// A native command, which checks its own limits.
+    Native,
+    /// The store itself, which deletes what has expired. That does not count as a write.
+    Upkeep,
+}
+
+/// Why a Redis command cannot complete.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Limit {
+    BlockedSize,
+    Full,
+    KeySize,
+    Mirrored,
+    Reserved,
+    ValueSize,
+    Work,
+}
+
+/// A changed row with the entry that it had in `changes` before.
+struct Undo {
+    row: Bytes,
+    before: Option<Option<NewValue>>,
+    is_upkeep: bool,
+}
+
+impl<'a> Draft<'a> {
+    pub(super) fn new(store: &'a Store, index: &'a Index, has_clock: bool, access: Access) -> Self {
+        Self {
+            store,
+            index,
+            has_clock,
+            access,
+            changes: Changes::new(),
+            undo: Vec::new(),
+            written: 0,
+            measured: (0, 0),
+            work: Cell::new(0),
+            free_work: Cell::new(0),
+            limit: OnceCell::new(),
+            has_trims: has_clock && index.trims > 0,
+            ended: BTreeSet::new(),
+            evicted: Vec::new(),
+            mirrored: BTreeSet::new(),
+        }
+    }
+
+    /// Counts work, and returns whether the command may continue.
+    pub(super) fn spend(&self, work: usize) -> bool {
+        let total = if self.access == Access::Redis { &self.work } else { &self.free_work };
+        total.set(total.get().saturating_add(work));
+        if self.work.get() > WORK_MAX {
+            self.fail(Limit::Work);
+        }
+        self.limit.get().is_none()
+    }
+
+    pub(super) fn has_done_enough(&self) -> bool {
+        self.work.get().saturating_add(self.free_work.get()) > WORK_ENOUGH
+    }
+
+    /// Ends a Redis command. Other commands are not affected.
+    pub(super) fn fail(&self, limit: Limit) {
+        if matches!(self.access, Access::Redis | Access::Shrinking) {
+            self.limit.get_or_init(|| limit);
+        }
+    }
+
+    /// The first limit that was reached.
+    pub(super) fn limit(&self) -> Option<Limit> {
+        self.limit.get().copied()
+    }
+
+    /// Whether the changes fit the quota even if they replace nothing.
+    pub(super) fn fits_easily(&self) -> bool {
+        self.store.fits_quota(self.written, 0)
+    }
+
+    /// Whether the changes fit the quota, by the rule of feature level 3.
+    pub(super) fn fits_quota(&self) -> bool {
+        if self.fits_easily() || !self.spend(self.changes.len() * LOOKUP) {
+            return true;
+        }
+        let added = self.changes.iter().map(|(row, new)| size(row, new.as_ref()));
+        let removed = self.changes.keys().filter_map(|row| Some(self.store.get(row)?.cost()));
+        self.store.fits_quota(added.sum(), removed.sum())
+    }
+
+    /// By how many bytes all changes grow the store.
+    pub(super) fn growth(&mut self) -> i128 {
+        let (mark, growth) = self.measured;
+        self.measured = (self.mark(), growth + self.growth_since(mark));
+        self.measured.1
+    }
+
+    /// By how many bytes the changes since `mark` grow the store. Rows that mark garbage do not
+    /// count, so that a deletion always fits.
+    pub(super) fn growth_since(&self, mark: usize) -> i128 {
+        let mut seen = BTreeSet::new();
+        let first =
+            self.undo[mark..].iter().filter(|it| !is_garbage(&it.row) && seen.insert(&it.row));
+        let growth = first.map(|Undo { row, before, .. }| {
+            let before = match before {
+                Some(before) => size(row, before.as_ref()),
+                None => self.store.get(row).map_or(0, Version::cost),
+            };
+            let after = size(row, self.changes.get(row).and_then(Option::as_ref));
+            i128::from(after) - i128::from(before)
+        });
+        growth.sum()
+    }
+
+    /// The value of a row, even if it is trimmed.
+    fn stored(&self, row: &[u8]) -> Option<&[u8]> {
+        match self.spend(LOOKUP + row.len()).then(|| self.changes.get(row))? {
+            Some(changed) => changed.as_ref().map(|new| &new.value[..]),
+            None => self.store.get(row).map(Version::value),
+        }
+    }
+
+    fn look_up(&self, row: &[u8]) -> Option<&[u8]> {
+        self.stored(row).filter(|value| !self.is_trimmed(row, value))
+    }
+
+    pub(super) fn has(&self, row: &[u8]) -> bool {
+        self.look_up(row).is_some()
+    }
+
+    pub(super) fn get(&self, row: &[u8]) -> Option<&[u8]> {
+        self.look_up(row).filter(|value| self.spend(value.len()))
+    }
+
+    /// The lease of a row, or 0.
+    pub(super) fn lease(&self, row: &[u8]) -> u64 {
+        match self.changes.get(row) {
+            Some(changed) => changed.as_ref().map_or(0, |new| new.lease),
+            None => self.store.get(row).map_or(0, |version| version.lease),
+        }
+    }
+
+    pub(super) fn is_changed(&self, row: &[u8]) -> bool {
+        self.changes.contains_key(row)
+    }
+
+    /// Iterates over the rows in a range, even if they are trimmed.
+    fn stored_range(
+        &self,
+        range: &KeyRange,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_, 'a> {
+        let end = match range.end.is_empty() {
+            true => Bound::Unbounded,
+            false => Bound::Excluded((&range.end[..]).max(&range.start[..])),
+        };
+        let changed = self.changes.range::<[u8], _>((Bound::Included(&range.start[..]), end));
+        let changed = directed(changed, is_reverse)
+            .map(|(row, new)| (&row[..], new.as_ref().map(|new| &new.value[..])));
+        let stored =
+            directed(self.store.range(range), is_reverse).map(|it| (it.key(), Some(it.value())));
+        let all = merged(changed, stored, is_reverse)
+            .take_while(move |(row, _)| self.spend(STEP + row.len()));
+        all.filter_map(|(row, value)| Some((row, value?)))
+    }
+
+    /// Changes the value of a row. With a clock, the row keeps its lease.
+    pub(super) fn put(&mut self, row: Bytes, value: Bytes) {
+        let lease = if self.has_clock && !row.starts_with(RESERVED) { self.lease(&row) } else { 0 };
+        self.put_leased(row, value, lease);
+    }
+
+    /// Sets the value and the lease of a row.
+    pub(super) fn put_leased(&mut self, row: Bytes, value: Bytes, lease: u64) {
+        let has_prefix = self.has_clock && row.starts_with(RESERVED);
+        let is_too_long = match Row::of(&row) {
+            Row::Header { key } if has_prefix => key.len() > KEY_BYTES_MAX,
+            _ if has_prefix => row.len() > ROW_BYTES_MAX,
+            _ => row.len() > KEY_BYTES_MAX,
+        };
+        if row.is_empty() || is_too_long {
+            self.fail(Limit::KeySize);
+        } else if value.len() > VALUE_BYTES_MAX {
+            self.fail(Limit::ValueSize);
+        }
+        self.written += cost(row.len(), value.len());
+        self.spend(value.len());
+        self.split_trim(&row);
+        let is_new = self.ended.contains(&row);
+        self.change(row, Some(NewValue { value, lease, is_new }));
+    }
+
+    /// Deletes a row. Returns whether it existed.
+    pub(super) fn remove(&mut self, row: Bytes) -> bool {
+        self.has(&row).then(|| self.change(row, None)).is_some()
+    }
+
+    /// Deletes a row, even if it is trimmed.
+    pub(super) fn remove_stored(&mut self, row: Bytes) {
+        if self.stored(&row).is_some() {
+            self.change(row, None);
+        }
+    }
+
+    pub(super) fn is_mirrored(&self, key: &[u8]) -> bool {
+        self.index.has_mirrors && mirrors::is_marked(self.store, key)
+    }
+
+    /// Whether a row belongs to a mirrored key.
+    fn is_row_mirrored(&self, row: &[u8]) -> bool {
+        match Row::of(row) {
+            _ if !self.has_clock => self.is_mirrored(row),
+            Row::String { key } | Row::Header { key } => self.is_mirrored(key),
+            Row::Element { id, .. } | Row::Trim { id, .. } => self.mirrored.contains(&id),
+            Row::Other => false,
+        }
+    }
+
+    /// Records a change, whether or not the row exists.
+    pub(super) fn change(&mut self, row: Bytes, new: Option<NewValue>) {
+        if self.index.has_mirrors && self.is_row_mirrored(&row) {
+            self.fail(Limit::Mirrored);
+        }
+        if self.spend(CHANGE + row.len()) {
+            let before = self.changes.insert(row.clone(), new);
+            self.undo.push(Undo { row, before, is_upkeep: self.access == Access::Upkeep });
+        }
+    }
+
+    /// A savepoint for [`roll_back`](Self::roll_back): the number of changes so far.
+    pub(super) fn mark(&self) -> usize {
+        self.undo.len()
+    }
+
+    /// Whether a client has changed anything since `mark`.
+    pub(super) fn has_written_since(&self, mark: usize) -> bool {
+        self.undo[mark..].iter().any(|undo| !undo.is_upkeep)
+    }
+
+    pub(super) fn roll_back(&mut self, mark: usize) {
+        for Undo { row, before, .. } in self.undo.drain(mark..).rev() {
+            match before {
+                Some(before) => self.changes.insert(row, before),
+                None => self.changes.remove(&row),
+            };
+        }
+        self.evicted.retain(|(after, _)| *after <= mark);
+        if self.measured.0 > mark {
+            self.measured = (0, 0);
+        }
+    }
+
+    pub(super) fn note_evicted(&mut self, candidate: (u64, Key)) {
+        self.evicted.push((self.mark(), candidate));
+    }
+
+    pub(super) fn last_evicted(&self) -> Option<(u64, Key)> {
+        self.evicted.last().map(|(_, candidate)| candidate.clone())
+    }
+
+    pub(super) fn finish(self) -> Drafted {
+        let was_rejected = self.limit() == Some(Limit::Full);
+        Drafted { changes: self.changes, evicted: self.evicted.len() as u64, was_rejected }
+    }
+}
+
+/// The changes to commit, and what the operators should learn.
+#[derive(Debug, Default)]
+pub(super) struct Drafted {
+    pub(super) changes: Changes,
+    pub(super) evicted: u64,
+    /// Whether a write was rejected for lack of space.
+    pub(super) was_rejected: bool,
+}
+
+fn size(row: &[u8], new: Option<&NewValue>) -> u64 {
+    new.map_or(0, |new| cost(row.len(), new.value.len()))
+}

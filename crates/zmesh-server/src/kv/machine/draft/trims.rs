@@ -1,0 +1,149 @@
+//! Trims: deletions of any number of consecutive elements in one change.
+//!
+//! A [trim row](crate::kv::layout) hides a range of a collection's elements, and ticks reclaim them
+//! later. A write into that range splits the trim, so a trim never covers a live element, and a scan
+//! can skip it in one step.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::Draft;
+use crate::kv::command::KeyRange;
+use crate::kv::layout::{ELEMENTS, Row, TRIMS, element_row, score_part, trim_row};
+
+/// The parts from `start` up to `end`, exclusive, of the collection `id`.
+#[derive(Clone, Debug)]
+struct Trim {
+    id: u64,
+    start: Bytes,
+    end: Bytes,
+}
+
+impl Trim {
+    fn of((row, end): (&[u8], &[u8])) -> Option<Self> {
+        let Row::Trim { id, start } = Row::of(row) else { return None };
+        Some(Self { id, start: Bytes::copy_from_slice(start), end: Bytes::copy_from_slice(end) })
+    }
+
+    fn rows(&self) -> KeyRange {
+        KeyRange::between(element_row(self.id, &self.start), element_row(self.id, &self.end))
+    }
+}
+
+impl<'a> Draft<'a> {
+    /// Iterates over the rows in a range. Value bytes are not counted as work.
+    pub(in crate::kv::machine) fn range(
+        &self,
+        range: &KeyRange,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_, 'a> {
+        let mut rest = (self.has_trims && range.start.starts_with(ELEMENTS)).then(|| range.clone());
+        let mut rows = self.stored_range(range, is_reverse);
+        std::iter::from_fn(move || {
+            let Some(rest) = &mut rest else { return rows.next() };
+            loop {
+                let (row, value) = rows.next()?;
+                let Some(trim) = self.trim_over(row) else {
+                    match self.is_trimmed_member(row, value) {
+                        true => continue,
+                        false => return Some((row, value)),
+                    }
+                };
+                match is_reverse {
+                    true => rest.end = trim.rows().start,
+                    false => rest.start = trim.rows().end,
+                }
+                rows = self.stored_range(rest, is_reverse);
+            }
+        })
+    }
+
+    /// Deletes the elements of a collection from the part `start` up to `end`, exclusive.
+    pub(in crate::kv::machine) fn trim(&mut self, id: u64, start: &[u8], end: &[u8]) {
+        if start >= end {
+            return;
+        }
+        self.has_trims = true;
+        let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        let inside = KeyRange::between(trim_row(id, &start), trim_row(id, &end));
+        let inside = self.stored_range(&inside, false).filter_map(Trim::of);
+        let overlapping: Vec<_> = self.trim_at(id, &start).into_iter().chain(inside).collect();
+        let mut whole = Trim { id, start, end };
+        for other in overlapping {
+            self.remove(trim_row(id, &other.start));
+            (whole.start, whole.end) = (whole.start.min(other.start), whole.end.max(other.end));
+        }
+        self.put_trim(whole);
+    }
+
+    /// Deletes up to `max` trimmed elements. Returns false if there is no trim.
+    pub(in crate::kv::machine) fn reclaim_trim(&mut self, max: usize) -> bool {
+        let first = self.stored_range(&KeyRange::prefix(TRIMS), false).next();
+        let Some((row, trim)) = first.map(|it| (Bytes::copy_from_slice(it.0), Trim::of(it))) else {
+            return false;
+        };
+        let rows = trim.iter().flat_map(|trim| self.stored_range(&trim.rows(), false)).take(max);
+        let rows: Vec<Bytes> = rows.map(|(row, _)| Bytes::copy_from_slice(row)).collect();
+        if rows.len() < max {
+            self.change(row, None);
+        }
+        for row in rows {
+            if let Some(member) = self.member_of(&row) {
+                self.change(member, None);
+            }
+            self.change(row, None);
+        }
+        true
+    }
+
+    pub(super) fn is_trimmed(&self, row: &[u8], value: &[u8]) -> bool {
+        self.has_trims && (self.trim_over(row).is_some() || self.is_trimmed_member(row, value))
+    }
+
+    /// Makes way for an element that is about to be written.
+    pub(super) fn split_trim(&mut self, row: &[u8]) {
+        let Row::Element { part, .. } = Row::of(row) else { return };
+        let Some(trim) = self.has_trims.then(|| self.trim_over(row)).flatten() else { return };
+        self.remove(trim_row(trim.id, &trim.start));
+        self.put_trim(Trim { end: Bytes::copy_from_slice(part), ..trim.clone() });
+        self.put_trim(Trim { start: [part, &[0]].concat().into(), ..trim });
+    }
+
+    /// Writes a trim, which starts at the first element that it covers. Without one it is dropped.
+    fn put_trim(&mut self, trim: Trim) {
+        let first = self.stored_range(&trim.rows(), false).next().map(|(row, _)| Row::of(row));
+        if let Some(Row::Element { id, part }) = first {
+            let row = trim_row(id, part);
+            self.put(row, trim.end);
+        }
+    }
+
+    fn trim_over(&self, row: &[u8]) -> Option<Trim> {
+        let Row::Element { id, part } = Row::of(row) else { return None };
+        self.trim_at(id, part)
+    }
+
+    fn trim_at(&self, id: u64, part: &[u8]) -> Option<Trim> {
+        let before = KeyRange::between(trim_row(id, &[]), trim_row(id, &[part, &[0]].concat()));
+        // Trims are transient, so they must not push a command over its work budget.
+        let work = self.work.get();
+        let last = self.stored_range(&before, true).next();
+        self.work.set(work);
+        Trim::of(last.filter(|(_, end)| part < *end)?)
+    }
+
+    /// Whether the row is a member of a sorted set whose score entry is trimmed.
+    fn is_trimmed_member(&self, row: &[u8], value: &[u8]) -> bool {
+        let Row::Element { id, part } = Row::of(row) else { return false };
+        score_part(part, value).is_some_and(|score| self.trim_at(id, &score).is_some())
+    }
+
+    /// For a score entry, the row of its member, unless the member has another score by now.
+    fn member_of(&self, row: &[u8]) -> Option<Bytes> {
+        let Row::Element { id, part: [b's', entry @ ..] } = Row::of(row) else { return None };
+        let (score, member) = entry.split_at_checked(size_of::<u64>())?;
+        let member = element_row(id, &crate::kv::layout::member_part(member));
+        (self.stored(&member)? == score).then_some(member)
+    }
+}

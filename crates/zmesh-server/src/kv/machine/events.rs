@@ -1,0 +1,232 @@
+//! Pages of changes. Both the size of each response and the work to produce it are bounded.
+//!
+//! The history holds changes of rows, and positions count those. A reader of logical keys gets at
+//! most one event for each key and revision.
+//!
+//! Pure.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::super::command::{
+    Entry, Event, EventQuery, Events, Failure, KeyRange, PAGE_BYTES_MAX, Position,
+};
+use super::history;
+use super::pages::{ENTRY_BYTES, limits};
+use super::store::Store;
+use super::view::Found;
+use crate::kv::layout::{Header, Row, header_row, header_rows};
+
+/// Maximum changes scanned for a page of events.
+const SCANNED_MAX: usize = 4_096;
+
+/// What a query is about.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Lens {
+    /// The rows in a range.
+    Rows,
+    /// The logical keys in a range.
+    Keys,
+    /// The rows that hold the keys in a range.
+    RowsOfKeys,
+}
+
+/// A key after and before a change.
+type Change<'a> = (&'a [u8], Option<Found<'a>>, Option<Found<'a>>);
+
+impl Store {
+    /// Reads a page of changes, starting at the query's position.
+    pub(super) fn events(&self, query: &EventQuery, lens: Lens) -> Result<Events, Failure> {
+        if self.is_compacted(query.from) {
+            return Err(Failure::Compacted { first: self.first });
+        }
+        let start = self.event_number(query.from);
+        let (limit, bytes_max) = limits(query.limit, query.bytes_max);
+        let mut found = Events { revision: self.revision, ..Events::default() };
+        let (mut bytes, mut owners) = (0, (0, BTreeSet::new()));
+        let end = start.saturating_add(SCANNED_MAX).min(self.events.len());
+        let mut stopped = end;
+        for (number, event) in self.events.range(start.min(end), end).enumerate() {
+            let change = match lens {
+                _ if !lens.may_match(&query.range, event.key()) => None,
+                Lens::Keys => self.key_change(event),
+                Lens::RowsOfKeys if !self.is_owned(event, &query.range, &mut owners) => None,
+                Lens::Rows | Lens::RowsOfKeys => row_change(event),
+            };
+            let Some((key, now, before)) = change else { continue };
+            let event =
+                to_event(event.revision(), (key, now, before.filter(|_| query.wants_previous)));
+            let size = |entry: &Option<Entry>| {
+                entry.as_ref().map_or(0, |entry| entry.value.len() + entry.key.len() + ENTRY_BYTES)
+            };
+            bytes += event.key.len() + size(&event.entry) + size(&event.previous);
+            if !found.events.is_empty() && bytes > bytes_max {
+                stopped = start + number;
+                break;
+            }
+            found.events.push(event);
+            if found.events.len() == limit {
+                stopped = start + number + 1;
+                break;
+            }
+        }
+        found.next = self.position(stopped).max(query.from);
+        Ok(found)
+    }
+
+    /// Whether an events response is worth sending: something matched, or so many other changes
+    /// occurred that the client should advance its position.
+    pub(super) fn is_answered(&self, query: &EventQuery, found: &Events) -> bool {
+        let passed = self.events.len().saturating_sub(self.event_number(query.from));
+        !found.events.is_empty() || passed >= self.progress_interval()
+    }
+
+    /// Whether an events query that had no answer at revision `since` may have one now. This runs
+    /// for every waiting query, so it examines only new changes.
+    pub(super) fn may_answer(&self, query: &EventQuery, lens: Lens, since: u64) -> bool {
+        let from = query.from.revision;
+        let passed = self.events.len().checked_sub(self.progress_interval());
+        let passed = passed.and_then(|number| self.events.get(number));
+        let is_late = passed.is_some_and(|event| event.revision() >= from);
+        let mut new = self
+            .events
+            .newest()
+            .take_while(|event| event.revision() > since && event.revision() >= from);
+        self.is_compacted(query.from)
+            || is_late
+            || new.any(|event| lens.may_match(&query.range, event.key()))
+    }
+
+    /// Reads a key's changes after a revision, oldest first.
+    pub(super) fn history(&self, key: &[u8], after: u64, limit: u32, lens: Lens) -> Events {
+        let (limit, bytes_max) = limits(limit, PAGE_BYTES_MAX);
+        let next = Position::after(self.revision);
+        let mut found = Events { events: Vec::new(), next, revision: self.revision };
+        let (header, mut bytes) = (header_row(key), 0);
+        let mut own = self.versions(key, after).peekable();
+        let mut headers =
+            self.versions(&header, after).take_while(|_| lens == Lens::Keys).peekable();
+        let rows = std::iter::from_fn(|| {
+            let next = own.peek().map_or(u64::MAX, |row| row.revision);
+            headers.next_if(|row| row.revision < next).or_else(|| own.next())
+        });
+        for row in rows {
+            let event = self.events.of_revision(row.revision, row.key()).next();
+            let change = match event.filter(|event| event.key() == row.key()) {
+                Some(event) if lens == Lens::Keys => self.key_change(event),
+                Some(event) => row_change(event),
+                // The version is older than the history.
+                None if row.key() == key => Some((key, Some(Found::plain(row)), None)),
+                None => Found::collection(row).map(|found| (key, Some(found), None)),
+            };
+            let Some((key, now, _)) = change else { continue };
+            bytes += key.len() + row.value().len() + ENTRY_BYTES;
+            let is_full = found.events.len() == limit || bytes > bytes_max;
+            if is_full && !found.events.is_empty() {
+                found.next = Position { revision: row.revision, ordinal: 0 };
+                break;
+            }
+            found.events.push(to_event(row.revision, (key, now, None)));
+        }
+        found
+    }
+
+    /// The change of a logical key for which this change of a row stands. If a key's string and its
+    /// header change together, the row that holds the key afterwards stands for both.
+    fn key_change<'a>(&'a self, event: &'a history::Event) -> Option<Change<'a>> {
+        let (revision, row) = (event.revision(), Row::of(event.key()));
+        let key = row.key()?;
+        let collection =
+            |revision| self.get_at(&header_row(key), revision).and_then(Found::collection);
+        let string = |revision| self.get_at(key, revision).map(Found::plain);
+        if let Row::Header { .. } = row {
+            let now = Found::collection(&event.now);
+            let before = event.replaced().and_then(Found::collection);
+            let is_replaced = || string(revision).is_some_and(|it| it.row.revision == revision);
+            let stands = now.is_some() || (before.is_some() && !is_replaced());
+            return stands.then(|| (key, now, before.or_else(|| string(revision - 1))));
+        }
+        let (_, now, before) = row_change(event)?;
+        match now {
+            Some(_) => Some((key, now, before.or_else(|| collection(revision - 1)))),
+            None => collection(revision).is_none().then_some((key, None, before)),
+        }
+    }
+
+    /// Whether a changed row may belong to a key in the range. An element does if the header of its
+    /// collection changed in the same revision. `owners` caches the ids of those for one revision.
+    fn is_owned(
+        &self,
+        event: &history::Event,
+        range: &KeyRange,
+        owners: &mut (u64, BTreeSet<u64>),
+    ) -> bool {
+        let id = match Row::of(event.key()) {
+            // Consumer groups change without the header of their stream.
+            Row::Element { part: [b'c' | b'g' | b'p', ..], .. } => return true,
+            Row::Element { id, .. } | Row::Trim { id, .. } => id,
+            Row::String { .. } | Row::Header { .. } | Row::Other => return true,
+        };
+        if owners.0 != event.revision() {
+            let rows = header_rows(range);
+            let changed = self.events.of_revision(event.revision(), &rows.start);
+            let headers = changed.take_while(|it| rows.contains(it.key()));
+            let ids = headers.filter_map(|it| Some(Header::decode(it.now.value()).ok()?.id));
+            *owners = (event.revision(), ids.collect());
+        }
+        owners.1.contains(&id)
+    }
+
+    fn is_compacted(&self, from: Position) -> bool {
+        self.first > 0 && from < Position::after(self.first)
+    }
+
+    /// The number of non-matching changes after which a waiting query gets an empty response that
+    /// advances its position. This happens well before compaction reaches the old position.
+    fn progress_interval(&self) -> usize {
+        let half = usize::try_from(self.limits.history_changes_max / 2).unwrap_or(SCANNED_MAX);
+        half.clamp(1, SCANNED_MAX)
+    }
+
+    /// The history index of the first event at or after `position`.
+    fn event_number(&self, position: Position) -> usize {
+        let first = self.events.position_of(position.revision);
+        let ordinal = usize::try_from(position.ordinal).unwrap_or(usize::MAX);
+        let of_revision = self.events.range(first, self.events.len()).take(ordinal);
+        first + of_revision.take_while(|event| event.revision() == position.revision).count()
+    }
+
+    /// The position of the event at a history index, or the position after the last event.
+    fn position(&self, number: usize) -> Position {
+        let Some(event) = self.events.get(number) else {
+            return Position::after(self.revision);
+        };
+        let first = self.events.position_of(event.revision());
+        let ordinal = u32::try_from(number - first).unwrap_or(u32::MAX);
+        Position { revision: event.revision(), ordinal }
+    }
+}
+
+impl Lens {
+    /// Whether a change of this row can concern a query for the range.
+    fn may_match(self, range: &KeyRange, name: &[u8]) -> bool {
+        match (self, Row::of(name)) {
+            (Self::Rows, _) => range.contains(name),
+            (Self::RowsOfKeys, Row::Element { .. } | Row::Trim { .. }) => true,
+            (Self::Keys | Self::RowsOfKeys, row) => row.key().is_some_and(|it| range.contains(it)),
+        }
+    }
+}
+
+/// The change of a row, unless the row exists neither before nor after it.
+fn row_change(event: &history::Event) -> Option<Change<'_>> {
+    let now = Some(&event.now).filter(|now| !now.is_clear()).map(Found::plain);
+    let before = event.replaced().map(Found::plain);
+    (now.is_some() || before.is_some()).then_some((event.key(), now, before))
+}
+
+fn to_event(revision: u64, (key, now, before): Change<'_>) -> Event {
+    let [entry, previous] = [now, before].map(|found| Some(found?.entry()));
+    Event { revision, key: Bytes::copy_from_slice(key), entry, previous }
+}

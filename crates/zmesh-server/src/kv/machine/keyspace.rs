@@ -1,0 +1,212 @@
+//! Logical keys on a [`Draft`]: each has one name, one type, its content and perhaps an expiry.
+//!
+//! Native transactions, Redis commands and ticks all change keys through this module, so they agree
+//! on what a key is. [`layout`](crate::kv::layout) describes the rows.
+//!
+//! Pure. Invariant: an expired key is deleted before anything else looks at its rows.
+
+use std::ops::{Deref, DerefMut};
+
+use bytes::Bytes;
+
+use super::draft::{Access, Draft, Limit};
+use super::moment::Moment;
+use crate::kv::command::{KeyRange, Kind, RESERVED};
+use crate::kv::layout::{ELEMENTS, EXPIRIES, GARBAGE, Header, element_row, header_row};
+use crate::kv::mirror;
+
+/// Maximum elements deleted in the command itself. Ticks reclaim larger numbers.
+pub(super) const REMOVED_MAX: usize = 256;
+
+/// A key with its header.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Object {
+    pub(super) key: Bytes,
+    pub(super) header: Header,
+}
+
+/// The keys as one command sees them.
+pub(crate) struct Keyspace<'a> {
+    pub(super) draft: Draft<'a>,
+    pub(super) moment: &'a Moment,
+    /// Log time, in milliseconds.
+    pub(super) now: u64,
+}
+
+impl Object {
+    pub(super) fn string(key: &Bytes) -> Self {
+        Self { key: key.clone(), header: Header::default() }
+    }
+
+    /// The row of an element.
+    pub(super) fn element(&self, parts: &[&[u8]]) -> Bytes {
+        element_row(self.id, &parts.concat())
+    }
+
+    /// Whether the header has anything to say.
+    pub(super) fn is_needed(&self) -> bool {
+        match self.is_collection() {
+            true => self.length > 0 || self.kind == Kind::Stream,
+            false => self.expiry.is_some(),
+        }
+    }
+
+    pub(super) fn shrink(&mut self, by: usize) {
+        self.length = self.length.saturating_sub(by);
+    }
+}
+
+impl Deref for Object {
+    type Target = Header;
+
+    fn deref(&self) -> &Header {
+        &self.header
+    }
+}
+
+impl DerefMut for Object {
+    fn deref_mut(&mut self) -> &mut Header {
+        &mut self.header
+    }
+}
+
+impl<'a> Keyspace<'a> {
+    pub(super) fn new(draft: Draft<'a>, moment: &'a Moment) -> Self {
+        Self { draft, moment, now: moment.time.now }
+    }
+
+    /// Reads a key's header, and deletes the key if it has expired.
+    pub(super) fn header(&mut self, key: &Bytes) -> Option<Object> {
+        if is_reserved(key) {
+            self.draft.fail(Limit::Reserved);
+        }
+        let object = self.stored_header(key)?;
+        if self.moment.is_past(object.expiry) {
+            self.discard(&object);
+            return None;
+        }
+        if object.is_collection() && self.draft.is_mirrored(key) {
+            self.draft.mirrored.insert(object.id);
+        }
+        Some(object)
+    }
+
+    /// Reads a key's header, even if the key has expired.
+    pub(super) fn stored_header(&self, key: &Bytes) -> Option<Object> {
+        let header = Header::decode(self.draft.get(&header_row(key))?).ok()?;
+        Some(Object { key: key.clone(), header })
+    }
+
+    pub(super) fn find(&mut self, key: &Bytes) -> Option<Object> {
+        self.header(key).or_else(|| self.draft.has(key).then(|| Object::string(key)))
+    }
+
+    /// Writes a header. An empty collection is deleted, unless it is a stream.
+    pub(super) fn save(&mut self, object: &Object) {
+        match object.is_needed() {
+            true => self.draft.put(header_row(&object.key), object.encode()),
+            false => self.remove_header(object),
+        }
+    }
+
+    /// Sets a string, replacing any existing key of any type.
+    pub(super) fn set(&mut self, key: &Bytes, value: Bytes, expiry: Option<u64>) {
+        self.set_leased(key, value, 0);
+        if expiry.is_some() {
+            self.expire(Object::string(key), expiry);
+        }
+    }
+
+    /// Like [`set`](Self::set), with a lease instead of an expiry.
+    pub(super) fn set_leased(&mut self, key: &Bytes, value: Bytes, lease: u64) {
+        self.header(key).inspect(|former| self.remove(former));
+        self.draft.put_leased(key.clone(), value, lease);
+    }
+
+    /// Saves an object with a new expiry.
+    pub(super) fn expire(&mut self, mut object: Object, expiry: Option<u64>) {
+        if expiry.is_some_and(|expiry| expiry <= self.now) {
+            return self.remove(&object);
+        }
+        self.expiry_row(&object).map(|row| self.draft.remove(row));
+        object.expiry = expiry;
+        if let Some(row) = self.expiry_row(&object) {
+            self.draft.put(row, Bytes::new());
+        }
+        self.save(&object);
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub(super) fn delete(&mut self, key: &Bytes) -> bool {
+        self.find(key).inspect(|object| self.remove(object)).is_some()
+    }
+
+    /// Deletes a key that has expired or is evicted.
+    pub(super) fn discard(&mut self, object: &Object) {
+        if !self.draft.has_clock {
+            // Each port has its own clock then. The deletion is a write, so that a port with a
+            // slower clock cannot see the key again.
+            return self.remove(object);
+        }
+        let access = std::mem::replace(&mut self.draft.access, Access::Upkeep);
+        self.remove(object);
+        self.draft.ended.extend([object.key.clone(), header_row(&object.key)]);
+        self.draft.access = access;
+    }
+
+    pub(super) fn remove(&mut self, object: &Object) {
+        self.remove_header(object);
+        if !object.is_collection() {
+            self.draft.remove(object.key.clone());
+        }
+        // A staged collection has the header of a string, with an id.
+        let has_elements = object.is_collection() || (self.draft.has_clock && object.id != 0);
+        let is_large = object.length > REMOVED_MAX / 2 || self.draft.has_done_enough();
+        if has_elements
+            && ((self.draft.has_clock && is_large)
+                || self.remove_all(object.element(&[]), REMOVED_MAX) == REMOVED_MAX)
+        {
+            self.draft.put([GARBAGE, &object.id.to_be_bytes()].concat().into(), Bytes::new());
+        }
+    }
+
+    pub(super) fn remove_header(&mut self, object: &Object) {
+        self.draft.remove(header_row(&object.key));
+        self.expiry_row(object).map(|row| self.draft.remove(row));
+        if self.draft.has_clock && object.is_collection() {
+            // Earlier releases could leave a string beneath a collection.
+            self.draft.remove(object.key.clone());
+        }
+    }
+
+    /// Deletes up to `max` rows with this prefix, and returns their number.
+    pub(super) fn remove_all(&mut self, prefix: Bytes, max: usize) -> usize {
+        let rows = self.first_rows(&KeyRange::prefix(prefix), max);
+        rows.into_iter().filter(|row| self.draft.remove(row.clone())).count()
+    }
+
+    /// Deletes up to `max` elements of a deleted collection. Returns false if there is none.
+    pub(super) fn reclaim_collection(&mut self, max: usize) -> bool {
+        let Some(row) = self.first_rows(&KeyRange::prefix(GARBAGE), 1).pop() else { return false };
+        if self.remove_all([ELEMENTS, &row[GARBAGE.len()..]].concat().into(), max) < max {
+            self.draft.remove(row);
+        }
+        true
+    }
+
+    pub(super) fn first_rows(&self, range: &KeyRange, max: usize) -> Vec<Bytes> {
+        let rows = self.draft.range(range, false).take(max);
+        rows.map(|(row, _)| Bytes::copy_from_slice(row)).collect()
+    }
+
+    /// A key's row in the expiry index, which only a store without a clock has.
+    fn expiry_row(&self, object: &Object) -> Option<Bytes> {
+        let expiry = object.expiry.filter(|_| !self.draft.has_clock)?;
+        Some([EXPIRIES, &expiry.to_be_bytes(), &object.key].concat().into())
+    }
+}
+
+/// Whether a name is off limits for Redis clients.
+pub(super) fn is_reserved(key: &[u8]) -> bool {
+    key.starts_with(RESERVED) || mirror::is_of_system(key)
+}

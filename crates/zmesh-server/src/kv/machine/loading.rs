@@ -1,0 +1,85 @@
+//! Writes whole collections for restores and mirrors, so that no reader sees a part of one.
+//!
+//! Elements are first staged under an id that no key has. A staged collection has a header under a
+//! reserved name, so it expires like any key if its client disappears. Publishing moves the id to the
+//! real key in one change.
+//!
+//! Pure. Each function returns false, and may leave partial changes, if its collection is missing.
+
+use bytes::Bytes;
+
+use super::keyspace::{Keyspace, Object};
+use crate::kv::command::edit::{Element, Shape};
+use crate::kv::command::{KeyRange, RESERVED};
+use crate::kv::layout::{Header, element_row};
+
+/// How long a staged collection outlives its last change, in milliseconds.
+const STAGED_TTL: u64 = 60 * 60 * 1_000;
+
+impl Keyspace<'_> {
+    pub(super) fn stage(&mut self, id: u64, is_first: bool, elements: &[(Bytes, Bytes)]) -> bool {
+        let key = staged_name(id);
+        // The id of a new collection must not be in use, unless this step is a repetition.
+        let is_unused =
+            |it: &Self| it.first_rows(&KeyRange::prefix(element_row(id, &[])), 1).is_empty();
+        if self.header(&key).is_none() && !(is_first && is_unused(self)) {
+            return false;
+        }
+        for (part, value) in elements {
+            self.draft.put(element_row(id, part), value.clone());
+        }
+        let header = Header { id, expiry: Some(self.now + STAGED_TTL), ..Header::default() };
+        self.save(&Object { key, header });
+        true
+    }
+
+    pub(super) fn unstage(&mut self, id: u64) -> bool {
+        self.header(&staged_name(id)).inspect(|staged| self.remove(staged));
+        true
+    }
+
+    pub(super) fn publish(&mut self, key: &Bytes, shape: Shape, id: u64) -> bool {
+        let Some(staged) = self.header(&staged_name(id)) else { return false };
+        self.remove_header(&staged);
+        self.delete(key);
+        self.save_as(
+            Object { key: key.clone(), header: Header { id, ..Header::default() } },
+            shape,
+        );
+        true
+    }
+
+    pub(super) fn patch(
+        &mut self,
+        key: &Bytes,
+        shape: Shape,
+        elements: &[Element],
+        trims: &[(Bytes, Bytes)],
+    ) -> bool {
+        let Some(object) = self.header(key).filter(|it| it.kind == shape.kind) else {
+            return false;
+        };
+        for (part, value) in elements {
+            match value {
+                Some(value) => self.draft.put(object.element(&[part]), value.clone()),
+                None => self.draft.remove_stored(object.element(&[part])),
+            }
+        }
+        trims.iter().for_each(|(start, end)| self.draft.trim(object.id, start, end));
+        self.save_as(object, shape);
+        true
+    }
+
+    fn save_as(&mut self, mut object: Object, Shape { kind, length, head }: Shape) {
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        object.header = Header { kind, length, head, ..object.header };
+        match object.is_needed() {
+            true => self.save(&object),
+            false => self.remove(&object),
+        }
+    }
+}
+
+fn staged_name(id: u64) -> Bytes {
+    [RESERVED, b"s", &id.to_be_bytes()].concat().into()
+}

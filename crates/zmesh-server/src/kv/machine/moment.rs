@@ -1,0 +1,42 @@
+//! The time at which a command or query is evaluated.
+//!
+//! Pure.
+
+use std::cell::Cell;
+
+use crate::kv::command::LogTime;
+
+/// A reading of the clock, which notes whether a result depends on time that is not in the log.
+#[derive(Debug, Default)]
+pub(super) struct Moment {
+    pub(super) time: LogTime,
+    /// The last stamp in the log.
+    logged: u64,
+    is_ahead_of_log: Cell<bool>,
+}
+
+impl Moment {
+    /// The moment of a query at `now`, or of a command if that is `None`.
+    pub(super) fn new(logged: LogTime, now: Option<u64>) -> Self {
+        let time = LogTime { now: logged.now.max(now.unwrap_or(0)), ..logged };
+        Self { time, logged: logged.now, is_ahead_of_log: Cell::new(false) }
+    }
+
+    /// Whether the store has a clock. That also turns on the other rules of feature level 4.
+    pub(super) fn has_clock(&self) -> bool {
+        self.time.now > 0
+    }
+
+    pub(super) fn is_past(&self, expiry: Option<u64>) -> bool {
+        let past = expiry.filter(|expiry| self.time.is_past(*expiry));
+        if past.is_some_and(|expiry| expiry >= self.logged) {
+            self.is_ahead_of_log.set(true);
+        }
+        past.is_some()
+    }
+
+    /// Whether a key was found expired that the log does not yet show as expired.
+    pub(super) fn is_ahead_of_log(&self) -> bool {
+        self.is_ahead_of_log.get()
+    }
+}

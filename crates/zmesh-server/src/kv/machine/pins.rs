@@ -1,0 +1,50 @@
+//! Clones of the store that dumps and mirrors read from, while the history moves on.
+//!
+//! Pure. Pins are a cache, not part of the replicated state: no command's response depends on them.
+
+use super::store::Store;
+
+/// How long a pin lasts without renewal, in milliseconds.
+const TTL: u64 = 30 * 60 * 1_000;
+/// The maximum number of pins. Each can grow to the size of the store.
+const PINS_MAX: usize = 4;
+
+/// The pins, least recently renewed first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pins(Vec<Pin>);
+
+#[derive(Clone, Debug)]
+struct Pin {
+    id: u64,
+    expiry: u64,
+    store: Store,
+}
+
+impl Pins {
+    /// Pins the store, or renews the pin with this id.
+    pub(super) fn pin(&mut self, id: u64, store: &Store, now: u64) {
+        let store = self.remove(id).unwrap_or_else(|| store.clone());
+        if self.0.len() == PINS_MAX {
+            self.0.remove(0);
+        }
+        self.0.push(Pin { id, expiry: now + TTL, store });
+    }
+
+    pub(super) fn remove(&mut self, id: u64) -> Option<Store> {
+        let position = self.0.iter().position(|pin| pin.id == id)?;
+        Some(self.0.remove(position).store)
+    }
+
+    /// Drops the pins that were not renewed. No timer is needed: until the next write, a pin shares
+    /// all of its memory with the store.
+    pub(super) fn expire(&mut self, now: u64) {
+        self.0.retain(|pin| pin.expiry >= now);
+    }
+
+    /// The store from which to read a revision, where 0 is the current one.
+    pub(super) fn reader<'a>(&'a self, current: &'a Store, revision: u64) -> &'a Store {
+        let pinned = self.0.iter().map(|pin| &pin.store);
+        let pinned = pinned.filter(|it| revision > 0 && it.readable(revision).is_ok());
+        pinned.min_by_key(|store| store.revision).unwrap_or(current)
+    }
+}

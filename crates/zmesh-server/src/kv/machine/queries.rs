@@ -1,0 +1,184 @@
+//! Answers the store's queries.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::super::command::extension::NewQuery;
+use super::super::command::{
+    Annotated, Annotation, Failure, InvalidCommand, LogTime, PAGE_LIMIT_MAX, Query, Response,
+    State, Usage,
+};
+use super::events::Lens;
+use super::moment::Moment;
+use super::redis::batch::BATCH;
+use super::view::View;
+use super::{KvMachine, capacity, failed};
+
+/// A decoded query.
+#[derive(Debug)]
+pub(super) enum Request {
+    /// Redis commands, which are decoded later.
+    Batch,
+    /// For `as_of`, see [`Annotated::query`].
+    Native {
+        query: Query,
+        lens: Lens,
+        as_of: u64,
+    },
+    Usage,
+}
+
+impl Request {
+    pub(super) fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
+        if let Some((as_of, query)) = Annotated::split_query(bytes) {
+            return Ok(Self::Native { query: Query::decode(&query)?, lens: Lens::Keys, as_of });
+        }
+        let (query, lens) = match NewQuery::decode(bytes) {
+            Some(NewQuery::RowEvents(events)) => (Query::Events(events), Lens::RowsOfKeys),
+            Some(NewQuery::Usage) => return Ok(Self::Usage),
+            None if bytes.first() == Some(&BATCH) => return Ok(Self::Batch),
+            None => (Query::decode(bytes)?, Lens::Rows),
+        };
+        Ok(Self::Native { query, lens, as_of: 0 })
+    }
+}
+
+impl KvMachine {
+    pub(super) fn answer(&self, bytes: &Bytes, moment: &Moment) -> Bytes {
+        match Request::decode(bytes) {
+            Ok(Request::Batch) => self.run_batch(bytes, moment, false).1,
+            Ok(Request::Native { query, lens, as_of }) => {
+                let mut annotations = Vec::new();
+                let reader = Reader { machine: self, lens, moment, as_of };
+                let response = reader.answer(&query, &mut annotations).unwrap_or_else(failed);
+                match lens {
+                    Lens::Keys => Annotated { time: moment.time, annotations, response }.encode(),
+                    Lens::Rows | Lens::RowsOfKeys => response.encode(),
+                }
+            }
+            Ok(Request::Usage) => self.usage(moment).encode(),
+            Err(reason) => Response::Refused(reason).encode(),
+        }
+    }
+
+    /// The current keys.
+    pub(super) fn view<'a>(&'a self, moment: &'a Moment) -> View<'a> {
+        View {
+            moment: Some(moment),
+            has_headers: self.index.headers > 0,
+            ..View::rows(&self.store)
+        }
+    }
+
+    /// The state, with the number of logical keys.
+    fn state(&self, moment: &Moment) -> State {
+        let hidden = self.index.inner_rows + self.index.expired(moment).count();
+        State { keys: self.store.live.len().saturating_sub(hidden) as u64, ..self.store.state() }
+    }
+
+    fn usage(&self, moment: &Moment) -> Usage {
+        let mut usage = Usage::default();
+        (usage.state, usage.time) = (self.state(moment), moment.time);
+        usage.expiring = (self.index.timers.keys() - self.index.expired(moment).count()) as u64;
+        usage.leases = self.leases.open.len() as u64;
+        (usage.evicted, usage.is_full) = (self.gauge.evicted, self.gauge.is_full);
+        usage.reserve_bytes =
+            if moment.has_clock() { capacity::reserve(self.store.limits) } else { 0 };
+        usage.eviction = self.index.eviction();
+        usage
+    }
+}
+
+/// The context of a native query.
+struct Reader<'a> {
+    machine: &'a KvMachine,
+    lens: Lens,
+    moment: &'a Moment,
+    as_of: u64,
+}
+
+impl Reader<'_> {
+    fn answer(
+        &self,
+        query: &Query,
+        annotations: &mut Vec<Annotation>,
+    ) -> Result<Response, Failure> {
+        let KvMachine { store, leases, .. } = self.machine;
+        let (revision, then) = (store.revision, self.then());
+        Ok(match query {
+            Query::AtLeast { revision: least, .. } if revision < *least => {
+                return Err(Failure::Behind { revision });
+            }
+            Query::AtLeast { query, .. } => self.answer(query, annotations)?,
+            Query::Entry { key, revision: at } => match self.view(*at, &then)?.get(key) {
+                Some(found) if !self.hides(key, *at) => {
+                    annotations.extend(found.annotation(0));
+                    Response::Entry { revision, entry: found.entry() }
+                }
+                _ => Response::Absent { revision },
+            },
+            Query::Events(events) => Response::Events(store.events(events, self.lens)?),
+            Query::Get { key } => match self.view(0, &then)?.get(key) {
+                Some(found) if !self.hides(key, 0) => {
+                    let value =
+                        found.value().ok_or(Failure::WrongType { kind: found.header.kind })?;
+                    annotations.extend(found.annotation(0));
+                    Response::Value {
+                        revision: found.row.revision,
+                        value: Bytes::copy_from_slice(value),
+                    }
+                }
+                _ => Response::Absent { revision },
+            },
+            Query::History { key, after, limit } => {
+                Response::Events(store.history(key, *after, *limit, self.lens))
+            }
+            Query::Leases { after, limit } => {
+                let limit = (*limit).clamp(1, PAGE_LIMIT_MAX) as usize;
+                Response::Leases { revision, leases: leases.after(*after).take(limit).collect() }
+            }
+            Query::List(selection) => {
+                let page;
+                (page, *annotations) = self.view(selection.revision, &then)?.page(selection);
+                Response::Page(page)
+            }
+            Query::State if self.lens == Lens::Keys => {
+                Response::State(self.machine.state(self.moment))
+            }
+            Query::State => Response::State(store.state()),
+        })
+    }
+
+    /// The moment for a past revision. Unless the query gives one, keys are as they were stored.
+    fn then(&self) -> Moment {
+        Moment::new(LogTime { now: self.as_of, ahead: 0 }, None)
+    }
+
+    fn view<'a>(&'a self, revision: u64, then: &'a Moment) -> Result<View<'a>, Failure> {
+        let KvMachine { store: current, pins, .. } = self.machine;
+        let view = match revision == 0 || (revision == current.revision && self.as_of == 0) {
+            true => self.machine.view(self.moment),
+            false => {
+                let store = pins.reader(current, revision);
+                View {
+                    store,
+                    revision: store.readable(revision)?,
+                    moment: Some(then),
+                    has_headers: true,
+                }
+            }
+        };
+        Ok(View { moment: view.moment.filter(|_| self.lens == Lens::Keys), ..view })
+    }
+
+    /// Whether the current row of a string has expired, which hides it from readers of rows too.
+    fn hides(&self, key: &[u8], revision: u64) -> bool {
+        let KvMachine { index, .. } = self.machine;
+        self.lens == Lens::Rows
+            && revision == 0
+            && index.timers.next(0).is_some_and(|due| due <= self.moment.time.now)
+            && !key.starts_with(crate::kv::command::RESERVED)
+            && self.machine.view(self.moment).get(key).is_none()
+    }
+}

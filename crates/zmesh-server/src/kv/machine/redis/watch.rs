@@ -1,0 +1,58 @@
+//! `WATCH`: the version that a client remembers for a key, and the check at `EXEC`.
+//!
+//! A version is the store's revision at the time of the `WATCH`, and what the key was then. The
+//! history shows every later change, also of a key that was created and deleted again.
+//!
+//! Pure. Invariant: the check may report a change that did not happen, if the history no longer
+//! reaches back to the `WATCH` of a missing key, but it never misses one.
+
+use bytes::Bytes;
+
+use super::db::Db;
+use crate::kv::layout::{header_row, mixed};
+
+/// What a key is, in the two lowest bits of its version.
+const MISSING: u64 = 0;
+const PLAIN: u64 = 1;
+const WITH_HEADER: u64 = 2;
+
+impl Db<'_> {
+    pub(super) fn version(&mut self, key: &Bytes) -> u64 {
+        let store = self.draft.store;
+        if self.draft.has_clock {
+            return store.revision << 2 | self.form(key);
+        }
+        // At feature level 3, a version depends only on the key's current rows.
+        let revision = |row: &[u8]| store.get(row).map_or(0, |version| version.revision);
+        self.find(key).map_or(0, |_| revision(key) ^ mixed(revision(&header_row(key))))
+    }
+
+    pub(super) fn has_changed(&mut self, key: &Bytes, version: u64) -> bool {
+        if !self.draft.has_clock {
+            return self.version(key) != version;
+        }
+        let (store, since, form) = (self.draft.store, version >> 2, version & 3);
+        if since > store.revision || self.form(key) != form {
+            return true;
+        }
+        let mut rows = [key.clone(), header_row(key)].into_iter();
+        if form != MISSING {
+            return rows.any(|row| store.get(&row).is_some_and(|it| it.revision > since));
+        }
+        // The key may have expired before the `WATCH`. Deleting its rows is then no change.
+        since < store.first
+            || rows.any(|row| {
+                let mut later = store.versions(&row, since).peekable();
+                later.next_if(|it| it.is_clear() && store.get_at(&row, since).is_some());
+                later.next().is_some()
+            })
+    }
+
+    fn form(&mut self, key: &Bytes) -> u64 {
+        match self.header(key) {
+            Some(_) => WITH_HEADER,
+            None if self.draft.has(key) => PLAIN,
+            None => MISSING,
+        }
+    }
+}

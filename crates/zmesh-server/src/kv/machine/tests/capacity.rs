@@ -1,0 +1,71 @@
+//! A full store: its reserve, its gauge and eviction.
+
+use super::timed::{Timed, numbers};
+use super::*;
+use crate::kv::command::Eviction;
+
+/// A store of 200 kB with two queues, which a cache has filled.
+fn full() -> Timed {
+    let mut world = Timed::new();
+    world.command(&Command::Limits(Limits { bytes_max: 200_000, ..Limits::default() }));
+    world.redis("set plain v; rpush jobs a b; xadd x 1 f v; xgroup create x g 0");
+    assert!(!world.usage().is_full);
+    fill(&mut world, "ex 3600");
+    world
+}
+
+/// Sets keys with these options until the store refuses.
+fn fill(world: &mut Timed, options: &str) {
+    let start = world.index;
+    let set = |number| world.redis(&format!("set cache{number} v {options}"));
+    assert!((start..start + 9_000).map(set).any(|reply| reply.starts_with("-OOM")));
+}
+
+#[test]
+fn full_store_serves_locks_leases_deletes_and_consumers() {
+    let mut world = full();
+    assert!(world.usage().is_full);
+    assert_eq!(world.redis("set lock token nx px 900; expire plain 9"), "+OK :1");
+    // Each tier is used up in turn, and leaves the share of the next.
+    fill(&mut world, "nx ex 3600");
+    assert_eq!(world.redis("lmove jobs working left right; get plain"), "$1 a $1 v");
+    assert!(world.redis("xreadgroup group g c streams x >; xack x g 1").ends_with("$1 v :1"));
+    let lock = Command::Set { key: "_lock/nightly/1".into(), value: vec![0; 9_000].into() };
+    assert!(world.command(&lock).accepted().is_ok());
+    let other = Command::Set { key: "other".into(), value: "v".into() };
+    assert_eq!(world.command(&other).accepted(), Err(Failure::Quota { bytes_max: 200_000 }.into()));
+    assert_eq!(world.redis("flushall"), "+OK");
+    assert!(!world.usage().is_full);
+}
+
+#[test]
+fn large_collection_can_be_deleted_from_a_store_beyond_its_limit() {
+    let mut world = Timed::new();
+    world.redis(&format!("rpush l {0}; rpush m {0}", numbers(0..5_000)));
+    world.command(&Command::Limits(Limits { bytes_max: 1, ..Limits::default() }));
+    assert_eq!(world.redis("ltrim l 2000 2999; del m; llen l"), "+OK :1 :1000");
+    world.settle();
+    assert_eq!(world.machine.len(), 1_001);
+}
+
+#[test]
+fn eviction_takes_the_oldest_keys_that_have_an_expiry() {
+    let mut world = full();
+    let oldest = world
+        .list_at(0)
+        .split(", ")
+        .filter_map(|it| it.strip_prefix("cache")?.strip_suffix("=v")?.parse::<u64>().ok())
+        .min();
+    world.apply(&NewCommand::Eviction(Eviction::Expiring).encode().unwrap());
+    world.restore();
+    assert_eq!(world.redis("set lock token nx px 900"), "+OK");
+    assert_eq!(world.redis(&format!("rpush big {}", numbers(0..500))), ":500");
+    let exists = format!("exists cache{}; exists plain jobs x lock", oldest.unwrap());
+    assert_eq!(world.redis(&exists), ":0 :4");
+    let usage = world.usage();
+    assert!(usage.evicted > 100 && !usage.is_full && usage.state.bytes <= 200_000, "{usage:?}");
+    // A write that cannot fit evicts nothing.
+    assert!(world.redis(&format!("rpush huge {}", numbers(0..5_000))).starts_with("-OOM"));
+    assert_eq!(world.usage().state.keys, usage.state.keys);
+    world.restore();
+}

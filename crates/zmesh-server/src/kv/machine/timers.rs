@@ -1,0 +1,57 @@
+//! The store's one timer queue, for the expiry of keys and leases.
+//!
+//! Pure. The queue is derived from the keys and leases, so snapshots do not contain it.
+
+use std::collections::BTreeSet;
+
+use super::key::Key;
+
+/// What ends when a timer fires.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Timer {
+    Lease(u64),
+    Key(Key),
+}
+
+/// The timers, each with the last log time at which its key or lease exists.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Timers {
+    keys: BTreeSet<(u64, Timer)>,
+    /// Kept apart, so that a lease does not wait behind a million keys that expire together.
+    leases: BTreeSet<(u64, Timer)>,
+}
+
+impl Timers {
+    pub(super) fn insert(&mut self, expiry: u64, timer: Timer) {
+        self.lane(&timer).insert((expiry, timer));
+    }
+
+    pub(super) fn remove(&mut self, expiry: u64, timer: Timer) {
+        self.lane(&timer).remove(&(expiry, timer));
+    }
+
+    /// The timers that are due at `now`: leases first, then keys, each in order of expiry.
+    pub(super) fn due(&self, now: u64) -> impl Iterator<Item = &(u64, Timer)> {
+        let lanes = [&self.leases, &self.keys].into_iter();
+        lanes.flat_map(move |lane| lane.iter().take_while(move |(expiry, _)| *expiry < now))
+    }
+
+    /// The first time later than `after` at which a timer becomes due.
+    pub(super) fn next(&self, after: u64) -> Option<u64> {
+        let lanes = [&self.leases, &self.keys].into_iter();
+        let firsts = lanes.filter_map(|lane| lane.range((after, Timer::Lease(0))..).next());
+        firsts.map(|(expiry, _)| expiry.saturating_add(1)).min()
+    }
+
+    /// The number of keys that have an expiry.
+    pub(super) fn keys(&self) -> usize {
+        self.keys.len()
+    }
+
+    fn lane(&mut self, timer: &Timer) -> &mut BTreeSet<(u64, Timer)> {
+        match timer {
+            Timer::Lease(_) => &mut self.leases,
+            Timer::Key(_) => &mut self.keys,
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The store's contents at one revision, as logical keys or as the rows that hold them.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::merge::merged;
+use super::moment::Moment;
+use super::store::Store;
+use super::version::Version;
+use crate::kv::command::{Annotation, Entry, KeyRange, Kind, RESERVED};
+use crate::kv::layout::{Header, Row, header_row, header_rows, string_rows};
+
+/// A read-only view of the store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct View<'a> {
+    pub(super) store: &'a Store,
+    pub(super) revision: u64,
+    /// The time that decides which keys have expired, or `None` for a view of rows.
+    pub(super) moment: Option<&'a Moment>,
+    /// False if no key has a header, which saves a lookup.
+    pub(super) has_headers: bool,
+}
+
+/// A key, with the row that holds its revision: its value, or the header of a collection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Found<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) row: &'a Version,
+    pub(super) header: Header,
+}
+
+impl<'a> View<'a> {
+    /// The current rows.
+    pub(super) fn rows(store: &'a Store) -> Self {
+        Self { store, revision: store.revision, moment: None, has_headers: true }
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<Found<'a>> {
+        if self.moment.is_some() && key.starts_with(RESERVED) {
+            return None;
+        }
+        let has_header = self.moment.is_some() && self.has_headers;
+        match has_header.then(|| self.row(&header_row(key))).flatten() {
+            Some(header) => self.with_header(header),
+            None => self.row(key).map(Found::plain),
+        }
+    }
+
+    /// The names in a range, each with its key if that exists in this view.
+    pub(super) fn range(
+        self,
+        range: &KeyRange,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = (&'a [u8], Option<Found<'a>>)> + use<'a> {
+        let nothing = || KeyRange::between("1", "0");
+        let (mut strings, headers) = match self.moment {
+            Some(_) => (string_rows(range), header_rows(range)),
+            None => ([range.clone(), nothing()], nothing()),
+        };
+        if is_reverse {
+            strings.reverse();
+        }
+        let rows = move |range: KeyRange| self.store.range_at(&range, self.revision, is_reverse);
+        let strings =
+            strings.into_iter().flat_map(rows).map(|(key, it)| (key, it.map(Found::plain)));
+        let headers = rows(headers).filter_map(move |(name, row)| {
+            let key = Row::of(name).key()?;
+            Some((
+                key,
+                row.map_or_else(|| self.row(key).map(Found::plain), |it| self.with_header(it)),
+            ))
+        });
+        merged(headers, strings, is_reverse)
+    }
+
+    fn row(&self, name: &[u8]) -> Option<&'a Version> {
+        match self.revision == self.store.revision {
+            true => self.store.get(name),
+            false => self.store.get_at(name, self.revision),
+        }
+    }
+
+    fn with_header(&self, row: &'a Version) -> Option<Found<'a>> {
+        let (key, header) =
+            (Row::of(row.key()).key()?, Header::decode(row.value()).unwrap_or_default());
+        if self.moment.is_some_and(|moment| moment.is_past(header.expiry)) {
+            return None;
+        }
+        Found::collection(row).or_else(|| Some(Found { key, row: self.row(key)?, header }))
+    }
+}
+
+impl<'a> Found<'a> {
+    /// A row as a key without attributes.
+    pub(super) fn plain(row: &'a Version) -> Self {
+        Self { key: row.key(), row, header: Header::default() }
+    }
+
+    /// The collection whose header this row is, if any.
+    pub(super) fn collection(row: &'a Version) -> Option<Self> {
+        let Row::Header { key } = Row::of(row.key()) else { return None };
+        let header = Header::decode(row.value()).ok().filter(Header::is_collection)?;
+        Some(Self { key, row, header })
+    }
+
+    /// The value of a string.
+    pub(super) fn value(&self) -> Option<&'a [u8]> {
+        (!self.header.is_collection()).then(|| self.row.value())
+    }
+
+    pub(super) fn entry(&self) -> Entry {
+        let describe = || self.header.kind.describe(self.header.length as u64);
+        let value = self.value().map_or_else(describe, Bytes::copy_from_slice);
+        Entry { value, ..self.entry_without_value() }
+    }
+
+    pub(super) fn entry_without_value(&self) -> Entry {
+        Entry {
+            key: Bytes::copy_from_slice(self.key),
+            value: Bytes::new(),
+            revision: self.row.revision,
+            created: self.row.created,
+            version: self.row.version,
+            lease: Some(self.row.lease).filter(|lease| *lease != 0),
+        }
+    }
+
+    /// The key's attributes as the entry at `position` of a response, unless it has none.
+    pub(super) fn annotation(&self, position: usize) -> Option<Annotation> {
+        let Header { kind, expiry, length, .. } = self.header;
+        let (position, length) = (u32::try_from(position).ok()?, length as u64);
+        (kind != Kind::String || expiry.is_some()).then_some(Annotation {
+            position,
+            kind,
+            expiry,
+            length,
+        })
+    }
+}
