@@ -103,6 +103,12 @@ pub use core::transfer::FileWork;
 #[cfg(feature = "replica")]
 pub use disk::StoreError;
 #[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use disk::join_mark::require_join;
+#[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use disk::members::count_voters;
+#[cfg(feature = "replica")]
 pub use disk::recover::{RecoverError, Recovered, recover};
 #[cfg(feature = "replica")]
 pub use disk::repair::{Action, RepairError, apply_repair, name_aside, plan_repair};

@@ -242,6 +242,16 @@ impl Wal {
         recovery::open(disk, dir, options, identity)
     }
 
+    /// Opens the WAL in `dir` without changing any file; `None` if there is none. Every write fails.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::open`].
+    #[doc(hidden)]
+    pub fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<Self>, WalError> {
+        recovery::open_read_only(disk, dir)
+    }
+
     /// Reads the identity of the owner of `dir`; `None` if it has no WAL yet. Takes no lock.
     ///
     /// # Errors

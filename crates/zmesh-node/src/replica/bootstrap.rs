@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::disk::StoreError;
+use super::disk::join_mark;
 use super::disk::snapshot::SnapshotError;
 use super::disk::store::Store;
 use super::disk::unsynced_mark::Confidence;
@@ -51,6 +52,12 @@ pub(super) enum BootstrapError {
         "{file} holds no raft id: remove this member and add it again, with an empty directory"
     )]
     Malformed { file: PathBuf },
+    #[error(
+        "`zmesh repair` has quarantined the data of {dir}, so this replica must not form a new, \
+         empty cluster: start it with --join and add it to its cluster; if it was the only \
+         member, restore a backup into a new data directory"
+    )]
+    MustJoin { dir: PathBuf },
     #[error("{node} is not among the initial members")]
     NotMember { node: NodeId },
     #[error(
@@ -68,6 +75,7 @@ impl BootstrapError {
     pub(super) fn cause(&self) -> StopCause {
         match self {
             Self::Bootstrap(_)
+            | Self::MustJoin { .. }
             | Self::NotMember { .. }
             | Self::Outsider { .. }
             | Self::Owner { .. } => StopCause::Configuration,
@@ -141,6 +149,9 @@ async fn open_or_create(
         let store = Store::create(Arc::clone(&disk), dir, settings.wal, id, raft_id, &bootstrap)?;
         return adopt(disk.as_ref(), dir, node, name, store);
     }
+    if join_mark::exists(disk.as_ref(), dir).map_err(io)? {
+        return Err(BootstrapError::MustJoin { dir: dir.to_owned() });
+    }
     if !settings.members.contains(node.id()) {
         return Err(BootstrapError::NotMember { node: node.id().clone() });
     }
@@ -163,7 +174,7 @@ fn adopt(
     check_owner(&store, node)?;
     let identity = store.identity();
     // From here on only the WAL holds the Raft id, so the id cannot outlive a lost WAL.
-    remove_raft_id_file(disk, dir)?;
+    remove_bootstrap_files(disk, dir)?;
     if store.log().last_index() > Bootstrap::INDEX {
         announce_member(node, name);
     }
@@ -401,13 +412,14 @@ fn raft_id(node: &Node, disk: &dyn Disk, dir: &Path) -> Result<u64, BootstrapErr
     Ok(raft_id)
 }
 
-/// Removes the file written by [`raft_id`], if it exists.
-fn remove_raft_id_file(disk: &dyn Disk, dir: &Path) -> Result<(), BootstrapError> {
-    let file = dir.join(RAFT_ID_FILE);
-    let io = |error| BootstrapError::Io { file: file.clone(), error };
-    if disk.list(dir).map_err(io)?.contains(&file) {
-        disk.remove(&file).map_err(io)?;
-        disk.sync_dir(dir).map_err(io)?;
+/// Removes the file written by [`raft_id`] and the join marker, if they exist.
+fn remove_bootstrap_files(disk: &dyn Disk, dir: &Path) -> Result<(), BootstrapError> {
+    let files = disk.list(dir).map_err(|error| BootstrapError::Io { file: dir.into(), error })?;
+    for file in [RAFT_ID_FILE, join_mark::FILE].map(|name| dir.join(name)) {
+        if files.contains(&file) {
+            let removed = disk.remove(&file).and_then(|()| disk.sync_dir(dir));
+            removed.map_err(|error| BootstrapError::Io { file, error })?;
+        }
     }
     Ok(())
 }

@@ -5,6 +5,8 @@
 
 mod condemned;
 mod error;
+pub(super) mod join_mark;
+pub(super) mod members;
 pub(super) mod promise;
 pub(super) mod recover;
 pub(super) mod repair;

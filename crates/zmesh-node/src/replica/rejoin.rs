@@ -14,7 +14,6 @@
 //! id has replaced the old one, so a restart after a crash resumes the process. After a failed
 //! sync, a rename may be visible but not durable, so the next start repeats the renames.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +21,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::disk::members;
 use super::disk::snapshot::SnapshotFiles;
 use super::disk::store::Store;
 use super::disk::unsynced_mark;
@@ -30,18 +30,16 @@ use super::operation::{self, Operation, Verb};
 use super::roster::{Roster, RosterMember};
 use super::service;
 use super::shared::{Phase, Shared};
-use crate::consensus::membership::{Bootstrap, Change, Member, decode_changes};
-use crate::consensus::{Log, LogError};
+use crate::consensus::LogError;
+use crate::consensus::membership::{Bootstrap, Member};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::node::Node;
-use crate::wal::{Disk, EntryKind, Identity, Wal};
+use crate::wal::{Disk, Identity, Wal};
 
 /// The timeout of one request, and the interval between retries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Bytes of log that are read at a time.
-const READ_BYTES: u64 = 1024 * 1024;
 
 /// The file that records the rejoin state.
 const FILE: &str = "rejoin";
@@ -144,7 +142,7 @@ impl Rejoin {
     /// Returns the rejoin needed for a directory that may have lost writes, or `None` if the
     /// replica is the only member. An unfinished earlier rejoin, `before`, is continued.
     pub(super) fn of(store: &Store, before: Option<Self>) -> Result<Option<Self>, LogError> {
-        let members = last_members(store)?;
+        let members = members::last(store.bootstrap(), store.snapshot(), &store.log())?;
         let former = store.identity().raft_id;
         if members.keys().all(|raft_id| *raft_id == former) {
             return Ok(None);
@@ -457,34 +455,6 @@ fn belongs_to_old_id(name: &str) -> bool {
 
 fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
-}
-
-/// The membership according to this directory: that of its snapshot, updated by all changes in its
-/// log.
-fn last_members(store: &Store) -> Result<BTreeMap<u64, Member>, LogError> {
-    let (mut at, first): (u64, Vec<Member>) = match store.snapshot() {
-        Some(snapshot) => (snapshot.point.index, snapshot.membership.members().collect()),
-        None => (0, store.bootstrap().members().to_vec()),
-    };
-    let mut members: BTreeMap<_, _> =
-        first.into_iter().map(|member| (member.raft_id, member)).collect();
-    let log = store.log();
-    at = at.max(log.first_index() - 1);
-    while at < log.last_index() {
-        for entry in log.entries(at + 1, log.last_index() + 1, READ_BYTES)? {
-            at = entry.index;
-            if entry.kind != EntryKind::Membership {
-                continue;
-            }
-            for change in decode_changes(&entry.data).unwrap_or_default() {
-                match change {
-                    Change::Add(member) => members.insert(member.raft_id, member),
-                    Change::Remove(raft_id) => members.remove(&raft_id),
-                };
-            }
-        }
-    }
-    Ok(members)
 }
 
 #[cfg(test)]

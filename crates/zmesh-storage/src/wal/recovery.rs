@@ -16,6 +16,7 @@ use super::disk::{Disk, OpenMode};
 use super::error::{WalError, is_full};
 use super::lock::DirectoryLock;
 use super::metadata::{Contents, Metadata, Tail};
+use super::read_only::ReadOnlyDisk;
 use super::record::{Cause, Content, Record, Step, Walk, classify};
 use super::segment::{self, Name, START, Segment};
 use super::table::{Position, Table};
@@ -71,26 +72,48 @@ pub(super) fn open(
         created,
         torn_bytes,
     };
-    let wal = Wal {
+    let wal = assemble((disk, dir, lock), options, metadata, segments, replay);
+    Ok((Wal { has_space, ..wal }, recovered))
+}
+
+/// Implements [`Wal::open_read_only`].
+pub(super) fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<Wal>, WalError> {
+    let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk(disk));
+    let lock = DirectoryLock::take(&*disk, dir)?;
+    let metadata = Metadata::load(&*disk, dir)?.filter(|it| it.contents().is_finished());
+    let Some(metadata) = metadata else { return Ok(None) };
+    let files = segment_files(&*disk, dir)?;
+    let segments = survey(&*disk, dir, &files, metadata.contents())?.segments;
+    let replay = replay(&segments, &metadata)?;
+    Ok(Some(assemble((disk, dir, lock), Options::default(), metadata, segments, replay)))
+}
+
+fn assemble(
+    (disk, dir, lock): (Arc<dyn Disk>, &Path, DirectoryLock),
+    options: Options,
+    metadata: Metadata,
+    segments: VecDeque<Segment>,
+    replay: Replay,
+) -> Wal {
+    Wal {
         disk,
         dir: dir.to_path_buf(),
         options,
         metadata,
         segments,
+        synced_index: replay.table.last().index,
         table: replay.table,
         window: Window::new(options.window_bytes_max),
         offset: replay.offset,
         synced_offset: replay.offset,
-        synced_index: last.index,
         buffer: Vec::new(),
         unfinished: replay.offset,
         prepared: None,
-        has_space,
+        has_space: false,
         free_bytes_min: 0,
         poison: None,
         _lock: lock,
-    };
-    Ok((wal, recovered))
+    }
 }
 
 /// The files in `dir` that have the segment extension.

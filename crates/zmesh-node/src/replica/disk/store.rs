@@ -448,6 +448,12 @@ impl Store {
     }
 }
 
+impl SharedLog {
+    pub(super) fn new(wal: Wal) -> Self {
+        Self(Arc::new(Mutex::new(wal)))
+    }
+}
+
 impl Log for SharedLog {
     fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<Entry>, LogError> {
         let entries = self.0.lock().entries(low, high, bytes_max);

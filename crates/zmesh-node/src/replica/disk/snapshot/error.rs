@@ -11,8 +11,8 @@ use crate::wal;
 pub enum SnapshotError {
     /// The file is corrupt. Nothing was changed on disk.
     #[error(
-        "{} is corrupt at byte {offset}: {reason}; restore the directory, or remove this member and \
-         add it again",
+        "{} is corrupt at byte {offset}: {reason}; do not restore it from a copy; `zmesh \
+         repair` shows the recovery options",
         file.display()
     )]
     Corrupt {
@@ -42,8 +42,8 @@ pub enum SnapshotError {
     /// The log is compacted, and no snapshot covers the dropped entries. Nothing was changed on
     /// disk.
     #[error(
-        "{} has no snapshot, and the log begins after entry {compaction}; restore the directory, or \
-         remove this member and add it again",
+        "{} has no snapshot, and the log begins after entry {compaction}; do not restore it from \
+         a copy; `zmesh repair` shows the recovery options",
         dir.display()
     )]
     Missing {
