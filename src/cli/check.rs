@@ -39,16 +39,42 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 /// Verifies every replica in a directory.
 fn verify_dir(dir: &Path, context: &Context) -> Result<(), Failure> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let mut reports = Vec::new();
-    for replica in replicas(dir)? {
-        reports.push(verify(&disk, &replica)?);
-    }
+    let reports = reports(&disk, dir)?;
     print(&reports, context)?;
     outcome(&reports, dir)
 }
 
+/// Verifies every replica in `dir`, and returns the reports sorted by directory.
+pub(super) fn reports(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Vec<Report>, Failure> {
+    replicas(dir)?.iter().map(|replica| Ok(verify(disk, replica)?)).collect()
+}
+
+/// Fails unless `dir` is the data directory of one node or the directory of one replica, as opposed
+/// to a directory that merely contains some.
+pub(super) fn require_one_node(dir: &Path, reports: &[Report]) -> Result<(), Failure> {
+    let refuse = |problem: String, next: String| {
+        let message = format!("{} is not the data directory of one node: {problem}", dir.display());
+        Err(Failure::new(Exit::Usage, message).adding("nothing was changed").next(next))
+    };
+    let mut parents = reports.iter().filter(|it| it.dir != dir).filter_map(|it| it.dir.parent());
+    if let Some(inner) = parents.find(|parent| *parent != dir) {
+        let inner = inner.display();
+        let next = format!("specify the --data-dir of a node, such as {inner}");
+        return refuse(format!("it contains the data directory {inner}"), next);
+    }
+    let mut nodes = reports.iter().filter_map(|report| report.node.as_ref());
+    let first = nodes.next();
+    match first.zip(nodes.find(|node| Some(*node) != first)) {
+        Some((one, other)) => refuse(
+            format!("it has replicas of {one} and of {other}"),
+            format!("list them: zmesh check {}", dir.display()),
+        ),
+        None => Ok(()),
+    }
+}
+
 /// Returns the replica directories in `dir`, including `dir` itself, sorted by name.
-pub(super) fn replicas(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn replicas(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut found = Vec::new();
     collect(dir, DEPTH_MAX, &mut found).map_err(|error| {
         Failure::new(Exit::Usage, format!("cannot read {}: {error}", dir.display()))
@@ -129,18 +155,18 @@ fn outcome(reports: &[Report], dir: &Path) -> Result<(), Failure> {
         return Err(Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message)
             .next(format!("list the repair options: zmesh repair {}", dir.display())));
     }
+    unverifiable(reports).map_or(Ok(()), |message| Err(Failure::new(Exit::Refused, message)))
+}
+
+/// Describes the first file that could not be verified, if there is one.
+pub(super) fn unverifiable(reports: &[Report]) -> Option<String> {
     let mut files = reports.iter().filter(|report| !report.sound).flat_map(|it| &it.files);
-    let unknown = files.find_map(|file| match &file.verdict {
-        Verdict::Unknown { reason } => Some((file, reason)),
-        Verdict::Damaged { .. } | Verdict::Harmless { .. } | Verdict::Sound => None,
-    });
-    match unknown {
-        Some((file, reason)) => {
-            let message = format!("{} cannot be verified: {reason}", file.file.display());
-            Err(Failure::new(Exit::Refused, message))
+    files.find_map(|file| match &file.verdict {
+        Verdict::Unknown { reason } => {
+            Some(format!("{} cannot be verified: {reason}", file.file.display()))
         }
-        None => Ok(()),
-    }
+        Verdict::Damaged { .. } | Verdict::Harmless { .. } | Verdict::Sound => None,
+    })
 }
 
 /// One file in the table.

@@ -240,18 +240,15 @@ impl From<KeyFileError> for Failure {
 
 /// Durably copies the key file and the allow-list of a data directory, if it has them, to the
 /// directory that replaces it. With a new key, the other members would reject the node.
-pub(super) fn carry_over(from: &Path, to: &Path) -> Result<(), Failure> {
+pub(super) fn carry_over(from: &Path, to: &Path) -> std::io::Result<()> {
     for name in zmesh::config::KEY_FILES {
         let (original, copy) = (from.join(name), to.join(name));
-        let durably = || {
-            fs::create_dir_all(to)?;
-            fs::copy(&original, &copy)?;
-            [&copy, to].into_iter().try_for_each(|path| fs::File::open(path)?.sync_all())
-        };
         if original.exists() && !copy.exists() {
-            durably().map_err(|error| {
-                Failure::new(Exit::Refused, format!("cannot copy {}: {error}", original.display()))
-                    .next(format!("everything else is done; copy it to {} by hand", to.display()))
+            let copied = fs::copy(&original, &copy).and_then(|_| {
+                [&copy, to].into_iter().try_for_each(|path| fs::File::open(path)?.sync_all())
+            });
+            copied.map_err(|error| {
+                std::io::Error::new(error.kind(), format!("{}: {error}", original.display()))
             })?;
         }
     }

@@ -32,7 +32,11 @@ use crate::wal::{self, Disk, OpenMode, RealDisk};
 
 /// The file in a data directory that holds the log's number of Raft groups, as text.
 pub const GROUPS_FILE: &str = "log-groups";
-/// The maximum number of bytes read from that file.
+/// The subdirectory of a new data directory in which `zmesh recover` builds the replicas. It exists
+/// until all of them are in place.
+#[doc(hidden)]
+pub const RECOVERY_DIR: &str = "unfinished-recovery";
+/// The maximum number of bytes read from [`GROUPS_FILE`].
 const GROUPS_FILE_BYTES: usize = 16;
 /// The store's WAL segment size and in-memory window size are divided by these values for each of
 /// the log's Raft groups. The sizes are smaller because there are several Raft groups, and because
@@ -122,6 +126,15 @@ pub enum HostError {
         /// The directory.
         dir: PathBuf,
     },
+    /// A recovery into the directory is running or was interrupted, so it may lack data.
+    #[error(
+        "the recovery into {} did not finish: run `zmesh recover` again, into a new directory",
+        dir.display()
+    )]
+    UnfinishedRecovery {
+        /// The directory.
+        dir: PathBuf,
+    },
 }
 
 impl HostError {
@@ -131,7 +144,8 @@ impl HostError {
             Self::GroupsDiffer { .. }
             | Self::GroupsTooMany { .. }
             | Self::OldLayout { .. }
-            | Self::Started(_) => StopCause::Configuration,
+            | Self::Started(_)
+            | Self::UnfinishedRecovery { .. } => StopCause::Configuration,
             Self::Io { .. } => StopCause::Failed,
             Self::Malformed { .. } => StopCause::Corrupt,
         }
@@ -332,6 +346,11 @@ fn prepare(disk: &dyn Disk, dir: &Path, groups: u16) -> Result<(), HostError> {
     let entries = disk.list(dir).map_err(io)?;
     if entries.iter().any(|path| is_of_replica(path)) {
         return Err(HostError::OldLayout { dir: dir.to_path_buf() });
+    }
+    match disk.list(&dir.join(RECOVERY_DIR)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(io(error)),
+        Ok(_) => return Err(HostError::UnfinishedRecovery { dir: dir.to_path_buf() }),
     }
     let file = dir.join(GROUPS_FILE);
     if !entries.contains(&file) {

@@ -12,7 +12,7 @@ use super::nodes::{Served, done, failed, segment};
 use super::{Run, finish, zmesh};
 
 /// Returns a directory whose `data` belongs to a stopped node and holds a few writes.
-fn written() -> TempDir {
+pub(super) fn written() -> TempDir {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     for key in ["a", "b", "c"] {
         assert_eq!(served.run(&["kv", "set", key, "value"]).exit, 0);
@@ -26,7 +26,7 @@ fn written() -> TempDir {
 }
 
 /// Returns the contents of all files below a directory.
-fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(super) fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -38,18 +38,25 @@ fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-fn run_in(dir: &TempDir, args: &[&str]) -> Run {
+pub(super) fn run_in(dir: &TempDir, args: &[&str]) -> Run {
     finish(zmesh(dir.path()).args(args))
 }
 
 /// Flips a bit in the value of the first write, which is followed by others.
-fn damage(dir: &TempDir) -> (PathBuf, usize) {
+pub(super) fn damage(dir: &TempDir) -> (PathBuf, usize) {
     let segment = segment(&dir.path().join("data/kv"));
     let mut bytes = std::fs::read(&segment).unwrap();
     let at = bytes.windows(5).position(|window| window == b"value").unwrap();
     bytes[at] ^= 1;
     std::fs::write(&segment, &bytes).unwrap();
     (segment, at)
+}
+
+/// Damages the metadata of every replica, so that it is unknown whether there are other members.
+pub(super) fn hide_membership(dir: &TempDir) {
+    for service in ["kv", "log0"] {
+        std::fs::write(dir.path().join("data").join(service).join("meta"), "damage").unwrap();
+    }
 }
 
 /// An intact directory gives exit code 0, has its files listed, and is not modified.
@@ -92,11 +99,13 @@ fn corruption_is_reported_with_file_and_offset() {
     assert!(image(&dir.path().join("data")) == before, "the directory was changed");
 }
 
-/// Without `--apply` nothing changes, and acknowledged entries are never truncated. The remedy is
-/// to rejoin, with all old files kept.
+/// Without `--apply` nothing changes, and acknowledged entries are never truncated. If the damage
+/// hides the membership, the remedy is to rejoin, with all old files kept.
 #[test]
 fn repair_plans_first_and_quarantines_the_directory_only_on_request() {
     let dir = written();
+    // An intact replica would show that there is no other member.
+    std::fs::remove_dir_all(dir.path().join("data/log0")).unwrap();
     let sound = run_in(&dir, &["repair", "data", "--rejoin", "--apply"]);
     assert_eq!(
         sound,
@@ -120,7 +129,8 @@ fn repair_plans_first_and_quarantines_the_directory_only_on_request() {
     let rejoin = run_in(&dir, &["repair", "data", "--rejoin", "--apply"]);
     assert_eq!((rejoin.exit, rejoin.stderr.as_str()), (0, ""), "{rejoin:?}");
     assert!(rejoin.stdout.contains("\n  zmesh member remove a\n"), "{rejoin:?}");
-    assert_eq!(image(&dir.path().join("data")), BTreeMap::new());
+    let left: Vec<_> = image(&dir.path().join("data")).into_keys().collect();
+    assert_eq!(left, [dir.path().join("data/kv/must-join")]);
     let quarantined = image(&dir.path().join("data.damaged-1"));
     let bytes = |files: &BTreeMap<PathBuf, Vec<u8>>| files.values().cloned().collect::<Vec<_>>();
     assert!(bytes(&quarantined) == bytes(&before), "files are missing");
@@ -134,8 +144,11 @@ fn recovered_and_rejoining_members_keep_their_keys() {
     files.iter().for_each(|name| std::fs::write(dir.path().join("data").join(name), name).unwrap());
     for (command, replacement) in [
         (["recover", "--force", "data", "--to", "new", "--yes"].as_slice(), "new"),
-        (&["repair", "data", "--rejoin", "--even-if-sound", "--apply"], "data"),
+        (&["repair", "data", "--rejoin", "--apply"], "data"),
     ] {
+        if command[0] == "repair" {
+            hide_membership(&dir);
+        }
         assert_eq!(run_in(&dir, command).exit, 0, "{command:?}");
         for name in files {
             let copy = std::fs::read_to_string(dir.path().join(replacement).join(name));
