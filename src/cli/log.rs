@@ -15,6 +15,7 @@ mod append;
 mod consume;
 mod count;
 mod cursors;
+mod discard;
 mod from;
 mod groups;
 mod input;
@@ -41,11 +42,11 @@ pub(super) enum Command {
     /// Create a topic; succeeds if it already exists with the same options.
     Create(topics::CreateArgs),
     /// Replace all options of a topic; omitted options are reset to their defaults.
-    Configure(topics::CreateArgs),
+    Configure(discard::ConfigureArgs),
     /// Delete a topic with its records, cursors and consumer groups.
-    Delete(topics::DeleteArgs),
+    Delete(discard::DeleteArgs),
     /// Remove the records before an offset.
-    Trim(topics::TrimArgs),
+    Trim(discard::TrimArgs),
     /// List, set and clear the cursors of a topic.
     #[command(subcommand)]
     Cursors(cursors::Command),
@@ -58,16 +59,16 @@ pub(super) enum Command {
 pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
         Command::Append(args) => append::run(args, context).await,
-        Command::Configure(args) => topics::configure(args, context).await,
+        Command::Configure(args) => discard::configure(args, context).await,
         Command::Consume(args) => consume::run(args, context).await.map_err(Failure::unread),
         Command::Create(args) => topics::create(args, context).await,
         Command::Cursors(command) => cursors::run(command, context).await,
-        Command::Delete(args) => topics::delete(args, context).await,
+        Command::Delete(args) => discard::delete(args, context).await,
         Command::Groups(command) => groups::run(command, context).await,
         Command::Read(args) => read::read(args, context).await.map_err(Failure::unread),
         Command::Tail(args) => read::tail(args, context).await.map_err(Failure::unread),
         Command::Topics(args) => topics::list(args, context).await.map_err(Failure::unread),
-        Command::Trim(args) => topics::trim(args, context).await,
+        Command::Trim(args) => discard::trim(args, context).await,
     }
 }
 
@@ -99,6 +100,21 @@ impl Session {
         let within = self.client.timeout();
         self.client.close().await;
         result.map_err(|error| error.into().failure(Effect::None, within))
+    }
+
+    /// Awaits a read-only operation that precedes a change. Closes the session only if it fails.
+    async fn check<T>(
+        self,
+        query: impl Future<Output = Result<T, Error>>,
+    ) -> Result<(Self, T), Failure> {
+        match query.await {
+            Ok(found) => Ok((self, found)),
+            Err(error) => {
+                let failure = LogError::from(error).failure(Effect::None, self.client.timeout());
+                self.client.close().await;
+                Err(failure.adding("nothing was changed"))
+            }
+        }
     }
 
     /// Awaits a change and closes the session. A signal cancels the wait but not the change, so the

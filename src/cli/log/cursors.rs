@@ -77,8 +77,13 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         }
         Command::Set(args) => {
             let session = Session::open(&args.connect).await?;
-            let cursor = session.log.topic(args.topic.clone()).cursor(args.cursor.clone());
-            session.change(cursor.store(args.offset)).await?;
+            let topic = session.log.topic(args.topic.clone());
+            let (session, view) = session.check(topic.view()).await?;
+            session.change(topic.cursor(args.cursor.clone()).store(args.offset)).await?;
+            if args.offset > view.next {
+                let (offset, end) = (args.offset, view.next);
+                tracing::warn!(offset, end, "the cursor is past the end: it skips future records");
+            }
             print_done(&args.cursor, Some(args.offset), context)
         }
     }

@@ -1,9 +1,8 @@
-//! `zmesh log topics`, `create`, `configure`, `delete` and `trim`.
+//! `zmesh log topics` and `create`.
 
 use std::time::Duration;
 
 use serde::Serialize;
-use serde_json::json;
 use zmesh::config::{Period, Size};
 use zmesh::log::{Compaction, TopicOptions, TopicView};
 
@@ -32,7 +31,7 @@ pub(in crate::cli) struct ListArgs {
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct CreateArgs {
     /// Topic name: letters, digits, `.`, `_` and `-`.
-    topic: String,
+    pub(super) topic: String,
     /// Retain records for at least this long [default: forever].
     #[arg(long, value_name = "DURATION")]
     age: Option<Period>,
@@ -60,28 +59,7 @@ pub(in crate::cli) struct CreateArgs {
     #[arg(long, value_name = "PERCENT", requires = "compact")]
     dirty_percent: Option<u8>,
     #[command(flatten)]
-    connect: Connect,
-}
-
-/// Arguments of `zmesh log delete`.
-#[derive(Debug, clap::Args)]
-pub(in crate::cli) struct DeleteArgs {
-    /// Topic name; the command succeeds if the topic does not exist.
-    topic: String,
-    #[command(flatten)]
-    connect: Connect,
-}
-
-/// Arguments of `zmesh log trim`.
-#[derive(Debug, clap::Args)]
-pub(in crate::cli) struct TrimArgs {
-    /// Topic name.
-    topic: String,
-    /// First offset to keep.
-    #[arg(long, value_name = "OFFSET")]
-    before: u64,
-    #[command(flatten)]
-    connect: Connect,
+    pub(super) connect: Connect,
 }
 
 /// Lists topics by name.
@@ -133,41 +111,14 @@ pub(super) async fn create(args: &CreateArgs, context: &Context) -> Result<(), F
     let session = Session::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let view = session.change(topic.create(options)).await?;
-    print_view(&args.topic, view, context)
-}
-
-/// Replaces the options of a topic.
-pub(super) async fn configure(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
-    let options = options(args)?;
-    let session = Session::open(&args.connect).await?;
-    let topic = session.log.topic(args.topic.clone());
-    let view = session.change(topic.configure(options)).await?;
-    print_view(&args.topic, view, context)
-}
-
-/// Deletes a topic.
-pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
-    let topic = session.log.topic(args.topic.clone());
-    session.change(topic.delete()).await?;
     match context.out.is_json() {
-        true => context.out.json(&json!({ "topic": args.topic, "deleted": true })),
+        true => context.out.json(&Row::new(args.topic.clone(), view)),
         false => context.out.text("OK"),
     }
 }
 
-/// Removes old records.
-pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
-    let topic = session.log.topic(args.topic.clone());
-    let first = session.change(topic.trim(args.before)).await?;
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "topic": args.topic, "first": first })),
-        false => context.out.text(&format!("OK first offset {first}")),
-    }
-}
-
-fn options(args: &CreateArgs) -> Result<TopicOptions, Failure> {
+/// Validates and returns the options that the arguments describe.
+pub(super) fn options(args: &CreateArgs) -> Result<TopicOptions, Failure> {
     let defaults = TopicOptions::default();
     let record_bytes_max = match args.record_bytes_max {
         Some(size) => u32::try_from(size.0).unwrap_or(u32::MAX),
@@ -228,15 +179,9 @@ fn compaction(args: &CreateArgs) -> Compaction {
     }
 }
 
-fn print_view(topic: &str, view: TopicView, context: &Context) -> Result<(), Failure> {
-    match context.out.is_json() {
-        true => context.out.json(&Row::new(topic.to_owned(), view)),
-        false => context.out.text("OK"),
-    }
-}
-
+/// One topic in the table.
 #[derive(Debug, Serialize)]
-struct Row {
+pub(super) struct Row {
     topic: String,
     #[serde(flatten)]
     view: TopicView,
@@ -246,7 +191,7 @@ struct Row {
 }
 
 impl Row {
-    fn new(topic: String, view: TopicView) -> Self {
+    pub(super) fn new(topic: String, view: TopicView) -> Self {
         Self { topic, view, records: Count { records: view.next - view.first, is_limit: false } }
     }
 }
