@@ -139,7 +139,8 @@ pub(super) struct Args {
     /// rate or nodes), such as clients=1,16,64.
     #[arg(long, value_name = "NAME=VALUE,...", value_parser = sweep)]
     sweep: Option<Sweep>,
-    /// Write an SVG plot of latencies and throughput over time to this file.
+    /// Write an SVG plot of latencies and throughput over time to this file. An existing file is
+    /// replaced only if it is an SVG image.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
     /// Keep the keys and the topic written by the benchmark.
@@ -288,6 +289,15 @@ fn check(args: &Args, context: &Context) -> Result<(), Failure> {
     }
     if args.payload.0 > 8 << 20 {
         return Err(Failure::new(Exit::Usage, "--payload must be at most 8MiB"));
+    }
+    if let Some(file) = &args.plot {
+        report::check_plot(file)?;
+    }
+    let source = context.command_matches().value_source("connect");
+    if source == Some(clap::parser::ValueSource::EnvVariable) {
+        tracing::warn!(
+            "ZMESH_CONNECT is set, so the benchmark loads that cluster, not a local one"
+        );
     }
     Ok(())
 }

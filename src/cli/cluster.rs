@@ -288,8 +288,8 @@ impl From<LocalError> for Failure {
         let (exit, next) = match &error {
             LocalError::Busy { .. } => (Exit::Refused, Some("retry when it has finished")),
             LocalError::Config(_) | LocalError::Name(_) => (Exit::Usage, None),
-            LocalError::Exists { .. } => {
-                (Exit::Refused, Some("choose another directory with --dir, or remove this one"))
+            LocalError::Exists { .. } | LocalError::Occupied { .. } => {
+                (Exit::Refused, Some("choose another directory with --dir"))
             }
             LocalError::NoNode { .. } => (Exit::Refused, Some("see `zmesh cluster status`")),
             LocalError::Missing { .. } => (

@@ -108,14 +108,14 @@ fn outcome(rows: &[Row]) -> Result<(), Failure> {
     let (differs, silent) = (of("differs"), of("silent"));
     if !differs.is_empty() {
         let message = format!("the state of {} differs", differs.join(", "));
-        let next = match of("same").is_empty() {
-            false => {
+        let next = match is_decided(rows) {
+            true => {
                 "stop that node, rebuild it from the other members (zmesh repair DIR --rejoin \
                  --even-if-sound --apply), and restart it"
             }
             // No majority shows which state is correct. Suggest the leader's, because clients have
             // been reading it.
-            true => {
+            false => {
                 "no majority agrees: start the members that are down, and back up the leader's \
                  state: zmesh dump FILE"
             }
@@ -130,6 +130,15 @@ fn outcome(rows: &[Row]) -> Result<(), Failure> {
                 .next("see `zmesh status --all`, or increase --timeout"))
         }
     }
+}
+
+/// Whether, in every service that has a differing replica, a majority of all members agrees on
+/// another state. Only then is it safe to discard the differing ones.
+fn is_decided(rows: &[Row]) -> bool {
+    rows.iter().filter(|row| row.verdict == "differs").all(|differing| {
+        let members = rows.iter().filter(|row| row.service == differing.service);
+        members.clone().filter(|row| row.verdict == "same").count() * 2 > members.count()
+    })
 }
 
 /// One replica in the table.
@@ -162,13 +171,31 @@ mod tests {
     use super::*;
 
     fn verdicts(hashes: &[Option<&str>]) -> Vec<&'static str> {
+        compared("kv", hashes).iter().map(|row| row.verdict).collect()
+    }
+
+    fn compared(service: &str, hashes: &[Option<&str>]) -> Vec<Row> {
         let members: Vec<NodeId> =
             (0..hashes.len()).map(|at| format!("n{at}").parse().unwrap()).collect();
         let found = members.iter().zip(hashes).filter_map(|(node, hash)| {
             let hash = (*hash)?.to_owned();
             Some((node.clone(), HashAt { index: 9, term: 1, hash, bytes: 5 }))
         });
-        rows("kv", 9, &members, &found.collect()).iter().map(|row| row.verdict).collect()
+        rows(service, 9, &members, &found.collect())
+    }
+
+    /// Otherwise an operator would be advised to discard every copy of that service.
+    #[test]
+    fn rebuilding_is_advised_only_against_a_majority_of_the_same_service() {
+        let [a, b] = [Some("a"), Some("b")];
+        let decided = |store: &[Option<&str>]| {
+            let mut rows = compared("kv", store);
+            rows.extend(compared("log0", &[a, a, a]));
+            is_decided(&rows)
+        };
+        assert!(decided(&[a, b, a]));
+        assert!(!decided(&[a, b, None]));
+        assert!(!decided(&[a, a, b, None, None]));
     }
 
     /// The outlier is identified; with two replicas, it is impossible to tell which one is wrong.

@@ -79,6 +79,7 @@ fn seconds(text: &str) -> Result<Duration, String> {
 
 /// Runs the demo until it finishes or is interrupted.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let interval = interval(args)?;
     let temporary = match &args.dir {
         Some(_) => None,
         None => Some(tempfile::tempdir().map_err(|error| {
@@ -108,7 +109,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     // On every exit path, the cluster is dropped first, which kills its processes. The temporary
     // directory is removed afterwards.
     tokio::select! {
-        result = demonstrate(args, cluster, context) => result,
+        result = demonstrate(args, interval, cluster, context) => result,
         () = interrupted() => Err(killed()),
     }
 }
@@ -134,6 +135,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 async fn demonstrate(
     args: &Args,
+    interval: Duration,
     mut cluster: LocalCluster,
     context: &Context,
 ) -> Result<(), Failure> {
@@ -147,7 +149,6 @@ async fn demonstrate(
     let mut demo = Demo { node, cluster, report, failovers: Vec::new(), catch_ups: Vec::new() };
     demo.leader(0).await?;
 
-    let interval = interval(args)?;
     let plan = load::Plan {
         writers: args.writers,
         interval,

@@ -1,7 +1,9 @@
 //! `zmesh key`: generates keys and manages the allow-list. These commands only edit files; running
 //! nodes reload the allow-list themselves.
 
-use std::path::PathBuf;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use serde::Serialize;
@@ -105,7 +107,41 @@ fn print(pair: &KeyPair, context: &Context) -> Result<(), Failure> {
 fn allow(args: &Allow) -> Result<(), Failure> {
     let Allow { name, key, role, until, list } = args;
     let allowed = Allowed { node: name.clone(), role: *role, until: *until };
-    Ok(put_in_allow_list(&list.allow_list, &[(*key, allowed)])?)
+    let before = read_allow_list(&list.allow_list).unwrap_or_default();
+    edit(&list.allow_list, &[(*key, allowed)])?;
+    if let Some(Allowed { node, role, .. }) = before.get(key).filter(|it| it.node != *name) {
+        tracing::warn!("this replaces the entry of {node} ({role}), which had the same key");
+    }
+    Ok(())
+}
+
+/// Edits the allow-list that nodes actually read: the target of a symbolic link. The file keeps its
+/// owner and permissions, because a node that cannot read it would miss a revocation.
+fn edit(path: &Path, entries: &[(PublicKey, Allowed)]) -> Result<(), Failure> {
+    let target = path.is_symlink().then(|| path.canonicalize().ok()).flatten();
+    let path = target.as_deref().unwrap_or(path);
+    let before = fs::metadata(path);
+    put_in_allow_list(path, entries)?;
+    let Ok(before) = before else { return Ok(()) };
+    let owner = std::os::unix::fs::chown(path, Some(before.uid()), Some(before.gid()));
+    if let Err(error) = fs::set_permissions(path, before.permissions()).and(owner) {
+        tracing::warn!(file = %path.display(), %error, "the allow-list has a new owner or mode: \
+                                                        check that the node can read it");
+    }
+    Ok(())
+}
+
+/// Whether any line resembles an entry or the header of an allow-list, however invalid it is.
+fn resembles_allow_list(content: &[u8]) -> bool {
+    // Without its zero bytes, UTF-16 reads as ASCII.
+    let text = String::from_utf8_lossy(content).replace('\0', "");
+    text.lines().any(|line| {
+        let words: Vec<_> = line.split_whitespace().take(3).collect();
+        let is_role = |word: &&str| <Role as clap::ValueEnum>::from_str(word, true).is_ok();
+        line.contains("NAME ROLE KEY")
+            || words.get(1).is_some_and(is_role)
+            || words.get(2).is_some_and(|word| word.parse::<PublicKey>().is_ok())
+    })
 }
 
 /// Revokes a key, or all keys of a name. An unlisted key is added as revoked, because a peer
@@ -118,6 +154,11 @@ fn revoke(args: &Revoke) -> Result<(), Failure> {
         Err(error) if error.is_missing() => Default::default(),
         read => read?,
     };
+    if !invalid.is_empty() && fs::read(path).is_ok_and(|content| !resembles_allow_list(&content)) {
+        let message = format!("{} is not an allow-list; nothing was revoked", path.display());
+        return Err(Failure::new(Exit::Usage, message)
+            .next("specify the node's allow-list, such as DATA/node.allow, with --allow-list"));
+    }
     for error in invalid {
         tracing::warn!(file = %path.display(), %error, "invalid line in the allow-list");
     }
@@ -139,7 +180,7 @@ fn revoke(args: &Revoke) -> Result<(), Failure> {
              the keys that it rejects",
         ));
     }
-    Ok(put_in_allow_list(path, &lines)?)
+    edit(path, &lines)
 }
 
 fn list(args: &List, context: &Context) -> Result<(), Failure> {

@@ -419,7 +419,7 @@ async fn join<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     outputs.into_iter().flatten().collect()
 }
 
-/// Chooses names and ports, and writes each node's configuration.
+/// Chooses names and ports, and writes each node's configuration unless a directory is occupied.
 fn lay_out(dir: &Path, plan: &Plan, site: &Site<'_>) -> Result<Vec<LocalNode>, LocalError> {
     let mut rng = fastrand::Rng::with_seed(uuid::Uuid::new_v4().as_u64_pair().0);
     let held = match plan.first_port.and_then(|first| ports_from(first, plan.nodes)) {
@@ -431,6 +431,9 @@ fn lay_out(dir: &Path, plan: &Plan, site: &Site<'_>) -> Result<Vec<LocalNode>, L
         let port = *port;
         let id = NodeId::new(&format!("{}{number}", site.name_prefix))?;
         let address = Address::tcp("127.0.0.1", port);
+        if fs::read_dir(dir.join(id.as_str())).is_ok_and(|mut files| files.next().is_some()) {
+            return Err(LocalError::Occupied { dir: dir.join(id.as_str()) });
+        }
         nodes.push(LocalNode { id, address, process: None });
     }
     for (number, node) in nodes.iter().enumerate() {
@@ -548,6 +551,9 @@ pub(super) enum LocalError {
     /// The process printed something other than the `ready` line.
     #[error("node {id} printed {line:?} instead of its ready line{}", quoted(log))]
     NotReady { id: NodeId, line: String, log: String },
+    /// A node's directory has files that belong to something else. Nothing was overwritten.
+    #[error("{} is not empty, so a new cluster cannot use it", dir.display())]
+    Occupied { dir: PathBuf },
     /// The output of a process cannot be read.
     #[error("cannot read the output of node {id}")]
     Output { id: NodeId, source: io::Error },

@@ -214,8 +214,16 @@ impl<'a> Members<'a> {
     }
 
     async fn remove(&self, node: &NodeId) -> Result<(), Failure> {
-        if !self.is_member(node).await? {
+        let rosters = self.rosters().await?;
+        if rosters.iter().all(|roster| roster.member(node).is_none()) {
             return Err(unknown(node));
+        }
+        // Its leader would refuse too, but only after the node has left the earlier services.
+        let needs_it = |it: &&Roster| it.members.iter().all(|it| !it.voter || it.node == *node);
+        if let Some(Roster { service, .. }) = rosters.iter().find(needs_it) {
+            let message = format!("{node} is the only voter of {service}; nothing was changed");
+            return Err(Failure::coded(Exit::Unreachable, ErrorCode::QuorumAtRisk, message)
+                .next("add another voter first: zmesh member add NODE --promote"));
         }
         self.each(Step::Remove, node).await?;
         self.print_text(&format!(
@@ -403,7 +411,8 @@ fn failed(service: &str, error: &ClientError, effect: Effect) -> Failure {
     failure.next(if code == ErrorCode::QuorumAtRisk {
         "restore the unresponsive members first"
     } else if code == ErrorCode::MemberExists {
-        "remove the member with this name first, or give the node another name"
+        "check the node's --id and --data-dir; only if the member's own directory is lost, remove \
+         the member first"
     } else if code == ErrorCode::NotVoter {
         "promote it first"
     } else {

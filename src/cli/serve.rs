@@ -293,7 +293,7 @@ impl From<HostError> for Failure {
 
 impl From<GroupsDisagree> for Failure {
     fn from(error: GroupsDisagree) -> Self {
-        let next = format!("use --log-groups {} with an empty --data-dir", error.theirs);
+        let next = format!("use --log-groups {} with a new --data-dir", error.theirs);
         Self::from_error(Exit::Usage, &error).next(next)
     }
 }

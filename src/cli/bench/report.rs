@@ -86,6 +86,27 @@ impl Record for Report {
     }
 }
 
+/// Fails if writing the plot to `file` would overwrite anything but an SVG image.
+pub(super) fn check_plot(file: &std::path::Path) -> Result<(), Failure> {
+    use std::io::Read;
+
+    /// An SVG image has its root element within this many bytes.
+    const HEAD_BYTES: u64 = 1_024;
+    // Devices and pipes have no content to lose.
+    if !file.is_file() {
+        return Ok(());
+    }
+    let mut head = Vec::new();
+    let read = std::fs::File::open(file).and_then(|it| it.take(HEAD_BYTES).read_to_end(&mut head));
+    let head = String::from_utf8_lossy(&head);
+    let is_svg = head.trim_start().starts_with('<') && head.contains("<svg");
+    if read.is_ok() && (head.is_empty() || is_svg) {
+        return Ok(());
+    }
+    let message = format!("{} exists and is not an SVG image; nothing was run", file.display());
+    Err(Failure::new(Exit::Usage, message).next("choose another file with --plot"))
+}
+
 /// Prints and plots all results. Fails if a write was lost.
 pub(super) fn finish(
     args: &Args,

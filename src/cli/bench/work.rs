@@ -255,9 +255,9 @@ impl Work {
     }
 }
 
-/// Clears a batch of keys with a prefix, and returns whether more remain.
-async fn clear_some(kv: &Kv, prefix: &str) -> Result<bool, zmesh::kv::Error> {
-    let range = KeyRange::prefix(prefix.to_owned());
+/// Clears a batch of the keys of the run called `name`, and returns whether more remain.
+async fn clear_some(kv: &Kv, name: &str) -> Result<bool, zmesh::kv::Error> {
+    let range = KeyRange::prefix(format!("{name}/"));
     let cleared = kv.txn().then(Operation::ClearRange { range }).await?;
     Ok(matches!(cleared.results.first(), Some(StepResult::ClearedRange { has_more: true, .. })))
 }
