@@ -12,6 +12,7 @@ use serde_json::Value;
 use zmesh::config::Settings;
 
 mod bench;
+mod destructive;
 mod directories;
 mod documents;
 mod keys;
