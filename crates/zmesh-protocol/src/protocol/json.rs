@@ -1,31 +1,64 @@
 //! Human-readable payloads: JSON for MessagePack, and text or base64 for raw bytes.
+//!
+//! Every port reads JSON with [`parse()`] and writes it with [`try_to_json`], so that all agree on
+//! what a value is. docs/reference/values.md has the rules.
+//!
+//! Pure. Invariant: a value is converted exactly or refused; no part is rounded or dropped.
 
-use std::fmt;
+mod parse;
+mod render;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value, json};
+use serde_json::{Value, json};
+
+pub use parse::{InvalidJson, parse};
+pub use render::NoJsonForm;
 
 use super::envelope::Format;
-use super::payload;
 
-/// Converts a payload to JSON. MessagePack is converted structurally. Raw bytes become a string, or
-/// an object with a `base64` field if they are not UTF-8.
-pub fn to_json(format: Format, bytes: &[u8]) -> Value {
+/// The maximum number of characters of a value that an error quotes.
+const EXCERPT_CHARS_MAX: usize = 80;
+
+/// Converts a payload to JSON. MessagePack is converted structurally, and a map key that is not a
+/// string becomes its JSON text. Bytes become a string, or an object with a `base64` field if they
+/// are not UTF-8.
+///
+/// # Errors
+///
+/// [`NoJsonForm`]: the value contains NaN or an infinity, two map keys with the same JSON text, or
+/// a compound key within a key.
+pub fn try_to_json(format: Format, bytes: &[u8]) -> Result<Value, NoJsonForm> {
     match format {
-        Format::MessagePack => match payload::decode::<Json>(bytes) {
-            Ok(Json(value)) => value,
-            Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
-        },
-        Format::Raw => of_bytes(bytes),
+        Format::MessagePack => render::render(bytes),
+        Format::Raw => Ok(of_bytes(bytes)),
     }
+}
+
+/// Like [`try_to_json`], for a stream that must continue. A payload without a JSON form becomes an
+/// object with the reason in `error` and the whole payload in `base64`.
+pub fn to_json(format: Format, bytes: &[u8]) -> Value {
+    try_to_json(format, bytes)
+        .unwrap_or_else(|error| json!({ "base64": to_base64(bytes), "error": error.to_string() }))
+}
+
+/// Encodes bytes in standard base64.
+pub fn to_base64(bytes: &[u8]) -> String {
+    STANDARD.encode(bytes)
 }
 
 fn of_bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
-        Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
+        Err(_) => json!({ "base64": to_base64(bytes) }),
+    }
+}
+
+/// Shortens a part of the input for an error message.
+fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(EXCERPT_CHARS_MAX) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text.to_owned(),
     }
 }
 
@@ -33,7 +66,7 @@ fn of_bytes(bytes: &[u8]) -> Value {
 pub fn encoded(bytes: &[u8]) -> (String, &'static str) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (text.to_owned(), "utf-8"),
-        Err(_) => (STANDARD.encode(bytes), "base64"),
+        Err(_) => (to_base64(bytes), "base64"),
     }
 }
 
@@ -68,107 +101,40 @@ impl Coding {
     }
 }
 
-/// Any MessagePack value as JSON. Binary values are converted like raw payloads, and non-string map
-/// keys become their JSON text.
-struct Json(Value);
-
-impl<'de> Deserialize<'de> for Json {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(AnyValue).map(Json)
-    }
-}
-
-struct AnyValue;
-
-impl<'de> Visitor<'de> for AnyValue {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(Value::Bool(value))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
-        // JSON has no infinity and no NaN.
-        Ok(Number::from_f64(value).map_or(Value::Null, Value::Number))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(json!(value))
-    }
-
-    fn visit_bytes<E>(self, value: &[u8]) -> Result<Value, E> {
-        Ok(of_bytes(value))
-    }
-
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        from.deserialize_any(Self)
-    }
-
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        from.deserialize_any(Self)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
-        let mut values = Vec::new();
-        while let Some(Json(value)) = from.next_element()? {
-            values.push(value);
-        }
-        Ok(Value::Array(values))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
-        let mut object = Map::new();
-        while let Some((Json(key), Json(value))) = from.next_entry()? {
-            let key = key.as_str().map_or_else(|| key.to_string(), ToOwned::to_owned);
-            object.insert(key, value);
-        }
-        Ok(Value::Object(object))
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use proptest::prelude::*;
 
-    /// Documents, publications and HTTP bodies are all parsed by `serde_json`.
-    #[test]
-    fn doubles_survive_a_round_trip_through_text() {
-        let mut rng = fastrand::Rng::with_seed(1);
-        let random = std::iter::repeat_with(|| rng.f64() * 180.0 - 90.0).take(1_000);
-        for number in random.chain([8.500_792_242_154_405e-19, 3.196_778_967_519_342_3e-12]) {
-            let parsed: Value = serde_json::from_str(&json!(number).to_string()).unwrap();
-            assert_eq!(parsed.as_f64(), Some(number));
+    use super::*;
+    use crate::protocol::payload;
+
+    proptest! {
+        /// The standard library writes and reads the text, so that it is an independent witness.
+        #[test]
+        fn numbers_survive_the_round_trip(bits: u64, signed: i64, unsigned: u64) {
+            let double = Some(f64::from_bits(bits)).filter(|it| it.is_finite()).unwrap_or(-0.0);
+            let text = format!("[{signed},{unsigned},{double:e}]");
+            let bytes = payload::encode(&parse::<Value>(text.as_bytes()).unwrap()).unwrap();
+            prop_assert_eq!(&bytes, &payload::encode(&(signed, unsigned, double)).unwrap());
+            let back = try_to_json(Format::MessagePack, &bytes).unwrap().to_string();
+            let last = back.strip_prefix(&format!("[{signed},{unsigned},")).unwrap();
+            let last: f64 = last.trim_end_matches(']').parse().unwrap();
+            prop_assert_eq!(last.to_bits(), double.to_bits());
         }
     }
 
-    /// Every payload is printable, but the conversion is lossless only where JSON can express the
-    /// value.
+    #[test]
+    fn payload_without_a_json_form_is_reported_with_its_bytes() {
+        let report = json!({ "base64": "yn/AAAA=", "error": "JSON cannot express the number NaN" });
+        assert_eq!(to_json(Format::MessagePack, &[0xca, 0x7f, 0xc0, 0, 0]), report);
+    }
+
     #[test]
     fn message_pack_becomes_json() {
         let value = json!({ "a": [1, -2, 0.5, null, true, "x"] });
         let bytes = payload::encode(&value).unwrap();
         assert_eq!(to_json(Format::MessagePack, &bytes), value);
-        // {1: bin(ff), 2: ext}
+        // {1: bin(ff), 2: bin("y")}
         let odd = [0x82, 0x01, 0xc4, 0x01, 0xff, 0x02, 0xc4, 0x01, b'y'];
         let expected = json!({ "1": { "base64": "/w==" }, "2": "y" });
         assert_eq!(to_json(Format::MessagePack, &odd), expected);
