@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use zmesh::ErrorCode;
 use zmesh::document::{self, Change, Document, Documents, Error, Listed, Unfit};
 use zmesh::kv::Kv;
+use zmesh::protocol::json::InvalidJson;
 
 use super::failure::{Exit, Failure};
 use super::kv::Store;
@@ -191,6 +192,9 @@ fn input(given: &str, what: &str) -> Result<Value, Failure> {
     let text = super::kv::value(given)?;
     document::parse(&text).map_err(|unfit| {
         let failure = Failure::new(Exit::Usage, format!("{what} is {unfit}"));
+        if let Unfit::Inexact { .. } = unfit {
+            return failure.next(InvalidJson::ADVICE);
+        }
         let next = "JSON strings need double quotes inside the shell quotes: '\"text\"'";
         if let Unfit::NotJson { .. } = unfit { failure.next(next) } else { failure }
     })

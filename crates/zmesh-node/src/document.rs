@@ -46,6 +46,7 @@ mod error;
 mod follower;
 mod holder;
 mod json;
+mod numbers;
 mod patch;
 mod places;
 mod record;

@@ -223,6 +223,8 @@ impl Document {
 
     /// Replaces the whole document. The replacement is unconditional, unless [`on`](Edit::on) names
     /// a version that the document must still have.
+    ///
+    /// NaN, an infinity or an integer beyond 64 bits fails with [`Error::Unfit`].
     pub fn set(&self, document: &impl Serialize) -> Edit {
         let patch = json::value_of(document).map(replacing).map_err(Error::from);
         Edit { follower: Arc::clone(&self.follower), patch, on: None }

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::error::Error;
-use super::json::{self, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX};
+use super::json::{self, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX, is_same};
 use super::patch::{OPERATIONS_MAX, apply, replacing};
 use super::places::Places;
 
@@ -23,7 +23,8 @@ pub(super) fn edited<T: DeserializeOwned + Serialize>(
     edit: &mut impl FnMut(&mut T),
 ) -> Result<Patch, Error> {
     let mut typed = decode::<T>(document)?;
-    let before = json::value_of(&typed)?;
+    // A default of the type may be a number that the edit has to replace, such as an infinity.
+    let before = json::approximation_of(&typed)?;
     edit(&mut typed);
     let after = json::value_of(&typed)?;
     let patch = difference(document, &before, &after);
@@ -32,7 +33,8 @@ pub(super) fn edited<T: DeserializeOwned + Serialize>(
     let read = |patched: &Value| json::value_of(&decode::<T>(patched).ok()?).ok();
     // A type may reorder an array when it deserializes. Then only a diff against the document
     // itself is reliable.
-    let (patch, patched) = match patched.filter(|patched| read(patched).as_ref() == Some(&after)) {
+    let is_right = |patched: &Value| read(patched).is_some_and(|read| is_same(&read, &after));
+    let (patch, patched) = match patched.filter(is_right) {
         Some(patched) => (patch, patched),
         None => (difference(document, document, &after), after),
     };
@@ -65,7 +67,7 @@ impl Comparison<'_> {
         match (before, after) {
             (Value::Object(before), Value::Object(after)) => self.objects(before, after),
             (Value::Array(before), Value::Array(after)) => self.arrays(before, after),
-            _ if before == after => {}
+            _ if is_same(before, after) => {}
             // A field that the type filled in by default may be absent from the document.
             _ if is_element || self.document.pointer(self.path.as_str()).is_some() => {
                 self.replace(after)
@@ -92,7 +94,7 @@ impl Comparison<'_> {
 
     /// Skips the common prefix and suffix, and compares the elements in between pairwise.
     fn arrays(&mut self, before: &[Value], after: &[Value]) {
-        let equal = |(one, other): &(&Value, &Value)| one == other;
+        let equal = |(one, other): &(&Value, &Value)| is_same(one, other);
         let start = before.iter().zip(after).take_while(equal).count();
         let (old, new) = (&before[start..], &after[start..]);
         let end = old.iter().rev().zip(new.iter().rev()).take_while(equal).count();
@@ -165,6 +167,22 @@ mod tests {
         assert_eq!(change(&document, |_| {}), json!([]));
         let all = change(&document, |it| *it = json!(1));
         assert_eq!(all, json!([{ "op": "replace", "path": "", "value": 1 }]));
+    }
+
+    #[test]
+    fn sign_of_zero_and_kind_of_number_are_changes() {
+        let patch = change(&json!([[0.0], 1, 0.0]), |it| *it = json!([[-0.0], 1.0, -0.0]));
+        let values: Vec<_> = patch.as_array().unwrap().iter().map(|it| &it["value"]).collect();
+        assert_eq!(json!(values).to_string(), "[-0.0,1.0,-0.0]");
+    }
+
+    #[test]
+    fn edit_may_replace_an_infinity_but_not_store_one() {
+        // As a 32-bit float, this number is infinite.
+        let document = json!([1e300]);
+        assert!(edited(&document, &mut |it: &mut [f32; 1]| it[0] = 1.0).is_ok());
+        let refused = edited(&document, &mut |it: &mut [f64; 1]| it[0] *= 1e300);
+        assert!(matches!(refused, Err(Error::Unfit(json::Unfit::Inexact { .. }))), "{refused:?}");
     }
 
     #[derive(Deserialize, Serialize)]

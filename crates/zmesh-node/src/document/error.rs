@@ -69,7 +69,8 @@ pub enum Error {
         /// The mismatch.
         reason: String,
     },
-    /// The document would be too large, too deeply nested, or not valid JSON. Nothing was changed.
+    /// The document would be too large, too deeply nested, inexact, or not valid JSON. Nothing was
+    /// changed.
     #[error("the document would be {0}")]
     Unfit(#[from] Unfit),
     /// The changes since the base version are unknown, because that version is too old or never
@@ -108,7 +109,9 @@ impl Error {
             Self::Damaged { .. } => ErrorCode::Corrupt,
             Self::Invalid { .. }
             | Self::Type { .. }
-            | Self::Unfit(Unfit::NotJson { .. } | Unfit::TooDeep) => ErrorCode::InvalidPayload,
+            | Self::Unfit(Unfit::Inexact { .. } | Unfit::NotJson { .. } | Unfit::TooDeep) => {
+                ErrorCode::InvalidPayload
+            }
             Self::Stopped => ErrorCode::ShuttingDown,
             Self::Store(error) => error.code(),
             Self::TooMany { .. } => ErrorCode::QuotaExceeded,

@@ -24,6 +24,7 @@ use super::patch::{Refusal, apply, replacement, replacing, to_json};
 use super::places::Places;
 use super::record::{self, Record};
 use crate::kv::{Entry, Event, Page, Transaction};
+use crate::protocol::json::parse;
 
 /// The number of changes between snapshots. The store keeps the changes since the second-to-last
 /// snapshot.
@@ -285,7 +286,7 @@ impl Holder {
         })?;
         // Setting a missing document to `null` creates it.
         let is_created = present == 0 && whole.is_some();
-        if document == *self.view.value && !is_created {
+        if json::is_same(&document, &self.view.value) && !is_created {
             return Ok(None);
         }
         // Store revisions grow at least as fast as versions, so a recreated document continues at a
@@ -367,7 +368,7 @@ impl Holder {
 
     /// Decodes and applies the stored change for `version`.
     fn apply_stored(&mut self, version: u64, value: &Bytes) -> Result<(), Gap> {
-        match serde_json::from_slice(value) {
+        match parse(value) {
             Ok(record) => self.add(version, record),
             Err(error) => {
                 self.mark_damaged(

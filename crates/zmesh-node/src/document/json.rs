@@ -1,5 +1,5 @@
 //! Bounded JSON handling: oversized or too deeply nested values are rejected before they become
-//! expensive.
+//! expensive, and so are values that would be rounded or lose a part.
 //!
 //! Pure.
 
@@ -8,7 +8,10 @@ use std::io;
 
 use serde::Serialize;
 use serde_json::Value;
-use serde_json::ser::{Formatter, Serializer};
+use serde_json::ser::{CompactFormatter, Formatter, Serializer};
+
+use super::numbers;
+use crate::protocol::json;
 
 /// The maximum size of a document or a patch, as compact JSON.
 pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
@@ -22,6 +25,12 @@ pub(super) const PATCH_NESTING_MAX: usize = NESTING_MAX + 2;
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unfit {
+    /// A number is NaN, infinite or out of range, or an object has a key twice.
+    #[error("inexact: {reason}")]
+    Inexact {
+        /// The cause.
+        reason: String,
+    },
     /// The value is not valid JSON, or cannot be serialized as JSON.
     #[error("not JSON: {reason}")]
     NotJson {
@@ -45,14 +54,19 @@ pub enum Unfit {
 ///
 /// Returns an [`Unfit`] that describes the problem and its position.
 pub fn parse(text: &[u8]) -> Result<Value, Unfit> {
-    let not_json = |reason: String| Unfit::NotJson { reason };
-    let text = zmesh_base::text::decode(text).map_err(|error| not_json(error.to_string()))?;
-    let value: Value = serde_json::from_str(&text).map_err(|error| {
-        let reason = error.to_string();
-        if reason.starts_with("recursion limit") { Unfit::TooDeep } else { not_json(reason) }
-    })?;
+    let text = zmesh_base::text::decode(text)
+        .map_err(|error| Unfit::NotJson { reason: error.to_string() })?;
+    let value = read(text.as_bytes())?;
     write(&value, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX)?;
     Ok(value)
+}
+
+fn read(text: &[u8]) -> Result<Value, Unfit> {
+    json::parse(text).map_err(|error| match error.to_string() {
+        reason if error.is_inexact() => Unfit::Inexact { reason },
+        reason if reason.starts_with("recursion limit") => Unfit::TooDeep,
+        reason => Unfit::NotJson { reason },
+    })
 }
 
 /// Serializes a value as compact JSON. Stops as soon as it is too large or too deep, which protects
@@ -74,10 +88,35 @@ pub(super) fn write(
     }
 }
 
-/// Converts a value to JSON, within the document limits.
+/// Converts a value to JSON exactly, within the document limits.
 pub(super) fn value_of(value: &impl Serialize) -> Result<Value, Unfit> {
+    // Writing comes first, because it bounds the depth.
+    let text = write(value, DOCUMENT_BYTES_MAX, NESTING_MAX)?;
+    numbers::check(value).map_err(|error| Unfit::Inexact { reason: error.to_string() })?;
+    read(&text)
+}
+
+/// Like [`value_of`], but lossy, for a value that is compared and never stored.
+pub(super) fn approximation_of(value: &impl Serialize) -> Result<Value, Unfit> {
     let text = write(value, DOCUMENT_BYTES_MAX, NESTING_MAX)?;
     serde_json::from_slice(&text).map_err(|error| Unfit::NotJson { reason: error.to_string() })
+}
+
+/// Returns whether two values have the same JSON text. Unlike `==`, it tells `0.0` from `-0.0`.
+pub(super) fn is_same(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Array(one), Value::Array(other)) => {
+            one.len() == other.len() && one.iter().zip(other).all(|(a, b)| is_same(a, b))
+        }
+        (Value::Number(one), Value::Number(other)) => {
+            one == other && one.as_f64().map(f64::to_bits) == other.as_f64().map(f64::to_bits)
+        }
+        (Value::Object(one), Value::Object(other)) => {
+            one.len() == other.len()
+                && one.iter().all(|(name, a)| other.get(name).is_some_and(|b| is_same(a, b)))
+        }
+        _ => one == other,
+    }
 }
 
 /// A writer that accepts at most `bytes_max` bytes.
@@ -120,6 +159,17 @@ impl Nesting<'_> {
 }
 
 impl Formatter for Nesting<'_> {
+    /// Writes the shortest text, unless reading that as a double and narrowing it, which rounds
+    /// twice, gives another float.
+    #[expect(clippy::cast_possible_truncation, reason = "serde narrows a double in this way")]
+    fn write_f32<W: ?Sized + io::Write>(&mut self, writer: &mut W, value: f32) -> io::Result<()> {
+        let text = serde_json::to_string(&value)?;
+        match text.parse::<f64>().is_ok_and(|double| double as f32 == value) {
+            true => writer.write_all(text.as_bytes()),
+            false => CompactFormatter.write_f64(writer, value.into()),
+        }
+    }
+
     fn begin_array<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
         self.enter()?;
         writer.write_all(b"[")
@@ -196,5 +246,40 @@ mod tests {
     fn value_without_a_json_form_is_rejected() {
         let keys = BTreeMap::from([(vec![1], 1)]);
         assert!(matches!(value_of(&keys), Err(Unfit::NotJson { .. })));
+    }
+
+    #[derive(Serialize)]
+    struct Reading {
+        level: Option<f32>,
+        #[serde(flatten)]
+        more: BTreeMap<&'static str, f64>,
+    }
+
+    #[test]
+    fn value_that_would_change_is_rejected() {
+        let reading = |level, name, more| Reading { level, more: BTreeMap::from([(name, more)]) };
+        assert_eq!(value_of(&reading(None, "a", 1.0)), Ok(json!({ "level": null, "a": 1.0 })));
+        assert_eq!(value_of(&[u128::from(u64::MAX)]), Ok(json!([u64::MAX])));
+        for refused in [
+            value_of(&reading(Some(f32::NAN), "a", 1.0)),
+            value_of(&reading(None, "a", f64::INFINITY)),
+            value_of(&reading(None, "level", 1.0)),
+            value_of(&(1, [f64::NEG_INFINITY])),
+            value_of(&10_u128.pow(20)),
+            value_of(&(i128::from(i64::MIN) - 1)),
+            parse(b"[18446744073709551616]"),
+            parse(b"1e-999"),
+        ] {
+            assert!(matches!(refused, Err(Unfit::Inexact { .. })), "{refused:?}");
+        }
+    }
+
+    #[test]
+    fn floats_are_read_back_unchanged() {
+        assert_eq!(value_of(&0.1_f32), Ok(json!(0.1)));
+        // The shortest text of one of these, 7.038531e-26, narrows to the other.
+        for float in [0x15ae_43fd, 0x15ae_43fe].map(f32::from_bits) {
+            assert_eq!(serde_json::from_value::<f32>(value_of(&float).unwrap()).unwrap(), float);
+        }
     }
 }
