@@ -9,7 +9,7 @@ use std::thread;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
-use zmesh::protocol::json::to_json;
+use zmesh::protocol::json::{to_json, try_to_json};
 use zmesh::{Call, HandlerError, Node, NodeId, RegisterError};
 
 use super::output::Output;
@@ -23,6 +23,9 @@ struct Tick {
     subject: String,
     from: NodeId,
     payload: Value,
+    /// Why the payload has no JSON form.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 /// Prints every tick whose subject matches, until standard output is closed.
@@ -34,10 +37,15 @@ pub(super) fn ticks(node: &Node, pattern: &str, out: Output) -> Result<(), Regis
 }
 
 async fn print(call: Call, queue: SyncSender<Tick>) -> Result<Bytes, HandlerError> {
+    let (payload, error) = match try_to_json(call.format, &call.payload) {
+        Ok(payload) => (payload, None),
+        Err(error) => (to_json(call.format, &call.payload), Some(error.to_string())),
+    };
     let tick = Tick {
         subject: call.peer.subject().to_owned(),
         from: call.peer.id().clone(),
-        payload: to_json(call.format, &call.payload),
+        payload,
+        error,
     };
     if let Err(TrySendError::Full(tick)) = queue.try_send(tick) {
         tracing::warn!(subject = %tick.subject, from = %tick.from, "a tick was not printed");

@@ -1,13 +1,13 @@
 //! `zmesh publish`: publishes one message to all subscribers of its subject.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use zmesh::log::Log;
 use zmesh::publish::PublishError;
 
 use super::client::Client;
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::headers::HeaderArgs;
-use super::request::standard_input;
+use super::request::{parse_json, standard_input};
 use super::{Connect, Context};
 
 /// Arguments of `zmesh publish`.
@@ -38,11 +38,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Some("-") => standard_input()?,
         value => value.unwrap_or_default().as_bytes().to_owned(),
     };
-    let typed: Option<Value> = match args.message_pack {
-        true => Some(serde_json::from_slice(&value).map_err(|error| {
-            Failure::new(Exit::Usage, format!("the message is not valid JSON: {error}"))
-                .next("quote it for the shell, as in '{\"a\": 1}', or omit --message-pack")
-        })?),
+    let typed = match args.message_pack {
+        true => Some(parse_json(&value, "the message", "omit --message-pack")?),
         false => None,
     };
     let headers = args.headers.headers()?;

@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use zmesh::protocol::envelope::Format;
-use zmesh::protocol::json::to_json;
+use zmesh::protocol::json::{self, InvalidJson, NoJsonForm, to_base64, to_json, try_to_json};
 use zmesh::route::Filter;
-use zmesh::{Node, NodeId, RequestError, Undecoded, text};
+use zmesh::{ErrorCode, Node, NodeId, RequestError, Undecoded, text};
 
 use super::client::Client;
 use super::failure::{Exit, Failure};
@@ -65,6 +65,20 @@ pub(super) fn standard_input() -> Result<Vec<u8>, Failure> {
     }
 }
 
+/// Parses the JSON that `what` names. `alternative` says how to send something other than JSON.
+pub(super) fn parse_json(text: &[u8], what: &str, alternative: &str) -> Result<Value, Failure> {
+    let malformed = |reason: String| {
+        Failure::new(Exit::Usage, format!("{what} is not valid JSON: {reason}"))
+            .next(format!("quote it for the shell, as in '{{\"a\": 1}}', or {alternative}"))
+    };
+    let text = text::decode(text).map_err(|error| malformed(error.to_string()))?;
+    json::parse(text.as_bytes()).map_err(|error| match error.is_inexact() {
+        true => Failure::new(Exit::Usage, format!("{what} cannot be sent exactly: {error}"))
+            .next(InvalidJson::ADVICE),
+        false => malformed(error.to_string()),
+    })
+}
+
 /// A payload that can be sent.
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
@@ -84,13 +98,7 @@ impl Message {
         if self.raw {
             return Ok(Payload::Raw(text.into()));
         }
-        let refused = |reason: String| {
-            Failure::new(Exit::Usage, format!("the payload is not valid JSON: {reason}"))
-                .next("quote it for the shell, as in '{\"a\": 1}', or send bytes with --raw")
-        };
-        let text = text::decode(&text).map_err(|error| refused(error.to_string()))?;
-        let value = serde_json::from_str(&text).map_err(|error| refused(error.to_string()))?;
-        Ok(Payload::MessagePack(value))
+        parse_json(&text, "the payload", "send bytes with --raw").map(Payload::MessagePack)
     }
 
     /// Returns a node handle that attaches the headers to its messages.
@@ -158,10 +166,24 @@ async fn send(message: &Message, payload: &Payload, client: &Client) -> Result<R
 
 /// Prints MessagePack as JSON, and raw bytes verbatim unless `--json` is given.
 fn print(reply: &Undecoded, out: Output) -> Result<(), Failure> {
-    match reply.format {
-        Format::Raw if !out.is_json() => out.bytes(&reply.payload),
-        Format::MessagePack | Format::Raw => out.json(&to_json(reply.format, &reply.payload)),
+    if reply.format == Format::Raw && !out.is_json() {
+        return out.bytes(&reply.payload);
     }
+    match try_to_json(reply.format, &reply.payload) {
+        Ok(value) => out.json(&value),
+        Err(error) => {
+            // The request may not be repeatable, so its reply must not be lost.
+            out.json(&to_json(reply.format, &reply.payload))?;
+            Err(no_json_form(&error))
+        }
+    }
+}
+
+/// The handler has run, so the exit code must not claim that nothing was changed.
+fn no_json_form(error: &NoJsonForm) -> Failure {
+    let message = format!("the request was handled, but its reply has no JSON form: {error}");
+    Failure::coded(Exit::Unknown, ErrorCode::InvalidPayload, message)
+        .next("decode the field `base64` of the output as MessagePack")
 }
 
 /// Prints one line per node, and returns the first error.
@@ -169,10 +191,16 @@ fn print_all(replies: Replies, out: Output) -> Result<(), Failure> {
     let mut first = None;
     for (node, reply) in replies {
         match reply {
-            Ok(reply) => {
-                let reply = to_json(reply.format, &reply.payload);
-                out.json(&json!({ "node": node, "reply": reply }))?;
-            }
+            Ok(reply) => match try_to_json(reply.format, &reply.payload) {
+                Ok(reply) => out.json(&json!({ "node": node, "reply": reply }))?,
+                Err(cause) => {
+                    let (code, message) = (ErrorCode::InvalidPayload, cause.to_string());
+                    let error = json!({ "code": code, "message": message });
+                    let base64 = to_base64(&reply.payload);
+                    out.json(&json!({ "node": node, "error": error, "base64": base64 }))?;
+                    first.get_or_insert_with(|| no_json_form(&cause));
+                }
+            },
             Err(error) => {
                 let (code, message) = (error.code(), error.to_string());
                 out.json(&json!({ "node": node, "error": { "code": code, "message": message } }))?;

@@ -7,7 +7,7 @@ use zmesh::Effect;
 use zmesh::config::Period;
 use zmesh::log::Log;
 use zmesh::protocol::envelope::Format;
-use zmesh::protocol::json::to_json;
+use zmesh::protocol::json::{to_json, try_to_json};
 use zmesh::publish::{History, Loss, Message, OnSlow, SubscribeError, Subscription};
 
 use super::client::{Client, VISITOR_LABEL};
@@ -143,13 +143,18 @@ fn print(message: &Message, out: Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.json(&message.to_json());
     }
-    let value = to_json(message.format, &message.payload);
     let mut line = match out.is_terminal() {
         true => format!("{subject}  {from}  ").into_bytes(),
         false => Vec::new(),
     };
     match message.format {
-        Format::MessagePack => line.extend_from_slice(value.to_string().as_bytes()),
+        Format::MessagePack => {
+            let value = try_to_json(message.format, &message.payload).unwrap_or_else(|error| {
+                tracing::warn!(%subject, %from, %error, "a message has no JSON form");
+                to_json(message.format, &message.payload)
+            });
+            line.extend_from_slice(value.to_string().as_bytes());
+        }
         Format::Raw => line.extend_from_slice(&message.payload),
     }
     line.push(b'\n');

@@ -25,6 +25,8 @@ mod store;
 mod tcp;
 #[cfg(target_os = "linux")]
 mod terminal;
+#[cfg(all(feature = "http", feature = "tcp"))]
+mod values;
 
 /// Time limit for a command, far above what any needs even on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);

@@ -35,6 +35,13 @@ impl Served {
         words.find_map(|word| word.strip_prefix(name)).unwrap_or_else(|| panic!("{}", self.ready))
     }
 
+    /// Returns the next line of the node's standard output, as JSON.
+    pub(crate) fn printed(&mut self) -> Value {
+        let mut line = String::new();
+        self.stdout.read_line(&mut line).unwrap();
+        serde_json::from_str(&line).unwrap()
+    }
+
     /// Returns the node's working directory.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
@@ -280,9 +287,7 @@ fn tick_arrives_although_its_sender_exits_immediately() {
     ] {
         let sent = served.run(&[&["tick"], args].concat());
         assert_eq!(sent, done("sent to a\n"));
-        let mut printed = String::new();
-        served.stdout.read_line(&mut printed).unwrap();
-        let printed: Value = serde_json::from_str(&printed).unwrap();
+        let printed = served.printed();
         assert_eq!((&printed["subject"], &printed["payload"]), (&json!(args[0]), &line));
     }
 }

@@ -33,20 +33,27 @@ pub struct Message {
 }
 
 impl Message {
-    /// The JSON form used by the command line and HTTP.
+    /// The JSON form used by the command line and HTTP. If JSON cannot express the value, `error`
+    /// says why, and `value` is the MessagePack in base64.
     #[cfg(feature = "replica")]
     pub fn to_json(&self) -> serde_json::Value {
-        use crate::protocol::json::{encoded, to_json};
-        let (value, encoding) = match self.format {
-            Format::MessagePack => (to_json(self.format, &self.payload), "message-pack"),
+        use crate::protocol::json::{encoded, to_base64, try_to_json};
+        let (value, encoding, error) = match self.format {
+            Format::MessagePack => match try_to_json(self.format, &self.payload) {
+                Ok(value) => (value, "message-pack", None),
+                Err(error) => (to_base64(&self.payload).into(), "base64", Some(error)),
+            },
             Format::Raw => {
                 let (text, encoding) = encoded(&self.payload);
-                (text.into(), encoding)
+                (text.into(), encoding, None)
             }
         };
         let mut json = serde_json::json!({
             "subject": self.subject(), "from": self.from, "value": value, "encoding": encoding,
         });
+        if let Some(error) = error {
+            json["error"] = error.to_string().into();
+        }
         if let Some(offset) = self.offset {
             json["offset"] = offset.into();
         }

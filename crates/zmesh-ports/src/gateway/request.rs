@@ -18,6 +18,7 @@ use super::problem::Problem;
 use super::response::{BYTES, JSON};
 use crate::listen::tokens::Tokens;
 use crate::protocol::headers::Headers;
+use crate::protocol::json;
 
 /// The media type of an event stream.
 pub(super) const EVENTS: &str = "text/event-stream";
@@ -102,7 +103,7 @@ impl Request {
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         // Some editors prepend a byte order mark, which is meaningless in UTF-8.
         let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
-        serde_json::from_slice(body)
+        json::parse(body)
             .map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
     }
 

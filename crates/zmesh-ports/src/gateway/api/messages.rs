@@ -5,12 +5,13 @@ use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
 use super::idempotency;
+use crate::error::{Effect, ErrorCode};
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
 use crate::gateway::request::{Form, Parameters, Request, decode_text};
 use crate::gateway::response::{self, BYTES, Body};
 use crate::node::route::{Choice, Filter};
-use crate::protocol::json::to_json;
+use crate::protocol::json::{InvalidJson, NoJsonForm, try_to_json};
 
 /// The header that names the replying node.
 const NODE: HeaderName = HeaderName::from_static("zmesh-node");
@@ -74,13 +75,21 @@ pub(super) async fn request(
     let mut response = match request.form() {
         Form::Bytes => response::buffered(StatusCode::OK, BYTES, reply.payload),
         Form::Events | Form::Json => {
-            response::json(StatusCode::OK, &to_json(reply.format, &reply.payload))
+            let value = try_to_json(reply.format, &reply.payload);
+            response::json(StatusCode::OK, &value.map_err(|error| no_json_form(&error))?)
         }
     };
     if let Ok(node) = HeaderValue::from_str(reply.peer.as_str()) {
         response.headers_mut().insert(NODE, node);
     }
     Ok(response)
+}
+
+/// The handler has run, so the error must not claim that the request had no effect.
+fn no_json_form(error: &NoJsonForm) -> Problem {
+    let message = format!("the request was handled, but its reply has no JSON form: {error}");
+    Problem::new(ErrorCode::InvalidPayload, Effect::Unknown, message)
+        .next("to get such replies as MessagePack, send `Accept: application/octet-stream`")
 }
 
 /// Sends a tick and responds with the number of recipients.
@@ -112,6 +121,9 @@ pub(super) fn payload(request: &Request) -> Result<Value, Problem> {
         return Ok(Value::Null);
     }
     request.json().map_err(|problem| {
-        problem.next("send JSON, or raw bytes with `Content-Type: application/octet-stream`")
+        problem.next(format!(
+            "send JSON ({}), or raw bytes with `Content-Type: application/octet-stream`",
+            InvalidJson::ADVICE
+        ))
     })
 }
