@@ -1,8 +1,8 @@
 //! Parses JSON text, and refuses text whose value would change on the way in.
 //!
-//! `serde_json` rounds an integer beyond 64 bits to a double, reads a tiny number as zero, and keeps
-//! only the last of two equal keys. None of this shows in the parsed value, so a second pass over
-//! the text looks for it.
+//! `serde_json` rounds an integer beyond 64 bits to a double, reads a tiny number as zero, and
+//! keeps only the last of two equal keys. None of this shows in the parsed value, so a second pass
+//! over the text looks for it.
 //!
 //! Pure.
 
