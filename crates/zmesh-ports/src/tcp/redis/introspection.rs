@@ -116,7 +116,7 @@ fn policy(usage: &Usage) -> &'static str {
 
 pub(super) async fn config(port: &Port, args: &mut Args<'_>) -> Answer {
     // Clients ask for the other settings when they connect, so only the policy waits for the store.
-    let names_policy = args.all.iter().any(|word| {
+    let names_policy = args.clone().rest().iter().any(|word| {
         let glob = Glob::new(&word.to_ascii_lowercase());
         glob.is_ok_and(|glob| glob.matches(b"maxmemory-policy", &mut 0))
     });
