@@ -93,12 +93,14 @@ async fn section(port: &Port, name: &str) -> Option<String> {
             )
         }
         "Persistence" => "loading:0\n".to_owned(),
-        "Stats" => format!(
-            "total_connections_received:{}\nrejected_connections:{}\nevicted_keys:{}\n",
-            port.clients.lock().total,
-            port.traffic.refused(),
-            port.store.kv.usage().await.map_or(0, |usage| usage.evicted),
-        ),
+        "Stats" => {
+            let evicted = port.store.kv.usage().await.map_or(0, |usage| usage.evicted);
+            format!(
+                "total_connections_received:{}\nrejected_connections:{}\nevicted_keys:{evicted}\n",
+                port.clients.lock().total,
+                port.traffic.refused(),
+            )
+        }
         // Every node accepts writes, so clients need not know the other nodes.
         "Replication" => "role:master\nconnected_slaves:0\n".to_owned(),
         "Cluster" => "cluster_enabled:0\n".to_owned(),
