@@ -26,8 +26,8 @@
 //!   [`Failure::Compacted`]. Returns when a change is available. Based on etcd.
 //! - [`Set::ttl`], [`Kv::expire`]: the key is absent for every reader once its TTL has elapsed on the
 //!   cluster's replicated clock. Returns like `set`. Based on Redis.
-//! - [`Kv::grant`]: the keys attached to a lease expire together. They never expire early by the
-//!   leader's clock, but may expire late after a leader change. Returns like `set`. Based on the
+//! - [`Kv::grant`]: the keys attached to a lease expire together. They never expire early,
+//!   but may expire late after a leader change. Returns like `set`. Based on the
 //!   leases of Gray and Cheriton.
 //! - [`Kv::lock`], [`Kv::elect`]: the store recognizes one holder at a time, and [`Set::fenced_by`]
 //!   rejects writes from earlier holders. Returns once the lock is held. Based on etcd's recipe,

@@ -10,7 +10,9 @@
 //! on a quorum. Operations are measured in rounds. It also reports the time from a write until the
 //! last of many watchers receives it. Not measured: networks, several machines, large values.
 //!
-//! `cargo bench --bench kv`, with `-- --test` for a quick run.
+//! `expiry`: the same processes, while a million keys expire at the same moment.
+//!
+//! `cargo bench --bench kv`, with `-- --test` for a quick run, or `-- PART` for one part.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
@@ -19,6 +21,7 @@
 use zmesh_testkit::bench;
 
 mod cluster;
+mod expiry;
 mod machine;
 
 /// The size of a run.
@@ -48,7 +51,16 @@ fn main() {
             watchers: 1_000,
         },
     };
-    machine::run(scale);
+    let part = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
+    let is_wanted = |name| part.as_deref().is_none_or(|part| part == name);
+    if is_wanted("machine") {
+        machine::run(scale);
+    }
     let runtime = bench::runtime();
-    runtime.block_on(cluster::run(scale));
+    if is_wanted("cluster") {
+        runtime.block_on(cluster::run(scale));
+    }
+    if is_wanted("expiry") {
+        runtime.block_on(expiry::run(scale));
+    }
 }

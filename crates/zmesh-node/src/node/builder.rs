@@ -278,7 +278,7 @@ impl Builder {
         self
     }
 
-    /// The wall clock that timestamps appended records [default: the system clock]. For
+    /// The wall clock, for record timestamps and the store's time [default: the system clock]. For
     /// simulations.
     pub fn wall(mut self, wall: Wall) -> Self {
         self.wall = wall;
