@@ -78,3 +78,54 @@ tests:
             exp_annotations:
               summary: "Consumer group g is falling behind on t"
               next: "Add consumers, or find out why they are slow: zmesh log groups."
+  - interval: 1m
+    input_series:
+      - {series: 'zmesh_store_full{job="zmesh", instance="a"}', values: '0x4 1x15'}
+      - {series: 'zmesh_store_full{job="zmesh", instance="b"}', values: '0x4 1x15'}
+      - {series: 'zmesh_store_bytes{job="zmesh", instance="a"}', values: '50x4 99x15'}
+      - {series: 'zmesh_store_limit_bytes{job="zmesh", instance="a"}', values: '100x20'}
+      - {series: 'zmesh_store_evicted_keys_total{job="zmesh", instance="a"}', values: '0x4 1+1x15'}
+      - {series: 'zmesh_store_leases{job="zmesh", instance="a"}', values: '9x4 60000x15'}
+      - {series: 'zmesh_clock_skew_seconds{job="zmesh", instance="a"}', values: '0x4 -2x15'}
+      - {series: 'zmesh_clock_skew_seconds{job="zmesh", instance="b"}', values: '0.1x20'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ZmeshStoreFull, exp_alerts: []}
+      - eval_time: 16m
+        alertname: ZmeshStoreFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zmesh}
+            exp_annotations:
+              summary: "The store is full: writes that need space are refused"
+              next: "Delete keys, or raise the limit: zmesh kv limits."
+      - {eval_time: 4m, alertname: ZmeshStoreFillsUp, exp_alerts: []}
+      - eval_time: 16m
+        alertname: ZmeshStoreFillsUp
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh}
+            exp_annotations:
+              summary: "The store has used more than 90% of its limit"
+              next: "Delete keys, give them a TTL, or raise the limit: zmesh kv limits."
+      - {eval_time: 4m, alertname: ZmeshEvictions, exp_alerts: []}
+      - eval_time: 16m
+        alertname: ZmeshEvictions
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh}
+            exp_annotations:
+              summary: "The store evicts keys before they expire"
+              next: "Delete keys, or raise the limit: zmesh kv limits."
+      - {eval_time: 4m, alertname: ZmeshManyLeases, exp_alerts: []}
+      - eval_time: 16m
+        alertname: ZmeshManyLeases
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh}
+            exp_annotations:
+              summary: "The store is running out of leases, which locks need"
+              next: "Find the client that does not revoke its leases: zmesh kv lease list."
+      - {eval_time: 4m, alertname: ZmeshClockSkew, exp_alerts: []}
+      - eval_time: 16m
+        alertname: ZmeshClockSkew
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh, instance: a}
+            exp_annotations:
+              summary: "The clock of a differs from the cluster's"
+              next: "Check time synchronization on that machine: timedatectl."

@@ -49,6 +49,40 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
           next: "Set retention limits on topics (zmesh log topics), or enlarge the disk."
+      - alert: ZmeshStoreFull
+        expr: max by (job) (zmesh_store_full) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The store is full: writes that need space are refused"
+          next: "Delete keys, or raise the limit: zmesh kv limits."
+      - alert: ZmeshStoreFillsUp
+        expr: max by (job) (zmesh_store_bytes / zmesh_store_limit_bytes) > 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store has used more than 90% of its limit"
+          next: "Delete keys, give them a TTL, or raise the limit: zmesh kv limits."
+      - alert: ZmeshEvictions
+        expr: max by (job) (increase(zmesh_store_evicted_keys_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The store evicts keys before they expire"
+          next: "Delete keys, or raise the limit: zmesh kv limits."
+      - alert: ZmeshManyLeases
+        expr: max by (job) (zmesh_store_leases) > 50000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store is running out of leases, which locks need"
+          next: "Find the client that does not revoke its leases: zmesh kv lease list."
+      - alert: ZmeshClockSkew
+        expr: abs(zmesh_clock_skew_seconds) > 0.5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the cluster's"
+          next: "Check time synchronization on that machine: timedatectl."
       - alert: ZmeshSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(zmesh_disk_sync_duration_seconds_bucket[5m]))) > 0.25
         for: 10m
