@@ -21,6 +21,8 @@ use zmesh::status::Build;
 use zmesh::{HandlerError, Headers, Node, Peer};
 use zmesh_testkit::rerun_in_own_process;
 
+mod conditions;
+mod keys;
 mod streams;
 mod workers;
 
@@ -215,7 +217,8 @@ async fn keys_are_bytes_with_a_revision() {
     let put = request(&served, "PUT", "/v1/keys/a%2Fb%ff", &[("If-None-Match", "*")], &value).await;
     assert_eq!(put.status, 200, "{put:?}");
     let tag = put.header("etag").unwrap().to_owned();
-    assert_eq!(tag, format!("\"{}\"", put.json()["revision"]));
+    let cluster = served.host.store().cluster().unwrap();
+    assert_eq!(tag, format!("\"{}@{cluster}\"", put.json()["revision"]));
 
     let bytes = [("Accept", "application/octet-stream")];
     let found = request(&served, "GET", "/v1/keys/a/b%FF", &bytes, b"").await;
@@ -254,7 +257,6 @@ async fn keys_are_bytes_with_a_revision() {
 async fn keys_expire_after_their_ttl() {
     let served = serve(None).await;
     assert_eq!(request(&served, "PUT", "/v1/keys/short?ttl=1s", &[], b"x").await.status, 200);
-    assert!(get(&served, "/v1/keys/short").await.json()["lease"].is_u64());
     let changes = events(&served, "/v1/keys/short?after=1", None, 2).await;
     assert_eq!((&changes[0].1["event"], &changes[1].1["event"]), (&json!("set"), &json!("clear")));
     assert_eq!(get(&served, "/v1/keys/short").await.status, 404);

@@ -17,6 +17,7 @@ use zmesh::keys::read_key_pair;
 use zmesh_testkit::processes::Processes;
 
 mod content;
+mod gateway;
 mod upgrade;
 
 use content::{Zmesh, assert_holds};

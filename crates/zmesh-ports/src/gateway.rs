@@ -20,6 +20,8 @@ use crate::transport::Address;
 
 mod access;
 mod api;
+mod conditions;
+mod contract;
 mod entries;
 mod feed;
 mod health;
@@ -31,6 +33,7 @@ mod response;
 mod routes;
 mod server;
 mod tls;
+mod ttl_leases;
 mod watchers;
 
 use crate::listen::tokens::Tokens;

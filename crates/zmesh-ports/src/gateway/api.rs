@@ -3,6 +3,7 @@
 use hyper::header::{ACCEPT, CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::{Response, StatusCode};
 
+use super::contract;
 use super::health::{self, Health};
 use super::mesh::{Mesh, Traffic};
 use super::metrics::{Format, metrics};
@@ -11,6 +12,7 @@ use super::request::Request;
 use super::response::{self, Body};
 use super::routes::Route;
 
+mod conditional;
 mod events;
 mod groups;
 mod idempotency;
@@ -20,6 +22,7 @@ mod messages;
 mod publications;
 mod status;
 mod topics;
+mod ttl;
 mod watches;
 
 /// The content security policy of the console.
@@ -28,13 +31,14 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 /// The OpenAPI description of every route, for client generators.
 const OPENAPI: &str = include_str!("openapi.json");
 
-/// Handles a request.
+/// Handles a request that meets the [contract] of its route.
 pub(super) async fn handle(
     mesh: &Mesh,
     traffic: &Traffic,
     route: Route<'_>,
     request: &Request,
 ) -> Result<Response<Body>, Problem> {
+    contract::check(route, request)?;
     let result = match route {
         Route::Deliveries { topic, group } => {
             groups::fetch(request, groups::named(mesh, topic, group)?).await
@@ -50,35 +54,32 @@ pub(super) async fn handle(
         Route::Lease { lease } => leases::one(mesh, request, lease).await,
         Route::Leases => leases::grant(mesh, request).await,
         Route::Lock { name } => leases::lock(mesh, request, name).await,
-        Route::Livez => probe(request, &health::live(&mesh.status().await)),
-        Route::Readyz => probe(request, &health::ready(&mesh.status().await)),
-        Route::OpenApi => {
-            require_read(request)?;
-            Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI))
+        Route::Livez => Ok(probe(request, &health::live(&mesh.status().await))),
+        Route::Readyz => {
+            let (status, usage) = (mesh.status().await, mesh.local_usage().await);
+            Ok(probe(request, &health::ready(&status, usage.as_ref())))
         }
+        Route::OpenApi => Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI)),
         Route::Console => {
-            console_file(request, "text/html; charset=utf-8", include_str!("page/index.html"))
+            Ok(console_file("text/html; charset=utf-8", include_str!("page/index.html")))
         }
         Route::ConsoleScript => {
-            console_file(request, "text/javascript; charset=utf-8", include_str!("page/page.js"))
+            Ok(console_file("text/javascript; charset=utf-8", include_str!("page/page.js")))
         }
         Route::ConsoleStyle => {
-            console_file(request, "text/css; charset=utf-8", include_str!("page/style.css"))
+            Ok(console_file("text/css; charset=utf-8", include_str!("page/style.css")))
         }
         Route::Publications { subject } => publications::subject(mesh, request, subject).await,
         Route::Record { topic, offset } => topics::record(mesh, request, topic, offset).await,
         Route::Records { topic } => topics::records(mesh, request, topic).await,
         Route::Request { subject } => messages::request(mesh, request, subject).await,
-        Route::Status => {
-            require_read(request)?;
-            status::status(mesh, request).await
-        }
+        Route::Status => status::status(mesh, request).await,
         Route::Tick { subject } => messages::tick(mesh, request, subject),
-        Route::Topic { topic } => topics::one(mesh, request, topic).await,
+        Route::Topic { topic } => topics::one(mesh, topic).await,
         Route::Topics => topics::list(mesh, request).await,
         Route::Transactions => keys::transaction(mesh, request).await,
+        Route::Ttl { key } => ttl::one(mesh, request, key).await,
         Route::Metrics => {
-            require_read(request)?;
             let format = Format::accepted(request.text(ACCEPT));
             let text = metrics(mesh, traffic, format).await;
             Ok(response::buffered(StatusCode::OK, format.kind(), text))
@@ -88,28 +89,18 @@ pub(super) async fn handle(
 }
 
 /// Serves a console file, with a policy that forbids loading from other origins.
-fn console_file(
-    request: &Request,
-    kind: &'static str,
-    text: &'static str,
-) -> Result<Response<Body>, Problem> {
-    require_read(request)?;
+fn console_file(kind: &'static str, text: &'static str) -> Response<Body> {
     let mut response = response::buffered(StatusCode::OK, kind, text);
     response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
-    Ok(response)
+    response
 }
 
 /// Responds to a health probe. The status code carries the result and the body the reasons.
-fn probe(request: &Request, health: &Health) -> Result<Response<Body>, Problem> {
-    require_read(request)?;
+fn probe(request: &Request, health: &Health) -> Response<Body> {
     let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let wants_json = request.text(ACCEPT).is_some_and(|accept| accept.contains(response::JSON));
-    Ok(match wants_json {
+    match wants_json {
         true => response::json(status, health),
         false => response::buffered(status, "text/plain; charset=utf-8", health.to_text()),
-    })
-}
-
-fn require_read(request: &Request) -> Result<(), Problem> {
-    if request.is_read() { Ok(()) } else { Err(Problem::method("GET, HEAD")) }
+    }
 }

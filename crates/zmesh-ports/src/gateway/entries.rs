@@ -2,9 +2,11 @@
 //!
 //! Pure.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
-use crate::kv::{Entry, Event};
+use crate::kv::{Attributes, Entry, Event, Kind};
 use crate::protocol::json::encoded;
 
 /// Converts a set or clear event to JSON.
@@ -36,6 +38,25 @@ pub(super) fn entry(entry: &Entry, key_only: bool) -> Value {
         json["lease"] = lease.into();
     }
     json
+}
+
+/// Like [`entry`], with the key's type and expiry.
+pub(super) fn with_attributes(found: &Entry, attributes: &Attributes, key_only: bool) -> Value {
+    let mut json = entry(found, key_only);
+    json["type"] = attributes.kind.name().into();
+    if attributes.kind != Kind::String {
+        json["length"] = attributes.length.into();
+    }
+    if let Some((ttl, expires_at)) = attributes.ttl.zip(attributes.expires_at) {
+        json["ttl_ms"] = milliseconds(ttl).into();
+        json["expires_at"] = expires_at.into();
+    }
+    json
+}
+
+/// Converts a TTL to milliseconds.
+pub(super) fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn put_key(json: &mut Value, key: &[u8]) {

@@ -9,6 +9,7 @@
 
 use serde::Serialize;
 
+use crate::kv::Usage;
 use crate::replica::Role;
 use crate::status::{ReplicaStatus, Status};
 
@@ -55,13 +56,24 @@ pub(super) fn live(status: &Status) -> Health {
     Health::new(std::iter::once(node()).chain(replicas(status).map(check)).collect())
 }
 
-/// Runs the readiness checks.
-pub(super) fn ready(status: &Status) -> Health {
+/// Runs the readiness checks. `usage` is that of the node's store replica.
+pub(super) fn ready(status: &Status, usage: Option<&Usage>) -> Health {
     let check = |(name, replica): (&'static str, &ReplicaStatus)| {
         let (ok, reason) = readiness(replica);
         Check { name, ok, reason }
     };
-    Health::new(std::iter::once(node()).chain(replicas(status).map(check)).collect())
+    let checks = std::iter::once(node()).chain(replicas(status).map(check));
+    Health::new(checks.chain(usage.filter(|it| it.is_full).map(full)).collect())
+}
+
+/// Reports a full store. The check passes, because the deletes that free space must reach the node.
+fn full(usage: &Usage) -> Check {
+    let (bytes, limit) = (usage.state.bytes, usage.state.limits.bytes_max);
+    let reason = format!(
+        "full ({bytes} of {limit} bytes): writes that need space are rejected; reads, deletes, \
+         locks and leases continue"
+    );
+    Check { name: "store", ok: true, reason }
 }
 
 fn node() -> Check {

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::feed::Feed;
+use super::ttl_leases::TtlLeases;
 use crate::host::Host;
-use crate::kv::Kv;
+use crate::kv::command::extension::NewQuery;
+use crate::kv::{Kv, Usage};
 use crate::listen::traffic;
 use crate::log::Log;
 use crate::node::Node;
@@ -40,6 +42,7 @@ pub(super) struct Mesh {
     /// The data directory of the replicas.
     pub(super) data_dir: Option<PathBuf>,
     pub(super) feed: Arc<Feed>,
+    pub(super) ttl_leases: Arc<TtlLeases>,
     /// This semaphore and the next three enforce the `*_MAX` limits.
     pub(super) streams: Arc<Semaphore>,
     pub(super) tails: Arc<Semaphore>,
@@ -65,6 +68,7 @@ impl Mesh {
             node: node.clone(),
             host: host.cloned(),
             feed: Arc::new(Feed::new(kv.clone())),
+            ttl_leases: Arc::default(),
             kv,
             log,
             build,
@@ -81,6 +85,13 @@ impl Mesh {
     /// Returns the node's status, as `zmesh status` shows it.
     pub(super) async fn status(&self) -> Status {
         self.overview().await.status
+    }
+
+    /// Returns the store's usage according to this node's replica, if it has one that is running.
+    pub(super) async fn local_usage(&self) -> Option<Usage> {
+        let store = self.host.as_ref()?.store();
+        let applied = store.read_stale(NewQuery::Usage.encode().ok()?).await.ok()?;
+        Usage::decode(&applied.response).ok()
     }
 
     /// Returns the node's status, plus missing links and latencies.

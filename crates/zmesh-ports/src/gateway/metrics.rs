@@ -8,12 +8,14 @@ mod consumers;
 mod mirrors;
 mod text;
 
+use std::time::Duration;
+
 use crate::host::Host;
-use crate::kv::{Query, Response, State};
+use crate::kv::Usage;
 use crate::log::groups::GroupStatus;
 use crate::mirror;
 use crate::node::Direction;
-use crate::replica::{Replica, Role};
+use crate::replica::Role;
 use crate::service::Service;
 use crate::status::{Running, Status};
 use crate::wal::{Disk, RealDisk};
@@ -26,7 +28,8 @@ use text::{Number, Text};
 /// The data from which the metrics are rendered.
 struct Numbers {
     status: Status,
-    store: Option<State>,
+    store: Option<Usage>,
+    clock_skew_ms: Option<i64>,
     consumers: Consumers,
     mirrors: Vec<mirror::Status>,
     disk_free: Option<u64>,
@@ -35,12 +38,13 @@ struct Numbers {
 /// Renders the node's metrics without querying other nodes.
 pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> String {
     let status = mesh.status().await;
-    let (mut store, mut mirrors, mut log_leaders) = (None, Vec::new(), Vec::new());
+    let store = mesh.local_usage().await;
+    let (mut clock_skew_ms, mut mirrors, mut log_leaders) = (None, Vec::new(), Vec::new());
     let services = mesh.host.iter().flat_map(Host::services);
     for ((service, replica), (_, status)) in services.zip(status.replicas()) {
         match service {
             Service::Store => {
-                store = state(replica).await;
+                clock_skew_ms = replica.clock_skew_ms();
                 mirrors = mirror::known(replica, mesh.node.wall().unix_ms()).await;
             }
             Service::Log(_) => {
@@ -51,7 +55,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     }
     let consumers = Consumers::of(&log_leaders).await;
     let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
-    let numbers = Numbers { status, store, consumers, mirrors, disk_free };
+    let numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
     let mut text = Text::new(format);
     numbers.node(&mut text);
     numbers.replicas(&mut text);
@@ -63,13 +67,6 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     #[cfg(feature = "tcp")]
     tcp(&mesh.tcp.lock(), &mut text);
     text.finish()
-}
-
-/// Returns the size of the store according to the local replica.
-async fn state(store: &Replica) -> Option<State> {
-    let applied = store.read_stale(Query::State.encode().ok()?).await.ok()?;
-    let Ok(Response::State(state)) = Response::decode(&applied.response) else { return None };
-    Some(state)
 }
 
 impl Numbers {
@@ -150,11 +147,27 @@ impl Numbers {
     }
 
     fn store(&self, text: &mut Text) {
-        let Some(state) = &self.store else { return };
-        text.gauge("zmesh_store_keys", "Keys in the store.").value(state.keys);
+        if let Some(skew) = self.clock_skew_ms {
+            let seconds = Duration::from_millis(skew.unsigned_abs()).as_secs_f64();
+            let help = "How far this node's clock is ahead of the cluster's; negative if behind.";
+            text.gauge("zmesh_clock_skew_seconds", help).value(if skew < 0 {
+                -seconds
+            } else {
+                seconds
+            });
+        }
+        let Some(usage @ Usage { state, .. }) = &self.store else { return };
+        text.gauge("zmesh_store_keys", "Keys in the store; a collection counts as one.")
+            .value(state.keys);
         text.gauge("zmesh_store_bytes", "Bytes of keys and values.").value(state.bytes);
         text.gauge("zmesh_store_limit_bytes", "Limit on the bytes of keys and values.")
             .value(state.limits.bytes_max);
+        text.gauge("zmesh_store_full", "Whether the store rejects writes that need space.")
+            .value(usage.is_full);
+        text.gauge("zmesh_store_expiring_keys", "Keys that have an expiry.").value(usage.expiring);
+        text.gauge("zmesh_store_leases", "Leases, including those of locks.").value(usage.leases);
+        text.counter("zmesh_store_evicted_keys_total", "Keys evicted to make space.")
+            .value(usage.evicted);
     }
 
     fn consumers(&self, text: &mut Text) {

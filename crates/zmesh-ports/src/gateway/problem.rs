@@ -5,7 +5,7 @@
 //!
 //! Pure.
 
-use hyper::header::{ALLOW, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::header::{ACCEPT_ENCODING, ALLOW, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::{Response, StatusCode};
 use serde_json::json;
 
@@ -25,7 +25,7 @@ pub(super) struct Problem {
     pub(super) effect: Effect,
     next: Option<String>,
     /// The allowed methods, if the request used a different one.
-    allow: Option<&'static str>,
+    allow: Option<HeaderValue>,
 }
 
 impl Problem {
@@ -47,10 +47,11 @@ impl Problem {
     }
 
     /// The route exists but does not support the method.
-    pub(super) fn method(allow: &'static str) -> Self {
+    pub(super) fn method(allow: impl AsRef<str>) -> Self {
+        let allow = allow.as_ref();
         let message = format!("this route only allows {allow}");
         let problem = Self::new(ErrorCode::Refused, Effect::None, message);
-        let allow = Some(allow);
+        let allow = HeaderValue::from_str(allow).ok();
         Self {
             allow,
             ..problem.status(StatusCode::METHOD_NOT_ALLOWED).next("use an allowed method")
@@ -99,8 +100,11 @@ impl Problem {
         if self.status == StatusCode::SERVICE_UNAVAILABLE && self.effect == Effect::None {
             headers.insert(RETRY_AFTER, RETRY_AFTER_SECONDS);
         }
-        if let Some(allow) = self.allow {
-            headers.insert(ALLOW, HeaderValue::from_static(allow));
+        if let Some(allow) = &self.allow {
+            headers.insert(ALLOW, allow.clone());
+        }
+        if self.status == StatusCode::UNSUPPORTED_MEDIA_TYPE {
+            headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
         response
     }
@@ -152,11 +156,13 @@ fn status(code: ErrorCode, effect: Effect) -> StatusCode {
         | Code::StaleDelivery
         | Code::StaleSerial
         | Code::TopicExists
-        | Code::TopicRemade => StatusCode::CONFLICT,
+        | Code::TopicRemade
+        | Code::WrongType => StatusCode::CONFLICT,
         Code::Compacted | Code::OffsetTooOld => StatusCode::GONE,
         Code::PayloadTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         Code::SerialMismatch => StatusCode::UNPROCESSABLE_ENTITY,
         Code::BindFailed | Code::Corrupt | Code::IoError => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Outdated => StatusCode::NOT_IMPLEMENTED,
         Code::HandlerError | Code::Other(_) | Code::PeerLost => StatusCode::BAD_GATEWAY,
         Code::Behind
         | Code::Busy
@@ -219,7 +225,9 @@ fn next(code: ErrorCode, effect: Effect) -> Option<&'static str> {
         Code::SerialMismatch => {
             "the Idempotency-Key belongs to another request: use a new one for each write"
         }
-        Code::QuotaExceeded => "delete keys, or give them a TTL",
+        Code::QuotaExceeded => "delete keys or revoke leases, or raise the limit: zmesh kv limits",
+        Code::Outdated => "upgrade or start every member, then retry",
+        Code::WrongType => "read it through the Redis port; /v1/ttl/KEY shows its type and length",
         Code::NoSpace => "free disk space on the members",
         _ if code.is_retryable() => TRY_AGAIN,
         _ => return None,

@@ -3,6 +3,7 @@
 //! Pure. Unknown parameters are rejected, so that a misspelled one is not silently ignored.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +107,24 @@ impl Request {
             .map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
     }
 
-    /// Returns a header's value, if it is present and valid text.
+    /// Returns the value of a header that must not be misread: it is an error if the header is not
+    /// ASCII, or is repeated with another value.
+    pub(super) fn single(&self, name: &str) -> Result<Option<&str>, Problem> {
+        let mut values = self.headers.get_all(name).iter();
+        let Some(value) = values.next() else { return Ok(None) };
+        if values.any(|other| other != value) {
+            let problem = Problem::invalid(format!("the header {name} has several values"));
+            return Err(problem.next("send the header once"));
+        }
+        value.to_str().map(|text| Some(text.trim())).map_err(|_| {
+            let value = value.as_bytes().escape_ascii();
+            Problem::invalid(format!("the header {name} is not ASCII: {value}"))
+                .next("check the header for typographic quotes and spaces")
+        })
+    }
+
+    /// Returns a header's value, if it is present and valid text. Only for headers that are safe to
+    /// ignore, or that the [contract](super::contract) has checked.
     pub(super) fn text(&self, name: impl AsHeaderName) -> Option<&str> {
         self.headers.get(name)?.to_str().ok().map(str::trim)
     }
@@ -132,21 +150,27 @@ impl Request {
 
     /// Parses the query parameters, which must all be in `known`.
     pub(super) fn parameters(&self, known: &[&str]) -> Result<Parameters, Problem> {
-        let mut given = Vec::new();
+        let given = self.query()?;
+        let Some(name) = given.0.keys().find(|name| !known.contains(&name.as_str())) else {
+            return Ok(given);
+        };
+        let known = match known {
+            [] => "this route has no parameters".to_owned(),
+            known => format!("expected one of {}", known.join(", ")),
+        };
+        Err(Problem::invalid(format!("unknown parameter {name:?}: {known}")))
+    }
+
+    /// Parses the query parameters. The route's [contract](super::contract) limits their names.
+    pub(super) fn query(&self) -> Result<Parameters, Problem> {
+        let mut given = BTreeMap::new();
         for pair in self.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let (name, value) = (decode_text(name)?, decode_bytes(&value.replace('+', " ")));
-            if !known.contains(&name.as_str()) {
-                let known = match known {
-                    [] => "this route has no parameters".to_owned(),
-                    known => format!("expected one of {}", known.join(", ")),
-                };
-                return Err(Problem::invalid(format!("unknown parameter {name:?}: {known}")));
-            }
-            if given.iter().any(|(other, _)| *other == name) {
+            if given.contains_key(&name) {
                 return Err(Problem::invalid(format!("duplicate parameter {name:?}")));
             }
-            given.push((name, value));
+            given.insert(name, value);
         }
         Ok(Parameters(given))
     }
@@ -182,18 +206,17 @@ fn add(headers: &mut Headers, name: &str, value: &HeaderValue) -> Result<(), Str
 
 /// The query parameters of a request, without duplicates.
 #[derive(Clone, Debug)]
-pub(super) struct Parameters(Vec<(String, Bytes)>);
+pub(super) struct Parameters(BTreeMap<String, Bytes>);
 
 impl Parameters {
     /// Returns a parameter as raw bytes.
     pub(super) fn bytes(&self, name: &str) -> Option<Bytes> {
-        self.0.iter().find(|(other, _)| other == name).map(|(_, value)| value.clone())
+        self.0.get(name).cloned()
     }
 
     /// Returns a parameter as text.
     pub(super) fn get(&self, name: &str) -> Result<Option<&str>, Problem> {
-        let found = self.0.iter().find(|(other, _)| other == name);
-        let text = found.map(|(_, value)| std::str::from_utf8(value)).transpose();
+        let text = self.0.get(name).map(|value| std::str::from_utf8(value)).transpose();
         text.map_err(|_| Problem::invalid(format!("parameter {name:?} is not UTF-8")))
     }
 

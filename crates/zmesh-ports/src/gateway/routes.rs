@@ -31,6 +31,7 @@ pub(super) enum Route<'a> {
     Topic { topic: &'a str },
     Topics,
     Transactions,
+    Ttl { key: &'a str },
 }
 
 impl<'a> Route<'a> {
@@ -42,6 +43,9 @@ impl<'a> Route<'a> {
         }
         if let Some(name) = path.strip_prefix("/v1/locks/").filter(|name| !name.is_empty()) {
             return Ok(Self::Lock { name });
+        }
+        if let Some(key) = path.strip_prefix("/v1/ttl/").filter(|key| !key.is_empty()) {
+            return Ok(Self::Ttl { key });
         }
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         Ok(match *parts {
@@ -102,6 +106,7 @@ impl<'a> Route<'a> {
             Self::Topic { .. } => "/v1/topics/{topic}",
             Self::Topics => "/v1/topics",
             Self::Transactions => "/v1/transactions",
+            Self::Ttl { .. } => "/v1/ttl/{key}",
         }
     }
 

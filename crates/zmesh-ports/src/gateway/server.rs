@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body as _, Incoming};
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderMap, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -26,6 +26,7 @@ use tokio::time::timeout;
 
 use super::access;
 use super::api;
+use super::contract;
 use super::mesh::{Mesh, Traffic};
 use super::problem::Problem;
 use super::request::{self, Credentials};
@@ -224,6 +225,10 @@ impl Server {
         let all = async {
             while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
                 let frame = frame.map_err(|_| Problem::invalid("the body is truncated"))?;
+                let mut trailers = frame.trailers_ref().into_iter().flat_map(HeaderMap::keys);
+                if let Some(name) = trailers.find(|name| contract::is_guard(name, false)) {
+                    return Err(Problem::invalid(format!("{name} is not supported as a trailer")));
+                }
                 let Ok(part) = frame.into_data() else { continue };
                 if whole.len() + part.len() > BODY_BYTES_MAX {
                     return Err(too_large());

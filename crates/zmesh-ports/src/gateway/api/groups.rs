@@ -3,7 +3,6 @@
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 
-use super::idempotency;
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
 use crate::gateway::request::{Request, decode_text};
@@ -26,12 +25,10 @@ pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Prob
 pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
     match request.method {
         Method::GET | Method::HEAD => {
-            request.parameters(&[])?;
             return Ok(response::json(StatusCode::OK, &group.status().await?));
         }
         Method::PUT => create(request, &group).await?,
         Method::DELETE => {
-            request.parameters(&[])?;
             group.delete().await?;
         }
         _ => return Err(Problem::method("GET, HEAD, PUT, DELETE")),
@@ -40,7 +37,7 @@ pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body
 }
 
 async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
-    let parameters = request.parameters(&["from", "timeout", "tries"])?;
+    let parameters = request.query()?;
     let start = match parameters.get("from")? {
         None | Some("first") => Start::First,
         Some("end") => Start::End,
@@ -59,11 +56,7 @@ async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
 
 /// Delivers records to a consumer.
 pub(super) async fn fetch(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
-    if request.method != Method::POST {
-        return Err(Problem::method("POST"));
-    }
-    idempotency::refuse(request)?;
-    let parameters = request.parameters(&["member", "limit", "wait"])?;
+    let parameters = request.query()?;
     let member =
         checked("the parameter \"member\"", parameters.get("member")?.unwrap_or_default())?;
     let limit = parameters.parsed("limit")?.unwrap_or(1).clamp(1, FETCHED_MAX);
@@ -85,10 +78,7 @@ pub(super) async fn settle(
     group: Group,
     delivery: &str,
 ) -> Result<Response<Body>, Problem> {
-    if request.method != Method::POST {
-        return Err(Problem::method("POST"));
-    }
-    let parameters = request.parameters(&["verdict", "after"])?;
+    let parameters = request.query()?;
     let verdict = match (parameters.get("verdict")?.unwrap_or("ack"), parameters.duration("after")?)
     {
         ("ack", None) => Verdict::Ack,

@@ -3,23 +3,32 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::header::{ETAG, HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::{Value, json};
 
+use super::conditional::{Guarded, in_one_cluster, tagged};
 use super::idempotency;
 use super::watches::watch;
 use crate::error::{Effect, ErrorCode};
-use crate::gateway::entries::entry;
+use crate::gateway::conditions::Preconditions;
+use crate::gateway::entries::{entry, milliseconds, with_attributes};
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
 use crate::gateway::request::{Form, Request, decode_bytes};
 use crate::gateway::response::{self, BYTES, Body};
+use crate::gateway::ttl_leases::revoke_if_empty;
 use crate::gateway::watchers::Keys;
 use crate::kv::script;
-use crate::kv::{Error, KeyRange, Kv, Revision, Settled, StepResult, Txn, Written};
+use crate::kv::{
+    Clear, Error, Failure, KeyRange, Kind, Kv, Revision, Set, Settled, StepResult, Txn, Written,
+};
 use crate::protocol::json::Coding;
+
+/// The response headers with a key's type and its remaining TTL.
+const TYPE: HeaderName = HeaderName::from_static("zmesh-type");
+const TTL: HeaderName = HeaderName::from_static("zmesh-ttl-ms");
 
 /// The default number of keys per page.
 const PAGE_SIZE: u32 = 1_000;
@@ -35,15 +44,12 @@ struct SetBody {
 
 /// Lists or watches the keys with a prefix.
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
-    if !request.is_read() {
-        return Err(Problem::method("GET, HEAD"));
-    }
     if request.form() == Form::Events {
-        let parameters = request.parameters(&["prefix", "after"])?;
+        let parameters = request.query()?;
         let keys = Keys::Prefix(parameters.bytes("prefix").unwrap_or_default());
         return watch(mesh, request, keys, parameters.parsed("after")?).await;
     }
-    let parameters = request.parameters(&["prefix", "from", "at", "limit", "keys_only"])?;
+    let parameters = request.query()?;
     let prefix = parameters.bytes("prefix").unwrap_or_default();
     let mut range = KeyRange::prefix(prefix.clone());
     if let Some(from) = parameters.bytes("from") {
@@ -61,13 +67,14 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     if keys_only {
         list = list.keys_only();
     }
-    let page = list.await?;
+    let (page, attributes) = list.with_attributes().await?;
     let next = page.next.as_ref().map(|next| {
         let at = Revision { cluster: mesh.kv.client().cluster(), number: page.revision };
         let (prefix, next) = (quoted(&prefix), quoted(next));
         format!("/v1/keys?prefix={prefix}&from={next}&at={at}&limit={limit}&keys_only={keys_only}")
     });
-    let keys: Vec<_> = page.entries.iter().map(|found| entry(found, keys_only)).collect();
+    let keys = page.entries.iter().zip(&attributes);
+    let keys: Vec<_> = keys.map(|(found, it)| with_attributes(found, it, keys_only)).collect();
     let page = json!({ "revision": page.revision, "keys": keys, "next": next });
     Ok(response::json(StatusCode::OK, &page))
 }
@@ -78,142 +85,103 @@ pub(super) async fn one(
     request: &Request,
     key: &str,
 ) -> Result<Response<Body>, Problem> {
-    let key = decode_bytes(key);
+    let key = &decode_bytes(key);
     match request.method {
         Method::GET | Method::HEAD if request.form() == Form::Events => {
-            let after = request.parameters(&["after"])?.parsed("after")?;
-            watch(mesh, request, Keys::One(key), after).await
+            let after = request.query()?.parsed("after")?;
+            watch(mesh, request, Keys::One(key.clone()), after).await
         }
-        Method::GET | Method::HEAD => get(mesh, request, key).await,
-        Method::PUT => put(mesh, request, key).await,
-        Method::DELETE => delete(mesh, request, key).await,
+        Method::GET | Method::HEAD => in_one_cluster(&mesh.kv, |kv| get(kv, request, key)).await,
+        Method::PUT => in_one_cluster(&mesh.kv, |kv| put(mesh, kv, request, key)).await,
+        Method::DELETE => in_one_cluster(&mesh.kv, |kv| delete(kv, request, key)).await,
         _ => Err(Problem::method("GET, HEAD, PUT, DELETE")),
     }
 }
 
-async fn get(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body>, Problem> {
-    let at = request.parameters(&["at"])?.parsed::<Revision>("at")?;
-    let get = mesh.kv.get(key);
-    let found = match at {
-        Some(at) => get.at(at).await?,
-        None => get.await?,
-    };
-    let Some(found) = found else {
-        let message = "key not found";
-        return Err(Problem::new(ErrorCode::NotFound, Effect::None, message));
-    };
-    let is_current = request.text(IF_NONE_MATCH).map(|tags| {
-        tags.split(',').any(|tag| {
-            tag.trim() == "*" || revision(tag).is_some_and(|tag| tag.number == found.revision)
-        })
-    });
-    let response = match request.form() {
-        _ if is_current == Some(true) => response::empty(StatusCode::NOT_MODIFIED),
-        Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value.clone()),
-        Form::Events | Form::Json => response::json(StatusCode::OK, &entry(&found, false)),
-    };
-    Ok(tagged(response, found.revision))
+/// The error for an absent key.
+pub(super) fn not_found() -> Problem {
+    Problem::new(ErrorCode::NotFound, Effect::None, "key not found")
 }
 
-/// The write condition from the `If-Match` or `If-None-Match` header.
-enum Condition {
-    Absent,
-    Exists,
-    None,
-    Revision(Revision),
-}
-
-impl Condition {
-    fn of(request: &Request) -> Result<Self, Problem> {
-        match (request.text(IF_MATCH), request.text(IF_NONE_MATCH)) {
-            (None, None) => Ok(Self::None),
-            (Some("*"), None) => Ok(Self::Exists),
-            (None, Some("*")) => Ok(Self::Absent),
-            (Some(tag), None) => revision(tag).map(Self::Revision).ok_or_else(|| {
-                Problem::invalid(format!(
-                    "If-Match must be * or one ETag such as \"17\", not {tag}"
-                ))
-            }),
-            (None, Some(_)) => Err(Problem::invalid("If-None-Match can only be * for a write")),
-            (Some(_), Some(_)) => Err(Problem::invalid("send only one of If-Match, If-None-Match")),
-        }
+async fn get(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, Problem> {
+    let at = request.query()?.parsed::<Revision>("at")?;
+    let preconditions = Preconditions::of(request, kv.client().cluster())?;
+    let get = at.into_iter().fold(kv.get(key.clone()), |get, at| get.at(at));
+    let (found, attributes) = get.with_attributes().await?.ok_or_else(not_found)?;
+    if attributes.kind != Kind::String {
+        return Err(Error::from(Failure::WrongType { kind: attributes.kind }).into());
     }
-}
-
-macro_rules! with_condition {
-    ($condition:expr, $write:expr) => {
-        match $condition {
-            Condition::Absent => $write.if_absent(),
-            Condition::Exists => $write.if_exists(),
-            Condition::None => $write,
-            Condition::Revision(revision) => $write.if_revision(revision),
+    let is_unmodified = preconditions.is_unmodified(found.revision)?;
+    let mut response = match request.form() {
+        _ if is_unmodified => response::empty(StatusCode::NOT_MODIFIED),
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value.clone()),
+        Form::Events | Form::Json => {
+            response::json(StatusCode::OK, &with_attributes(&found, &attributes, false))
         }
     };
+    response.headers_mut().insert(TYPE, HeaderValue::from_static(attributes.kind.name()));
+    if let Some(ttl) = attributes.ttl {
+        response.headers_mut().insert(TTL, milliseconds(ttl).into());
+    }
+    Ok(tagged(response, &kv, found.revision))
 }
 
-async fn put(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body>, Problem> {
-    let parameters = request.parameters(&["ttl", "lease"])?;
-    let (ttl, given) = (parameters.duration("ttl")?, parameters.parsed::<Revision>("lease")?);
-    let store = given.map_or_else(|| mesh.kv.clone(), |lease| mesh.kv.of_revision(lease));
-    let condition = Condition::of(request)?;
-    let value = if request.is_json() {
+async fn put(
+    mesh: &Mesh,
+    kv: Kv,
+    request: &Request,
+    key: &Bytes,
+) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let (ttl, lease) = (parameters.duration("ttl")?, parameters.parsed::<Revision>("lease")?);
+    if ttl.is_some() && lease.is_some() {
+        return Err(Problem::invalid("specify a ttl or a lease, not both"));
+    }
+    let value: Bytes = if request.is_json() {
         let SetBody { value, encoding } = request.json()?;
         encoding.decode(&value).map_err(Problem::invalid)?.into()
     } else {
         request.body.clone()
     };
-    let named = idempotency::key(request)?;
-    let kv = |step| named.map_or_else(|| store.clone(), |key| store.once(key.step(step)));
-    let set = with_condition!(condition, kv(0).set(key, value));
-    let ttl = match (ttl, given) {
-        (None, None) => return written(set.await),
-        (None, Some(lease)) => return written(set.lease(lease.number).await),
-        (Some(ttl), None) => ttl,
-        (Some(_), Some(_)) => return Err(Problem::invalid("specify a ttl or a lease, not both")),
+    let kv = lease.into_iter().fold(kv, |kv, lease| kv.of_revision(lease));
+    let guarded = Guarded::new(&kv, request, key)?;
+    let set = |ttl: Option<Duration>, lease: Option<u64>| {
+        let value = value.clone();
+        guarded.run(move |kv, conditions| {
+            let set = conditions.into_iter().fold(kv.set(key.clone(), value.clone()), Set::when);
+            lease.into_iter().fold(ttl.into_iter().fold(set, Set::ttl), Set::lease).into_future()
+        })
     };
-    let lease = lease(&kv(1), ttl).await?;
-    let result = set.lease(lease).await;
-    if result.as_ref().is_err_and(|error| error.effect() == Effect::None) {
-        // Revoke the unused lease now rather than let it expire, because the number of leases is
-        // limited.
-        let _later = mesh.kv.revoke(lease).await;
+    let ttl = match ttl {
+        Some(ttl) if mesh.ttl_leases.are_needed(&kv).await? => ttl,
+        ttl => return Ok(written(&kv, &set(ttl, lease.map(|it| it.number)).await?)),
+    };
+    // Even if the lease may have been granted, the key was not written.
+    let lease = guarded.granting().grant(ttl).await.map_err(|it| Problem::from(it).of_read())?.id;
+    let result = set(None, Some(lease)).await;
+    match &result {
+        Ok(_) => mesh.ttl_leases.replace(&kv, key, lease).await,
+        // If this fails too, the lease remains until it expires.
+        Err(problem) if problem.effect == Effect::None => drop(revoke_if_empty(&kv, lease).await),
+        Err(_) => {}
     }
-    written(result)
+    Ok(written(&kv, &result?))
 }
 
-/// Grants the lease that implements a key's TTL. A failure is reported as having no effect: even if
-/// the lease was granted, the key was not written.
-async fn lease(kv: &Kv, ttl: Duration) -> Result<u64, Problem> {
-    match kv.grant(ttl).await {
-        Ok(lease) => Ok(lease.id),
-        Err(error) => Err(Problem::from(error).of_read()),
-    }
+async fn delete(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, Problem> {
+    let guarded = Guarded::new(&kv, request, key)?;
+    let clear = guarded.run(|kv, conditions| {
+        conditions.into_iter().fold(kv.clear(key.clone()), Clear::when).into_future()
+    });
+    Ok(written(&kv, &clear.await?))
 }
 
-async fn delete(mesh: &Mesh, request: &Request, key: Bytes) -> Result<Response<Body>, Problem> {
-    request.parameters(&[])?;
-    let kv = idempotency::store(mesh, request)?;
-    written(with_condition!(Condition::of(request)?, kv.clear(key)).await)
-}
-
-fn written(result: Result<Written, Error>) -> Result<Response<Body>, Problem> {
-    match result {
-        Ok(Written { revision, .. }) => {
-            Ok(tagged(response::json(StatusCode::OK, &json!({ "revision": revision })), revision))
-        }
-        Err(error @ Error::Conflict { .. }) => {
-            Err(Problem::from(error).status(StatusCode::PRECONDITION_FAILED))
-        }
-        Err(error) => Err(error.into()),
-    }
+fn written(kv: &Kv, Written { revision, .. }: &Written) -> Response<Body> {
+    tagged(response::json(StatusCode::OK, &json!({ "revision": revision })), kv, *revision)
 }
 
 /// Runs a transaction.
 pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
-    if request.method != Method::POST {
-        return Err(Problem::method("POST"));
-    }
-    request.parameters(&[])?;
     let transaction = script::transaction(&request.body)
         .map_err(|error| Problem::invalid(format!("invalid transaction: {error}")))?;
     let has_else = !transaction.otherwise.is_empty();
@@ -254,15 +222,4 @@ fn report(settled: &Settled) -> Value {
 
 fn quoted(bytes: &[u8]) -> String {
     percent_encode(bytes, NON_ALPHANUMERIC).to_string()
-}
-
-/// Parses the revision in an ETag. The quotes are optional.
-fn revision(tag: &str) -> Option<Revision> {
-    tag.trim().trim_start_matches("W/").trim_matches('"').parse().ok()
-}
-
-fn tagged(mut response: Response<Body>, revision: u64) -> Response<Body> {
-    let tag = HeaderValue::from_str(&format!("\"{revision}\"")).expect("digits in quotes");
-    response.headers_mut().insert(ETAG, tag);
-    response
 }

@@ -13,10 +13,7 @@ use crate::kv::{Error, Fence, Kv, Lease, Revision};
 
 /// Grants a lease.
 pub(super) async fn grant(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
-    if request.method != Method::POST {
-        return Err(Problem::method("POST"));
-    }
-    let ttl = request.parameters(&["ttl"])?.duration("ttl")?;
+    let ttl = request.query()?.duration("ttl")?;
     let ttl = ttl.ok_or_else(|| Problem::invalid("a TTL is required, such as ?ttl=30s"))?;
     let kv = idempotency::store(mesh, request)?.pinned().await?;
     Ok(lease_response(StatusCode::CREATED, &kv, kv.grant(ttl).await?))
@@ -28,15 +25,11 @@ pub(super) async fn one(
     request: &Request,
     id: &str,
 ) -> Result<Response<Body>, Problem> {
-    if !matches!(request.method, Method::POST | Method::DELETE) {
-        return Err(Problem::method("POST, DELETE"));
-    }
-    request.parameters(&[])?;
     let id: Revision = decode_text(id)?.parse().map_err(|_| no_lease())?;
     let kv = idempotency::store(mesh, request)?.of_revision(id);
-    Ok(match request.method == Method::POST {
-        true => lease_response(StatusCode::OK, &kv, kv.keep_alive(id.number).await?),
-        false => revision_response(kv.revoke(id.number).await?.revision),
+    Ok(match request.method == Method::DELETE {
+        true => revision_response(kv.revoke(id.number).await?.revision),
+        false => lease_response(StatusCode::OK, &kv, kv.keep_alive(id.number).await?),
     })
 }
 
@@ -50,13 +43,12 @@ pub(super) async fn lock(
     let name = decode_text(name)?;
     match request.method {
         Method::GET | Method::HEAD => {
-            request.parameters(&[])?;
             let free = || Problem::new(ErrorCode::NotFound, Effect::None, "the lock is not held");
             let holder = mesh.kv.elected(&name).await?.ok_or_else(free)?;
             Ok(holder_response(&Fence { key: holder.key, token: holder.created }))
         }
         Method::PUT => {
-            let parameters = request.parameters(&["lease", "wait"])?;
+            let parameters = request.query()?;
             let lease: Revision = parameters.parsed("lease")?.ok_or_else(no_lease)?;
             let wait = parameters.wait("wait")?.unwrap_or_default();
             match mesh.kv.of_revision(lease).lock_by(&name, lease.number, wait).await {
@@ -71,8 +63,7 @@ pub(super) async fn lock(
             }
         }
         Method::DELETE => {
-            let lease: Revision =
-                request.parameters(&["lease"])?.parsed("lease")?.ok_or_else(no_lease)?;
+            let lease: Revision = request.query()?.parsed("lease")?.ok_or_else(no_lease)?;
             Ok(revision_response(mesh.kv.of_revision(lease).unlock_by(&name, lease.number).await?))
         }
         _ => Err(Problem::method("GET, HEAD, PUT, DELETE")),

@@ -10,6 +10,8 @@ use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
 use crate::gateway::request::Request;
 use crate::gateway::response::{self, Body};
+use crate::id::NodeId;
+use crate::kv::Usage;
 use crate::node::RequestError;
 use crate::status::{AskError, overview};
 
@@ -21,7 +23,7 @@ const PEERS_MAX: usize = 64;
 /// Returns this node's status and, with `all`, that of every peer that has an address.
 pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
     let own = mesh.overview().await;
-    if !request.parameters(&["all"])?.flag("all")? {
+    if !request.query()?.flag("all")? {
         return Ok(response::json(StatusCode::OK, &own));
     }
     let mut queries = JoinSet::new();
@@ -41,6 +43,16 @@ pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Bo
     }
     nodes.sort_by(|one, other| one.status.node.cmp(&other.status.node));
     silent.sort();
-    let all = json!({ "nodes": nodes, "silent": silent, "reachable": mesh.node.reachable() });
+    let (store, reachable) = (usage(mesh, &silent).await, mesh.node.reachable());
+    let all = json!({ "nodes": nodes, "silent": silent, "reachable": reachable, "store": store });
     Ok(response::json(StatusCode::OK, &all))
+}
+
+/// Returns the store's usage according to this node's replica, or else to one that is not `silent`.
+async fn usage(mesh: &Mesh, silent: &[NodeId]) -> Option<Usage> {
+    if let Some(usage) = mesh.local_usage().await {
+        return Some(usage);
+    }
+    let replica = mesh.kv.client().replicas().into_iter().find(|it| !silent.contains(it))?;
+    mesh.kv.clone().with_timeout(PEER_TIMEOUT).usage_stale(&replica).await.ok()
 }

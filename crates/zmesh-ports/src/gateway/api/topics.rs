@@ -53,10 +53,7 @@ enum ReadFrom {
 
 /// Lists topics.
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
-    if !request.is_read() {
-        return Err(Problem::method("GET, HEAD"));
-    }
-    let parameters = request.parameters(&["prefix", "after", "limit"])?;
+    let parameters = request.query()?;
     let prefix = parameters.get("prefix")?.unwrap_or_default();
     let after = parameters.get("after")?.unwrap_or_default();
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
@@ -70,15 +67,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
 }
 
 /// Describes one topic.
-pub(super) async fn one(
-    mesh: &Mesh,
-    request: &Request,
-    name: &str,
-) -> Result<Response<Body>, Problem> {
-    if !request.is_read() {
-        return Err(Problem::method("GET, HEAD"));
-    }
-    request.parameters(&[])?;
+pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, Problem> {
     let topic = mesh.log.topic(decode_text(name)?);
     let mut found = view(topic.name(), &topic.view().await?);
     let cursors = topic.cursors("", PAGE_ROWS_MAX).await?;
@@ -120,10 +109,6 @@ pub(super) async fn record(
     name: &str,
     offset: &str,
 ) -> Result<Response<Body>, Problem> {
-    if !request.is_read() {
-        return Err(Problem::method("GET, HEAD"));
-    }
-    request.parameters(&[])?;
     let offset: u64 = offset
         .parse()
         .map_err(|_| Problem::invalid(format!("the offset must be a number, not {offset:?}")))?;
@@ -142,7 +127,7 @@ pub(super) async fn record(
 }
 
 async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
-    let parameters = request.parameters(&["key", "at"])?;
+    let parameters = request.query()?;
     let key = parameters.bytes("key");
     // Forward trace headers only if all members support record headers. Otherwise they would cause
     // the record to be rejected.
@@ -185,7 +170,7 @@ fn record_of(given: RecordBody, headers: &Headers) -> Result<WithHeaders, Proble
 }
 
 async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
-    let parameters = request.parameters(&["from", "limit"])?;
+    let parameters = request.query()?;
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
     if limit == 0 {
         return Err(Problem::invalid("\"limit\" must not be 0"));
@@ -215,7 +200,7 @@ async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Proble
 }
 
 async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<Body>, Problem> {
-    let parameters = request.parameters(&["from"])?;
+    let parameters = request.query()?;
     let from = last_event_id(request).or(parameters.get("from")?).unwrap_or("end");
     let (tail, id) = match start_position(&topic, from).await? {
         Some(begin) => (topic.tail_at(&begin), begin.to_string()),

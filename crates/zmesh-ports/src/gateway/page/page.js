@@ -69,9 +69,13 @@ function time(seconds) {
 }
 
 /** Returns the current problems, each with its next step. */
-function problems({ nodes, silent }, rates) {
+function problems({ nodes, silent, store }, rates) {
   const found = silent.map((name) => ["bad", `${name} is not responding`,
     "Check its process and its log output: systemctl status zmesh, journalctl -u zmesh."]);
+  if (store?.is_full) {
+    found.push(["bad", `The store is full: ${number(store.bytes)} of ${number(store.limits.bytes_max)} bytes`,
+      "Writes that need space are rejected. Delete keys, or raise the limit: zmesh kv limits."]);
+  }
   for (const node of nodes) {
     for (const [service, it] of replicas(node)) {
       const report = (kind, what, next) => {
@@ -273,11 +277,18 @@ function quoted(text, encoding) {
   return [...atob(text)].map((it) => `%${it.charCodeAt(0).toString(16).padStart(2, "0")}`).join("");
 }
 
+/** Returns a key's type, revision and TTL. */
+function details(key) {
+  const ttl = key.ttl_ms === undefined ? [] : [`expires in ${time(key.ttl_ms / 1000)}`];
+  return [key.type, `revision ${key.revision}`, ...ttl].join(", ");
+}
+
 async function keys(path, isMore) {
   const list = $("keys");
   try {
     const page = await getJson(path);
-    const rows = page.keys.map((key) => row(key.key, `revision ${key.revision}`, async () => {
+    const rows = page.keys.map((key) => row(key.key, details(key), async () => {
+      if (key.type !== "string") return reveal(key.key, `A ${key.type} of length ${number(key.length)}: read it through the Redis port.`);
       const found = await getJson(`/v1/keys/${quoted(key.key, key.key_encoding)}`);
       reveal(found.key, found.value);
     }));
