@@ -176,7 +176,7 @@ fn failed(error: Error) -> Failure {
         return failure.adding("nothing was changed").next(next);
     }
     if let Error::Damaged { .. } = error {
-        return failure.next("delete it with `zmesh doc delete` and recreate it");
+        return failure.next("save it with `zmesh dump`, then `zmesh doc delete` it and recreate it");
     }
     if let Error::Misfit { version: 0, .. } = error {
         return failure.next("the document does not exist: create it with `zmesh doc set`");

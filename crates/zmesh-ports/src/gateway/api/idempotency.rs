@@ -42,16 +42,6 @@ pub(super) fn store(mesh: &Mesh, request: &Request) -> Result<Kv, Problem> {
     Ok(key(request)?.map_or_else(|| mesh.kv.clone(), |key| mesh.kv.once(key)))
 }
 
-/// Rejects the header on messages and deliveries, which are not deduplicated.
-pub(super) fn refuse(request: &Request) -> Result<(), Problem> {
-    match request.headers.contains_key(&HEADER) {
-        // A client that sends the header relies on it, so it must not be ignored.
-        true => Err(Problem::invalid("Idempotency-Key only applies to keys, leases and appends")
-            .next("omit the header and deduplicate in the receiver")),
-        false => Ok(()),
-    }
-}
-
 /// Adds retry advice to the error of a write whose outcome is unknown.
 pub(super) fn advise(request: &Request, problem: Problem) -> Problem {
     let has_key = request.headers.contains_key(&HEADER) && !problem.code.is_applied();

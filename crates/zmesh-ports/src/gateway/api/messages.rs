@@ -1,10 +1,9 @@
 //! Handlers that send requests and ticks to nodes.
 
 use hyper::header::{HeaderName, HeaderValue};
-use hyper::{Method, Response, StatusCode};
+use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::idempotency;
 use crate::error::{Effect, ErrorCode};
 use crate::gateway::mesh::Mesh;
 use crate::gateway::problem::Problem;
@@ -48,11 +47,7 @@ pub(super) async fn request(
     request: &Request,
     subject: &str,
 ) -> Result<Response<Body>, Problem> {
-    if request.method != Method::POST {
-        return Err(Problem::method("POST"));
-    }
-    idempotency::refuse(request)?;
-    let parameters = request.parameters(&["to", "any", "timeout"])?;
+    let parameters = request.query()?;
     let (to, subject) = (Recipient::of(&parameters)?, decode_text(subject)?);
     let timeout = parameters.wait("timeout")?;
     let bytes = request.is_bytes().then(|| request.body.clone());
@@ -98,11 +93,7 @@ pub(super) fn tick(
     request: &Request,
     subject: &str,
 ) -> Result<Response<Body>, Problem> {
-    if request.method != Method::POST {
-        return Err(Problem::method("POST"));
-    }
-    idempotency::refuse(request)?;
-    let to = Recipient::of(&request.parameters(&["to", "any", "all"])?)?;
+    let to = Recipient::of(&request.query()?)?;
     let (subject, payload) = (decode_text(subject)?, payload(request)?);
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let sent = match to {

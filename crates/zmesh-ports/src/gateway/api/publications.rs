@@ -4,7 +4,6 @@ use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 
 use super::events::{self, EventSender, event, last_event_id, named};
-use super::idempotency;
 use super::messages::payload;
 use super::topics::start_position;
 use crate::error::Effect;
@@ -29,20 +28,18 @@ pub(super) async fn subject(
     subject: &str,
 ) -> Result<Response<Body>, Problem> {
     match request.method {
-        Method::GET | Method::HEAD => subscribe(mesh, request, &decode_text(subject)?).await,
         Method::POST => publish(mesh, request, &decode_text(subject)?).await,
-        _ => Err(Problem::method("GET, HEAD, POST")),
+        _ => subscribe(mesh, request, &decode_text(subject)?).await,
     }
 }
 
 async fn publish(mesh: &Mesh, request: &Request, subject: &str) -> Result<Response<Body>, Problem> {
-    idempotency::refuse(request)?;
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let mut message = match request.is_bytes() {
         true => node.publish_raw(subject, request.body.clone()),
         false => node.publish(subject, &payload(request)?),
     };
-    if let Some(topic) = request.parameters(&["topic"])?.get("topic")? {
+    if let Some(topic) = request.query()?.get("topic")? {
         message = message.keep(&mesh.log.topic(topic));
     }
     Ok(response::json(StatusCode::OK, &json!({ "subscribers": message.await? })))
@@ -53,7 +50,7 @@ async fn subscribe(
     request: &Request,
     pattern: &str,
 ) -> Result<Response<Body>, Problem> {
-    let parameters = request.parameters(&["group", "topic", "from"])?;
+    let parameters = request.query()?;
     // All clients of this gateway publish as this node, and must receive each other's messages.
     let subscribe = mesh.node.subscribe(pattern).echo();
     let resumed = last_event_id(request);
