@@ -19,7 +19,7 @@ from zmesh._log import Log
 from zmesh._service import Answer
 from zmesh._store import Store
 from zmesh._wire import Fields
-from zmesh.errors import CODES
+from zmesh.errors import CODES, Error
 
 DOCS = Path(__file__).parents[2] / "docs" / "internals"
 TEXT = "\n".join(path.read_text("utf-8") for path in sorted(DOCS.glob("wire*.md")))
@@ -150,6 +150,9 @@ class _Recorder:
 
     command = query = ask
 
+    def level(self) -> int:
+        return 4
+
 
 class _Node:
     """A minimal mock node, sufficient for encoding."""
@@ -191,6 +194,54 @@ def test_commands_of_the_store_have_the_bytes_of_the_document() -> None:
     assert transaction(do=[txn.clear_all("k")]) == rows["operation CLEAR of a range"]
     assert transaction(do=[txn.add("k", -1)]) == rows["operation ADD"]
     assert transaction(do=[txn.get("k")]) == rows["operation GET"]
+
+
+def test_expiry_and_logical_queries_have_the_bytes_of_the_document() -> None:
+    """The TTL in the annotated answer is read on the store's clock."""
+    rows = {row[0]: row[2] for row in table("Edits of the store") + table("Logical queries of the store")}
+    outcome = "07070000000000000000010400"
+    assert _sent(Store, outcome, lambda store: store.expire("k", 1)) == rows["step EXPIRE: after a TTL"]
+    assert _sent(Store, outcome, lambda store: store.persist("k")) == rows["step EXPIRE: never"]
+
+    async def read(store: Store) -> None:
+        entry = await store.entry("k")
+        assert entry and (entry.value, entry.ttl, entry.expires_at) == (b"v", 2, 3)
+
+    assert _sent(Store, rows["answer: annotated"], read) == rows["query LOGICAL"]
+
+
+def test_member_of_an_earlier_release_gets_the_plain_query() -> None:
+    """It refuses the logical query as unknown."""
+
+    class Earlier(_Recorder):
+        async def query(
+            self, data: bytes, deadline: float, *, how: str = "", cluster: str | None = None
+        ) -> Answer:
+            return Answer(Fields(b"\x03\x03"), "") if data[0] == 12 else await self.ask(data, deadline)
+
+    store: Any = Store(_Node())  # type: ignore[arg-type]
+    store._service = Earlier("020700000000000000")
+    assert asyncio.run(store.get("k")) is None
+    assert store._service.asked == ["0200000000000000006b"]
+
+
+def test_failures_of_the_store_have_the_codes_of_the_document() -> None:
+    """A mirror refuses with the numbers of other failures, which must not be mistaken for those."""
+
+    def error(kind: Any, answer: str) -> Error:
+        with pytest.raises(Error) as caught:
+            _sent(
+                kind,
+                answer,
+                lambda client: client.set("k", "v") if kind is Store else client.append("t", "v"),
+            )
+        return caught.value
+
+    for failure, code, _ in table("Failures of the store")[1:]:
+        assert error(Store, f"0a00{int(failure):02x}{0:016x}").code == code
+    assert "leases" in error(Store, f"0a0004{0:016x}").next_step
+    for refused in error(Store, f"0aff03{0:016x}"), error(Log, "ff070100000000000000"):
+        assert (type(refused), refused.code) == (Error, "REFUSED") and "mirror" in str(refused)
 
 
 def test_commands_of_the_log_have_the_bytes_of_the_document() -> None:

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Any
+import re
+import time
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
 
-from ._service import Answer
+from ._service import OUTDATED, Answer
 from ._wire import Fields, name
 from .errors import error_of
 
+_KINDS = ("string", "hash", "list", "set", "zset", "stream")
+_DESCRIPTION = re.compile(rb"\((hash|list|set|zset|stream) of length (\d{1,20})\)")
+_MIRRORED = (255, 3)
+"""The operation index and failure number of the refusal by a mirror."""
 _REFUSALS = {
     1: "a key must be 1 to 4096 bytes",
     2: "the command is truncated or has trailing bytes",
     3: "unknown command number",
     4: "a value is limited to 8 MiB",
     5: "a transaction is limited to 128 conditions and operations",
+    6: "keys that start with \\xffredis/ are reserved",
+    7: "a TTL must be greater than zero",
 }
 _FAILURES = {
     1: ("BEHIND", "the store is at revision {}, behind the requested revision"),
@@ -25,7 +33,11 @@ _FAILURES = {
     6: ("NOT_A_NUMBER", "the value is not a counter, or the sum would overflow"),
     7: ("QUOTA_EXCEEDED", "the store is limited to {} bytes"),
     8: ("PAYLOAD_TOO_LARGE", "the results of the transaction are too large"),
+    9: ("NOT_FOUND", "step {} refers to a collection that does not exist"),
+    10: ("OUTDATED", OUTDATED),
+    11: ("WRONG_TYPE", "the key holds a collection"),
 }
+_NEXT_STEPS = {4: "end unused leases, and give expiring keys a `ttl` instead of a lease"}
 
 
 class Revision(int):
@@ -64,6 +76,7 @@ class Entry:
 
     key: str
     value: bytes
+    """The value of a string. For a collection, a description such as ``(hash of length 3)``."""
     revision: Revision
     """The revision of the latest change."""
     created: Revision
@@ -72,6 +85,14 @@ class Entry:
     """Starts at 1 when the key is created, and increases with each change."""
     lease: int
     """The id of the lease that the key is attached to, or 0."""
+    kind: str = "string"
+    """The type: ``string``, or one of the collections ``hash``, ``list``, ``set``, ``zset``, ``stream``."""
+    length: int = 0
+    """The number of elements of a collection."""
+    ttl: float | None = field(default=None, compare=False)
+    """Seconds until the key expires, if it does. Watches and transactions do not report it."""
+    expires_at: float | None = field(default=None, compare=False)
+    """When the key expires, in seconds since the Unix epoch. Reported whenever `ttl` is."""
 
     @property
     def text(self) -> str:
@@ -85,7 +106,7 @@ class Change:
 
     key: str
     value: bytes | None
-    """The new value; None if the key was deleted."""
+    """The new value, as in :attr:`Entry.value`; None if the key was deleted or has expired."""
     revision: Revision
     entry: Entry | None
     previous: Entry | None
@@ -117,13 +138,53 @@ def checked(answer: Answer) -> Answer:
             "INVALID_PAYLOAD", _REFUSALS.get(answer.fields.number(1), "the store refused the request")
         )
     if kind == 10:
-        answer.fields.number(2)
-        code, text = _FAILURES.get(
-            answer.fields.number(1), ("INVALID_PAYLOAD", "the store refused the request")
-        )
+        operation, failure = answer.fields.take(3)[1:]
         detail = answer.fields.number()
-        raise error_of(code, text.format(detail), detail=detail)
+        if (operation, failure) == _MIRRORED:
+            text = "the key is a mirror of a key in another cluster, and only `zmesh mirror` changes it"
+            raise error_of("REFUSED", text, next_step="write the key in the source cluster")
+        code, text = _FAILURES.get(failure, ("INVALID_PAYLOAD", "the store refused the request"))
+        raise error_of(code, text.format(detail), detail=detail, next_step=_NEXT_STEPS.get(failure, ""))
     return answer
+
+
+class Annotations(NamedTuple):
+    """What the response to a logical query says about the types and expiry times of its entries."""
+
+    now: int
+    """The store's clock in milliseconds, or 0 if it was not reported."""
+    attributes: dict[int, dict[str, Any]]
+    """Fields of `Entry`, by the position of the entry."""
+
+    @classmethod
+    def read(cls, fields: Fields) -> Annotations:
+        """Reads the annotations in front of a response, if there are any."""
+        if fields.peek() != 12:
+            return cls(0, {})
+        fields.number(1)
+        now, ahead, attributes = fields.number(), fields.number(), {}
+        for _ in range(fields.number(4)):
+            position, kind = fields.number(4), fields.number(1)
+            expiry, length = fields.number(), fields.number()
+            if kind >= len(_KINDS):
+                raise error_of("INVALID_PAYLOAD", f"unknown key type {kind}", next_step="update the client")
+            attributes[position] = {
+                "kind": _KINDS[kind],
+                "length": length,
+                "ttl": max(0, expiry - (now or time.time() * 1000)) / 1000 if expiry else None,
+                "expires_at": (expiry - ahead) / 1000 if expiry else None,
+            }
+        return cls(now, attributes)
+
+    def apply(self, entry: Entry, position: int) -> Entry:
+        """Returns the entry with its attributes."""
+        return replace(entry, **self.attributes[position]) if position in self.attributes else entry
+
+
+def as_collection(entry: Entry) -> Entry | None:
+    """Returns the entry as a collection, if its value could be the description of one."""
+    found = _DESCRIPTION.fullmatch(entry.value)
+    return replace(entry, kind=found[1].decode(), length=int(found[2])) if found else None
 
 
 def entry_of(fields: Fields, cluster: str) -> Entry:

@@ -38,6 +38,8 @@ _REFUSALS = {
     18: ("INVALID_PAYLOAD", "the step does not match the topic's compaction round"),
     19: ("TOPIC_REMADE", "the topic was deleted and recreated"),
 }
+_MIRRORED = (7, 1)
+"""The reason and detail of the refusal by a mirror."""
 _PAGE_BYTES = 1 << 20
 
 Item = Union[Text, "tuple[Text, Text]"]
@@ -509,6 +511,9 @@ def checked(answer: Answer) -> Answer:
     kind = answer.fields.number(1)
     if kind == 0xFF:
         reason, detail = answer.fields.number(1), answer.fields.number()
+        if (reason, detail) == _MIRRORED:
+            text = "the topic is a mirror of another cluster, and only `zmesh mirror` appends to it"
+            raise error_of("REFUSED", text, next_step="append to the topic in the source cluster")
         code, text = _REFUSALS.get(reason, ("INVALID_PAYLOAD", f"the log refused with reason {reason}"))
         raise error_of(code, text.format(detail), detail=detail)
     return answer

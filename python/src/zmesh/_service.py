@@ -26,6 +26,9 @@ _ATTEMPT = 2.0
 _AVOIDED = 10.0
 """Seconds for which an unresponsive replica is used only as a last resort."""
 _PAUSES = (0.01, 0.25)
+_AGREEMENT = 3.0
+"""Seconds that a command waits for the members to agree on its feature level."""
+OUTDATED = "a member runs an earlier release or has never started"
 _IDLE_MS = 600_000
 _NAMES_LEVEL = 3
 """The lowest feature level that supports named commands."""
@@ -147,6 +150,22 @@ class Service:
                 await self.node._runtime.signal().wait(_PAUSES[0])
                 continue  # Other calls in this session have large results pending.
             raise error_of(code, effect="unknown" if reply.in_doubt else "none")
+
+    async def require_level(self, level: int, deadline: float) -> None:
+        """Waits until the members have agreed on a feature level, which takes a new cluster a moment."""
+        until = min(deadline, time.monotonic() + _AGREEMENT)
+        while self.level() < level:
+            if time.monotonic() >= until:
+                raise error_of("OUTDATED", OUTDATED)
+            await self.node._runtime.signal().wait(_PAUSES[0])
+
+    def level(self) -> int:
+        """Returns the agreed feature level, or 0 if it is not known."""
+        replica, label = self._choose(None, False), f"_{self.name}.cluster"
+        if not replica:
+            return 0
+        fellows = [peer for peer in self.node.peers() if peer.labels.get(label) == replica.labels[label]]
+        return max(self._number("_agreed", peer) for peer in fellows or [replica])
 
     def end_session(self) -> None:
         """Closes the session on the replicas, without waiting for a reply."""

@@ -51,6 +51,10 @@ class Fields:
         """Returns the next byte without consuming it, or -1 at the end."""
         return self._data[self._at] if self else -1
 
+    def is_exactly(self, data: bytes) -> bool:
+        """Whether the whole response equals ``data``."""
+        return self._data == data
+
     def number(self, size: int = 8) -> int:
         """Reads an unsigned integer."""
         return int.from_bytes(self.take(size), "little")

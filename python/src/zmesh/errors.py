@@ -191,6 +191,8 @@ CODES: dict[str, _Code] = {
     "GROUP_FULL": _Code(77, "none", True, "settle the pending records"),
     "NOT_FORMED": _Code(80, "none", True, "start the other members"),
     "OTHER_CLUSTER": _Code(81, "none", False, "start over from the state of the current cluster", Gone),
+    "WRONG_TYPE": _Code(82, "none", False, "read it with a Redis client; `describe` returns its type"),
+    "OUTDATED": _Code(83, "none", False, "upgrade or start that member; see `zmesh status --all`"),
 }
 """The protocol's error codes, as listed in docs/internals/wire.md."""
 

@@ -11,10 +11,12 @@
 from __future__ import annotations
 
 import builtins
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from ._wire import Text, encoded, number, sized
+from .errors import error_of
 
 if TYPE_CHECKING:
     from ._entries import Revision
@@ -59,10 +61,19 @@ class Operation:
 
     data: bytes
     cluster: str | None = None
+    expiry: bytes = b""
+    """A step that follows `data`, or replaces it if that is empty, and changes the key's expiry."""
+
+
+def _unreserved(key: Text) -> bytes:
+    data = encoded(key)
+    if data.startswith(b"\xffredis/"):
+        raise error_of("INVALID_PAYLOAD", "keys that start with \\xffredis/ are reserved")
+    return data
 
 
 def _key(key: Text) -> bytes:
-    return sized(encoded(key), 2)
+    return sized(_unreserved(key), 2)
 
 
 def exists(key: Text) -> Condition:
@@ -98,10 +109,33 @@ def compare(key: Text, field: Number | Literal["value"], how: Comparison, value:
     return Condition(head + number(value), getattr(value, "cluster", None))
 
 
-def set(key: Text, value: Text, *, lease: HeldLease | None = None, previous: bool = False) -> Operation:
-    """Sets a key. The result is None or, with ``previous``, the previous entry."""
+def set(
+    key: Text,
+    value: Text,
+    *,
+    lease: HeldLease | None = None,
+    previous: bool = False,
+    ttl: float | None = None,
+) -> Operation:
+    """Sets a key, for ``ttl`` seconds if given. The result is None or, with ``previous``, the old entry."""
     head = b"\x01" + number(previous, 1) + number(lease.id if lease else 0)
-    return Operation(head + _key(key) + sized(encoded(value), 4), lease.id.cluster if lease else None)
+    data = head + _key(key) + sized(encoded(value), 4)
+    return Operation(
+        data, lease.id.cluster if lease else None, b"" if ttl is None else expire(key, ttl).expiry
+    )
+
+
+def expire(key: Text, ttl: float) -> Operation:
+    """Makes a key expire after ``ttl`` seconds. The result is whether the key exists."""
+    if not 0 < ttl < math.inf:
+        raise ValueError(f"a TTL must be a finite number of seconds above 0, not {ttl}")
+    # Rounded up, so that no key expires early.
+    return Operation(b"", expiry=b"\x07" + _key(key) + b"\x01" + number(math.ceil(ttl * 1000)))
+
+
+def persist(key: Text) -> Operation:
+    """Removes a key's expiry. The result is whether the key exists."""
+    return Operation(b"", expiry=b"\x07" + _key(key) + b"\x00" + number(0))
 
 
 def clear(key: Text, *, previous: bool = False) -> Operation:
