@@ -4,23 +4,28 @@
 //! {
 //!   "if": [{"key": "a", "revision": 7}, {"key": "b", "absent": true}, {"key": "c", "value": "text"}],
 //!   "then": [{"set": "a", "value": "text", "lease": 12}, {"clear": "b"}, {"clear_prefix": "tmp/"},
-//!            {"add": "n", "by": -1}, {"get": "c"}],
+//!            {"add": "n", "by": -1}, {"get": "c"}, {"set": "s", "value": "text", "ttl": "30s"},
+//!            {"expire": "b", "ttl": 3600}, {"persist": "c"}],
 //!   "else": [{"get": "a"}]
 //! }
 //! ```
 //!
 //! Every part is optional. A condition may also test `created`, `version`, `lease` or `not_value`.
 //! Binary values are base64 with `"encoding": "base64"` in the same object; binary keys use
-//! `key_encoding`.
+//! `key_encoding`. A `ttl` is a duration or a whole number of seconds.
 //!
 //! Pure.
 
-use bytes::Bytes;
-use serde_json::{Map, Value};
+use std::time::Duration;
 
+use bytes::Bytes;
+use serde_json::{Map, Value, json};
+
+use super::command::edit::{Edit, Expiry, Step};
 use super::command::{
     Comparison, Condition, Field, KEY_BYTES_MAX, KeyRange, Operation, Transaction, VALUE_BYTES_MAX,
 };
+use super::{Fence, Kv, Txn};
 use crate::protocol::json::Coding;
 use crate::text;
 
@@ -28,7 +33,22 @@ use crate::text;
 const TESTS: [&str; 7] =
     ["absent", "created", "lease", "not_value", "revision", "value", "version"];
 /// The operations. Each is named by the field that holds its key.
-const OPERATIONS: [&str; 5] = ["add", "clear", "clear_prefix", "get", "set"];
+const OPERATIONS: [&str; 7] = ["add", "clear", "clear_prefix", "expire", "get", "persist", "set"];
+
+/// A parsed transaction, whose operations may also change the TTLs of keys.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Script {
+    conditions: Vec<Condition>,
+    then: Vec<Action>,
+    otherwise: Vec<Action>,
+}
+
+/// One operation of a script. A `set` with a `ttl` takes two steps, but has one result.
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct Action {
+    operation: Option<Operation>,
+    expiry: Option<(Bytes, Expiry)>,
+}
 
 /// The text is not a valid transaction. The message starts with the location of the error, such as
 /// `then[2].value`.
@@ -36,23 +56,89 @@ const OPERATIONS: [&str; 5] = ["add", "clear", "clear_prefix", "get", "set"];
 #[error("{0}")]
 pub struct InvalidScript(String);
 
-/// Parses a transaction from JSON.
+/// Parses a transaction from JSON. Use [`Script::parse`] to also accept `ttl`, `expire` and
+/// `persist`.
 ///
 /// # Errors
 ///
 /// [`InvalidScript`] describes the error and its location.
 pub fn transaction(json: &[u8]) -> Result<Transaction, InvalidScript> {
-    parse(json).map_err(InvalidScript)
+    let plain = Script::parse(json)?.edit().into_transaction();
+    plain.map_err(|_| InvalidScript("`ttl`, `expire` and `persist` are not supported here".into()))
 }
 
-fn parse(json: &[u8]) -> Result<Transaction, String> {
+impl Script {
+    /// Parses a script from JSON.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidScript`] describes the error and its location.
+    pub fn parse(json: &[u8]) -> Result<Self, InvalidScript> {
+        parse(json).map_err(InvalidScript)
+    }
+
+    /// Rejects the whole transaction unless the lock is still held. This becomes the first
+    /// condition, so that nothing else is evaluated for a client that has lost the lock.
+    pub fn fenced_by(mut self, fence: &Fence) -> Self {
+        self.conditions.insert(0, fence.condition());
+        self
+    }
+
+    /// Whether the script has operations to run if a condition fails.
+    pub fn has_else(&self) -> bool {
+        !self.otherwise.is_empty()
+    }
+
+    /// Returns the transaction; await it to run it. A `set` with a `ttl` yields two results: that of
+    /// the write, and that of [`Txn::then_expire`].
+    pub fn txn(&self, kv: &Kv) -> Txn {
+        Txn::of_edit(kv, self.edit())
+    }
+
+    /// The operations other than `expire` and `persist`, each with a path such as `then[2]`.
+    #[doc(hidden)]
+    pub fn operations(&self) -> impl Iterator<Item = (String, &Operation)> {
+        [("then", &self.then), ("else", &self.otherwise)].into_iter().flat_map(|(part, actions)| {
+            let actions = actions.iter().enumerate();
+            actions
+                .filter_map(move |(at, it)| Some((format!("{part}[{at}]"), it.operation.as_ref()?)))
+        })
+    }
+
+    /// Rewrites the JSON report of a run, which has `succeeded` and one item of `results` per step,
+    /// to have one item per operation. `expire` and `persist` report whether the key was `found`.
+    #[doc(hidden)]
+    pub fn condense(&self, mut report: Value) -> Value {
+        let actions = if report["succeeded"] == true { &self.then } else { &self.otherwise };
+        let Some(Value::Array(results)) = report.get_mut("results") else { return report };
+        let mut steps = std::mem::take(results).into_iter();
+        for action in actions {
+            let own = action.operation.as_ref().and_then(|_| steps.next());
+            let expiry = action.expiry.as_ref().and_then(|_| steps.next());
+            results.extend(own.or_else(|| Some(json!({ "found": !expiry?["entry"].is_null() }))));
+        }
+        report
+    }
+
+    fn edit(&self) -> Edit {
+        let steps = |Action { operation, expiry }| {
+            let expire = expiry.map(|(key, expiry)| Step::Expire { key, expiry });
+            operation.map(Step::Operation).into_iter().chain(expire)
+        };
+        let [then, otherwise] =
+            [&self.then, &self.otherwise].map(|it| it.iter().cloned().flat_map(steps).collect());
+        Edit { conditions: self.conditions.clone(), then, otherwise }
+    }
+}
+
+fn parse(json: &[u8]) -> Result<Script, String> {
     let text = text::decode(json).map_err(|error| error.to_string())?;
     let value: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
     let mut parts = Fields::of(String::new(), value)?;
     parts.check(&["if", "then", "else"])?;
     let conditions = parts.list("if", condition)?;
-    let (then, otherwise) = (parts.list("then", operation)?, parts.list("else", operation)?);
-    Ok(Transaction { conditions, then, otherwise })
+    let (then, otherwise) = (parts.list("then", action)?, parts.list("else", action)?);
+    Ok(Script { conditions, then, otherwise })
 }
 
 fn condition(mut fields: Fields) -> Result<Condition, String> {
@@ -74,16 +160,24 @@ fn condition(mut fields: Fields) -> Result<Condition, String> {
     })
 }
 
-fn operation(mut fields: Fields) -> Result<Operation, String> {
+fn action(mut fields: Fields) -> Result<Action, String> {
     let name = fields.only_one(&OPERATIONS, "operation")?;
     let more: &[&str] = match name {
         "add" => &["by"],
-        "set" => &["value", "encoding", "lease"],
+        "expire" => &["ttl"],
+        "set" => &["value", "encoding", "lease", "ttl"],
         _ => &[],
     };
     fields.check(&[&[name, "key_encoding"], more].concat())?;
     let key = fields.key(name)?;
-    Ok(match name {
+    let expiry = match name {
+        "persist" => Some(Expiry::Never),
+        _ if name == "expire" || fields.has("ttl") => Some(Expiry::After(fields.ttl("ttl")?)),
+        _ => None,
+    };
+    let expiry = expiry.map(|expiry| (key.clone(), expiry));
+    let operation = match name {
+        "expire" | "persist" => return Ok(Action { operation: None, expiry }),
         "add" => Operation::add(key, fields.signed("by")?),
         "clear" => Operation::clear(key),
         "clear_prefix" => Operation::ClearRange { range: KeyRange::prefix(key) },
@@ -93,7 +187,8 @@ fn operation(mut fields: Fields) -> Result<Operation, String> {
             let lease = if fields.has("lease") { Some(fields.number("lease")?) } else { None };
             Operation::Set { key, value, lease, wants_previous: false }
         }
-    })
+    };
+    Ok(Action { operation: Some(operation), expiry })
 }
 
 /// The unconsumed fields of a JSON object, and its path for error messages.
@@ -169,6 +264,14 @@ impl Fields {
     fn number(&mut self, name: &str) -> Result<u64, String> {
         let value = self.take(name)?;
         value.as_u64().ok_or_else(|| self.expected(name, "a non-negative integer", &value))
+    }
+
+    fn ttl(&mut self, name: &str) -> Result<Duration, String> {
+        let value = self.take(name)?;
+        let text = value.as_str().and_then(|text| humantime::parse_duration(text).ok());
+        let ttl = text.or_else(|| value.as_u64().map(Duration::from_secs));
+        let expected = "a duration above 0, such as \"30s\", or whole seconds";
+        ttl.filter(|ttl| !ttl.is_zero()).ok_or_else(|| self.expected(name, expected, &value))
     }
 
     fn signed(&mut self, name: &str) -> Result<i64, String> {
@@ -251,6 +354,33 @@ mod tests {
         assert_eq!(transaction(b"{}"), Ok(Transaction::default()));
     }
 
+    /// The released function has no place for a TTL, and must not drop it.
+    #[test]
+    fn ttl_is_a_step_without_a_result_of_its_own() {
+        let text =
+            br#"{"then": [{"set": "a", "value": "1", "ttl": "2s"}, {"expire": "b", "ttl": 3},
+            {"persist": "c"}, {"get": "a"}], "else": [{"persist": "a"}]}"#;
+        assert!(transaction(text).is_err());
+        let script = Script::parse(text).unwrap();
+        let expire = |key: &'static str, expiry| Step::Expire { key: key.into(), expiry };
+        let steps = [
+            Step::Operation(Operation::set("a", "1")),
+            expire("a", Expiry::After(Duration::from_secs(2))),
+            expire("b", Expiry::After(Duration::from_secs(3))),
+            expire("c", Expiry::Never),
+            Step::Operation(Operation::get("a")),
+        ];
+        assert_eq!(script.edit().then, steps);
+
+        let (set, found, absent) =
+            (json!({ "set": true }), json!({ "entry": {} }), json!({ "entry": null }));
+        let report = json!({ "succeeded": true, "results": [set, found, absent, found, found] });
+        let results = json!([set, { "found": false }, { "found": true }, found]);
+        assert_eq!(script.condense(report)["results"], results);
+        let report = json!({ "succeeded": false, "results": [found] });
+        assert_eq!(script.condense(report)["results"], json!([{ "found": true }]));
+    }
+
     /// An error names the location, the problem and the valid alternatives.
     #[test]
     fn errors_include_their_path() {
@@ -268,6 +398,10 @@ mod tests {
             (r#"{"else":[{"delete":"a"}]}"#, "else[0]: expected one operation, of add, "),
             (r#"{"then":[{"set":"a","get":"a"}]}"#, "then[0]: expected one operation, of add, "),
             (r#"{"then":[{"add":"n","by":"1"}]}"#, "then[0].by: expected an integer, found "),
+            (r#"{"then":[{"expire":"a"}]}"#, "then[0]: missing field `ttl`"),
+            (r#"{"then":[{"expire":"a","ttl":0}]}"#, "then[0].ttl: expected a duration above 0"),
+            (r#"{"then":[{"expire":"a","ttl":-1}]}"#, "then[0].ttl: expected a duration above 0"),
+            (r#"{"then":[{"persist":"a","ttl":1}]}"#, "then[0]: unknown field `ttl`"),
             (r#"{"then":[{"get":""}]}"#, "then[0].get: a key must be 1 to "),
             (r#"{"then":{"get":"a"}}"#, "then: expected a list, found "),
             (r#"{"then":["get"]}"#, "then[0]: expected an object, found \"get\""),
@@ -290,7 +424,7 @@ mod tests {
     fn binary_data_is_base64() {
         let text = "\u{feff}{\"then\":[{\"set\":\"/w==\",\"key_encoding\":\"base64\",\r\n\
             \"value\":\"AP8=\",\"encoding\":\"base64\"}]}";
-        let script = parse(text.as_bytes()).unwrap();
+        let script = transaction(text.as_bytes()).unwrap();
         assert_eq!(script.then, [Operation::set(&b"\xff"[..], &b"\0\xff"[..])]);
         assert!(script.conditions.is_empty() && script.otherwise.is_empty());
     }

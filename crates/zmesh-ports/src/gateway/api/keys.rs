@@ -18,7 +18,7 @@ use crate::gateway::request::{Form, Request, decode_bytes};
 use crate::gateway::response::{self, BYTES, Body};
 use crate::gateway::watchers::Keys;
 use crate::kv::script;
-use crate::kv::{Error, KeyRange, Kv, Revision, Settled, StepResult, Txn, Written};
+use crate::kv::{Error, KeyRange, Kv, Revision, Settled, StepResult, Written};
 use crate::protocol::json::Coding;
 
 /// The default number of keys per page.
@@ -214,11 +214,11 @@ pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Respon
         return Err(Problem::method("POST"));
     }
     request.parameters(&[])?;
-    let transaction = script::transaction(&request.body)
+    let script = script::Script::parse(&request.body)
         .map_err(|error| Problem::invalid(format!("invalid transaction: {error}")))?;
-    let has_else = !transaction.otherwise.is_empty();
+    let has_else = script.has_else();
     let kv = idempotency::store(mesh, request)?;
-    let settled = Txn::from((&kv, transaction)).await?;
+    let settled = script.txn(&kv).await?;
     if let (Some(unmet), false) = (settled.unmet, has_else) {
         let message = format!(
             "condition {} does not hold: the key is at revision {} (0 means absent)",
@@ -227,7 +227,7 @@ pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Respon
         );
         return Err(Problem::new(ErrorCode::CasFailed, Effect::None, message));
     }
-    Ok(response::json(StatusCode::OK, &report(&settled)))
+    Ok(response::json(StatusCode::OK, &script.condense(report(&settled))))
 }
 
 fn report(settled: &Settled) -> Value {
