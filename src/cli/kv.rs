@@ -13,25 +13,38 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh::config::Size;
-use zmesh::kv::{self, Error, Fence, Kv, Limits, VALUE_BYTES_MAX};
+use zmesh::config::Period;
+use zmesh::kv::{self, Error, Fence, Kind, Kv, LEASE_KEYS_MAX, LEASES_MAX, VALUE_BYTES_MAX};
 use zmesh::protocol::json::Coding;
 use zmesh::replica::ClientError;
-use zmesh::{Effect, ErrorCode};
+use zmesh::{Clock, Effect, ErrorCode, Time};
 
 use super::client::Client;
 use super::failure::{Exit, Failure};
 use super::{Connect, Context, interrupted};
 
+mod capacity;
+mod expiry;
 mod lease;
+mod prefix;
 mod print;
 mod read;
+mod review;
 mod txn;
+mod typed;
 mod watch;
 mod write;
 
+use review::Review;
+
 /// The suggested next step when the outcome of a write is unknown.
 const CHECK_FIRST: &str = "check with `zmesh kv get` before retrying";
+/// The suggested next step when the store is full.
+pub(super) const WHEN_FULL: &str =
+    "delete keys, or see `zmesh kv limits` to raise the limit or evict keys that have a TTL";
+/// The suggested next step when no more leases can be granted.
+pub(super) const WHEN_OUT_OF_LEASES: &str =
+    "revoke unused leases (`zmesh kv lease list`), and give expiring keys a TTL instead of a lease";
 /// Maximum time to wait for a session to close; otherwise it expires.
 const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -48,6 +61,12 @@ pub(super) enum Command {
     Clear(write::ClearArgs),
     /// Add to a counter and print the new value; a missing key counts as 0.
     Add(write::AddArgs),
+    /// Set the TTL of a key, after which it is deleted; exits with code 1 if the key does not exist.
+    Expire(expiry::ExpireArgs),
+    /// Remove the TTL of a key; exits with code 1 if the key does not exist.
+    Persist(expiry::PersistArgs),
+    /// Print the remaining TTL of a key, or `none`; exits with code 1 if the key does not exist.
+    Ttl(expiry::TtlArgs),
     /// List keys and their values in key order.
     List(read::ListArgs),
     /// Print the retained change history of a key.
@@ -59,46 +78,12 @@ pub(super) enum Command {
     /// Grant, renew, revoke and list leases; keys attached to a lease are deleted when it expires.
     #[command(subcommand)]
     Lease(lease::Command),
-    /// Show the size of the store and the extent of its history.
-    State(StateArgs),
-    /// Set the size limits of the store and its history.
-    Limits(LimitsArgs),
+    /// Show the size of the store, whether it is full, and the extent of its history.
+    State(capacity::StateArgs),
+    /// Set the size limits of the store and its history, and the eviction policy.
+    Limits(capacity::LimitsArgs),
     /// Discard the history before a revision.
-    Compact(CompactArgs),
-}
-
-/// Arguments of `zmesh kv state`.
-#[derive(Debug, clap::Args)]
-pub(super) struct StateArgs {
-    #[command(flatten)]
-    connect: Connect,
-}
-
-/// Arguments of `zmesh kv limits`; omitted limits are unchanged.
-#[derive(Debug, clap::Args)]
-#[group(multiple = true)]
-pub(super) struct LimitsArgs {
-    /// Maximum total size of current keys and values, counting 100 extra bytes per key
-    /// [default: 2GiB]. Writes over the limit are rejected; deletes always succeed.
-    #[arg(long, value_name = "SIZE")]
-    bytes_max: Option<Size>,
-    /// Maximum number of changes in the history; the oldest are discarded [default: 100000].
-    #[arg(long, value_name = "COUNT")]
-    history_changes_max: Option<u64>,
-    /// Maximum size of the history; the oldest changes are discarded [default: 256MiB].
-    #[arg(long, value_name = "SIZE")]
-    history_bytes_max: Option<Size>,
-    #[command(flatten)]
-    connect: Connect,
-}
-
-/// Arguments of `zmesh kv compact`.
-#[derive(Debug, clap::Args)]
-pub(super) struct CompactArgs {
-    /// Oldest revision to keep readable [default: the current revision].
-    revision: Option<u64>,
-    #[command(flatten)]
-    connect: Connect,
+    Compact(capacity::CompactArgs),
 }
 
 /// The fencing token that `zmesh lock` passes to its command.
@@ -133,70 +118,54 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     match command {
         Command::Add(args) => write::add(args, context).await,
         Command::Clear(args) => write::clear(args, context).await,
-        Command::Compact(args) => compact(args, context).await,
+        Command::Compact(args) => capacity::compact(args, context).await,
+        Command::Expire(args) => expiry::expire(args, context).await,
         Command::Get(args) => read::get(args, context).await.map_err(Failure::unread),
         Command::History(args) => read::history(args, context).await.map_err(Failure::unread),
         Command::Lease(command) => lease::run(command, context).await,
-        Command::Limits(args) => limits(args, context).await,
+        Command::Limits(args) => capacity::limits(args, context).await,
         Command::List(args) => read::list(args, context).await.map_err(Failure::unread),
+        Command::Persist(args) => expiry::persist(args, context).await,
         Command::Set(args) => write::set(args, context).await,
-        Command::State(args) => state(args, context).await,
+        Command::State(args) => capacity::state(args, context).await,
+        Command::Ttl(args) => expiry::ttl(args, context).await.map_err(Failure::unread),
         Command::Txn(args) => txn::run(args, context).await.map_err(Failure::unread),
         Command::Watch(args) => watch::run(args, context).await.map_err(Failure::unread),
     }
 }
 
-async fn state(args: &StateArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
-    let state = store.read(store.kv().state()).await;
-    store.close().await;
-    print::state(&state?, context)
-}
-
-async fn limits(args: &LimitsArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
-    let set = async {
-        let current = store.read(store.kv().state()).await?.limits;
-        let size = |given: Option<Size>, current: u64| given.map_or(current, |size| size.0);
-        let limits = Limits {
-            bytes_max: size(args.bytes_max, current.bytes_max),
-            history_changes_max: args.history_changes_max.unwrap_or(current.history_changes_max),
-            history_bytes_max: size(args.history_bytes_max, current.history_bytes_max),
-        };
-        let kv = store.kv();
-        store.write(&kv, kv.limits(limits)).await?;
-        store.read(kv.state()).await
-    };
-    let state = set.await;
-    store.close().await;
-    print::state(&state?, context)
-}
-
-async fn compact(args: &CompactArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
-    let kv = store.kv();
-    let compacted = store.write(&kv, kv.compact(args.revision.unwrap_or(u64::MAX))).await;
-    let state = match compacted {
-        Ok(_) => store.read(kv.state()).await,
-        Err(failure) => Err(failure),
-    };
-    store.close().await;
-    print::state(&state?, context)
-}
-
 /// One command's connection to the store.
 pub(super) struct Store {
     client: Client,
+    /// The deadline after a prompt, whose duration does not count against the timeout.
+    resumed: Option<(Clock, Time)>,
 }
 
 impl Store {
     pub(super) async fn connect(connect: &Connect) -> Result<Self, Failure> {
-        Ok(Self { client: Client::connect(connect).await? })
+        Ok(Self { client: Client::connect(connect).await?, resumed: None })
     }
 
     /// Returns a client whose timeout is the command's remaining time.
     pub(super) fn kv(&self) -> Kv {
-        Kv::new(&self.client.node).with_timeout(self.client.time_left())
+        Kv::new(&self.client.node).with_timeout(self.time_left())
+    }
+
+    /// Announces a loss, and fails if the user declines it. See [`Review::confirm`].
+    fn confirm(&mut self, review: &Review, loss: &str) -> Result<(), Failure> {
+        let left = self.time_left();
+        review.confirm(loss)?;
+        let clock = Clock::start();
+        let deadline = clock.now() + left;
+        self.resumed = Some((clock, deadline));
+        Ok(())
+    }
+
+    fn time_left(&self) -> Duration {
+        match &self.resumed {
+            Some((clock, deadline)) => deadline.saturating_since(clock.now()),
+            None => self.client.time_left(),
+        }
     }
 
     /// Returns a client for writes. With a fencing token, it is bound to the cluster that issued
@@ -216,8 +185,7 @@ impl Store {
         let written = written(write, interrupted(), self.client.timeout()).await;
         let is_unknown = |failure: &Failure| failure.exit() == Exit::Unknown;
         if !written.as_ref().is_err_and(is_unknown) {
-            let end =
-                kv.client().clone().timeout(self.client.time_left().min(SESSION_CLOSE_TIMEOUT));
+            let end = kv.client().clone().timeout(self.time_left().min(SESSION_CLOSE_TIMEOUT));
             // If this fails, the session expires later.
             let _ended = end.end().await;
         }
@@ -273,6 +241,14 @@ fn stdin(bytes_max: usize) -> Result<Vec<u8>, Failure> {
     }
 }
 
+/// Parses a key's TTL. Zero is rejected, because a script that computes it rarely means to delete.
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    match Period::read(text)? {
+        Period(Duration::ZERO) => Err("must be longer than 0".to_owned()),
+        Period(ttl) => Ok(ttl),
+    }
+}
+
 /// Parses a fencing token as `zmesh lock` formats it: the lock key, `@`, and the token.
 fn fence(text: &str) -> Result<Fence, String> {
     let parts = text.rsplit_once('@');
@@ -288,6 +264,10 @@ pub(super) fn write_failed(error: &Error, within: Duration) -> Failure {
         Effect::None => failure.adding("nothing was written"),
         Effect::Unknown => failure.next(CHECK_FIRST),
     }
+}
+
+fn not_found(key: &str) -> Failure {
+    Failure::coded(Exit::Refused, ErrorCode::NotFound, format!("{key} has no value"))
 }
 
 fn read_failed(error: &Error, within: Duration) -> Failure {
@@ -325,6 +305,11 @@ fn failed(error: &Error, effect: Effect, within: Duration) -> Failure {
              that needs no lock, unset ZMESH_FENCE and ZMESH_FENCE_CLUSTER",
         );
     }
+    if let Error::Failed(failure) = error
+        && let Some(next) = next_step(*failure)
+    {
+        return Failure::from_code(error.code(), effect, error).next(next);
+    }
     if let Error::Invalid(invalid) = error {
         return Failure::coded(Exit::Usage, error.code(), invalid.to_string());
     }
@@ -343,6 +328,31 @@ fn failed(error: &Error, effect: Effect, within: Duration) -> Failure {
     failure
 }
 
+/// Returns the advice for a failure whose message does not already contain it.
+fn next_step(failure: kv::Failure) -> Option<String> {
+    if let kv::Failure::WrongType { kind } = failure {
+        let reads = [
+            (Kind::Hash, "HGETALL KEY"),
+            (Kind::List, "LRANGE KEY 0 -1"),
+            (Kind::Set, "SMEMBERS KEY"),
+            (Kind::SortedSet, "ZRANGE KEY 0 -1 WITHSCORES"),
+            (Kind::Stream, "XRANGE KEY - +"),
+        ];
+        let (_, read) = reads.into_iter().find(|(known, _)| *known == kind)?;
+        return Some(format!("run `redis-cli {read}`; `zmesh kv list KEY` shows its length"));
+    }
+    if failure == kv::Failure::LeaseFull {
+        return Some(format!(
+            "the limits are {LEASES_MAX} leases and {LEASE_KEYS_MAX} keys per lease: \
+             {WHEN_OUT_OF_LEASES}"
+        ));
+    }
+    if failure == kv::Failure::Outdated {
+        return Some("find that member with `zmesh status --all`".to_owned());
+    }
+    matches!(failure, kv::Failure::Quota { .. }).then(|| WHEN_FULL.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
@@ -359,6 +369,14 @@ mod tests {
             .await
             .unwrap_err();
         assert_eq!(done.exit(), Exit::Unreachable, "an available result takes precedence");
+    }
+
+    /// Deleting keys or raising the size limit frees no lease.
+    #[test]
+    fn too_many_leases_is_not_mistaken_for_a_full_store() {
+        let failure = write_failed(&kv::Failure::LeaseFull.into(), Duration::from_secs(5));
+        let text = format!("{failure:?}");
+        assert!(text.contains("zmesh kv lease list") && !text.contains(WHEN_FULL), "{text}");
     }
 
     /// Lock names may contain any character, including `@`.

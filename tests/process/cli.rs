@@ -14,6 +14,7 @@ use zmesh::config::Settings;
 mod bench;
 mod directories;
 mod documents;
+mod expiry;
 mod keys;
 mod log;
 mod members;

@@ -5,12 +5,13 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
-use zmesh::kv::{LEASE_TTL_MAX, LEASE_TTL_MIN, Lease};
+use zmesh::kv::{self, LEASE_TTL_MAX, LEASE_TTL_MIN, Lease};
 
 use super::super::failure::Failure;
 use super::super::output::Record;
 use super::super::{Connect, Context};
 use super::Store;
+use super::review::preview;
 
 /// Leases per page.
 const PAGE: u32 = 1_000;
@@ -25,7 +26,7 @@ pub(in crate::cli) enum Command {
     /// Renew a lease, restarting its TTL.
     Keep(IdArgs),
     /// Revoke a lease and delete its keys.
-    Revoke(IdArgs),
+    Revoke(RevokeArgs),
     /// List leases.
     List(ListArgs),
 }
@@ -53,13 +54,23 @@ fn ttl(text: &str) -> Result<Period, String> {
     }
 }
 
-/// Arguments of `zmesh kv lease keep` and `revoke`.
+/// Arguments of `zmesh kv lease keep`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct IdArgs {
     /// Lease ID, as printed by `grant`.
     id: u64,
     #[command(flatten)]
     connect: Connect,
+}
+
+/// Arguments of `zmesh kv lease revoke`.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct RevokeArgs {
+    /// Print how many keys would be deleted, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    lease: IdArgs,
 }
 
 /// Arguments of `zmesh kv lease list`.
@@ -104,16 +115,30 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         }
         Command::List(args) => list(args, context).await,
         Command::Revoke(args) => {
-            let store = Store::connect(&args.connect).await?;
-            let kv = store.kv();
-            let revoked = store.write(&kv, kv.revoke(args.id)).await;
+            let store = Store::connect(&args.lease.connect).await?;
+            let revoked = revoke(&store, args, context).await;
             store.close().await;
-            let revision = revoked?.revision;
-            match context.out.is_json() {
-                true => context.out.json(&json!({ "id": args.id, "revision": revision })),
-                false => context.out.text(&format!("OK revision {revision}")),
-            }
+            revoked
         }
+    }
+}
+
+async fn revoke(store: &Store, args: &RevokeArgs, context: &Context) -> Result<(), Failure> {
+    let (kv, id) = (store.kv(), args.lease.id);
+    let find = async {
+        let found = kv.leases(id.saturating_sub(1), 1).await?.into_iter().find(|it| it.id == id);
+        Ok(found.ok_or(kv::Failure::LeaseUnknown { lease: id })?)
+    };
+    let keys = store.read(find).await.map_err(|it| it.adding("nothing was written"))?.keys;
+    if args.dry_run {
+        let effect = format!("deletes lease {id} and its {keys} keys");
+        return preview(&effect, json!({ "id": id, "keys": keys }), context);
+    }
+    let revision = store.write(&kv, kv.revoke(id)).await?.revision;
+    match (context.out.is_json(), context.out.is_terminal()) {
+        (true, _) => context.out.json(&json!({ "id": id, "revision": revision, "keys": keys })),
+        (false, true) => context.out.text(&format!("OK revision {revision}, {keys} keys cleared")),
+        (false, false) => context.out.text(&format!("OK revision {revision}")),
     }
 }
 

@@ -1,9 +1,11 @@
-//! Prints entries, changes and the store's size as text or JSON.
+//! Prints entries and the store's size as text or JSON.
+
+use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use zmesh::config::Size;
-use zmesh::kv::{Entry, Event, State};
+use zmesh::config::{Period, Size};
+use zmesh::kv::{Attributes, Entry, Eviction, Kind, Usage};
 use zmesh::protocol::json::encoded;
 
 use super::super::Context;
@@ -16,12 +18,17 @@ use super::super::output::Record;
 pub(super) struct Row {
     json: Value,
     #[serde(skip)]
-    cells: [String; 5],
+    cells: [String; 7],
 }
 
+/// A [`Row`] with all columns. Only a terminal gets it, because scripts count the columns.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct WideRow(Row);
+
 impl Row {
-    pub(super) fn new(found: &Entry, is_key_only: bool) -> Self {
-        let mut json = entry(found);
+    pub(super) fn new(found: &Entry, attributes: &Attributes, is_key_only: bool) -> Self {
+        let mut json = entry(found, attributes);
         let mut value = text(&found.value);
         if is_key_only {
             // The value was not fetched. Omit the field, so that it is not mistaken for an empty
@@ -31,7 +38,9 @@ impl Row {
         }
         let lease = found.lease.map_or_else(|| "-".to_owned(), |lease| lease.to_string());
         let (revision, version) = (found.revision.to_string(), found.version.to_string());
-        Self { json, cells: [text(&found.key), revision, version, lease, value] }
+        let kind = attributes.kind.to_string();
+        let ttl = attributes.ttl.map_or_else(|| "-".to_owned(), seconds);
+        Self { json, cells: [text(&found.key), kind, ttl, revision, version, lease, value] }
     }
 }
 
@@ -39,7 +48,24 @@ impl Record for Row {
     const COLUMNS: &'static [&'static str] = &["key", "revision", "version", "lease", "value"];
 
     fn cells(&self) -> Vec<String> {
-        self.cells.to_vec()
+        [&self.cells[..1], &self.cells[3..]].concat()
+    }
+}
+
+impl Record for WideRow {
+    const COLUMNS: &'static [&'static str] =
+        &["key", "type", "ttl", "revision", "version", "lease", "value"];
+
+    fn cells(&self) -> Vec<String> {
+        self.0.cells.to_vec()
+    }
+}
+
+/// Prints a list of keys.
+pub(super) fn rows(rows: Vec<Row>, context: &Context) -> Result<(), Failure> {
+    match context.out.is_terminal() {
+        true => context.out.table_or_json(&rows.into_iter().map(WideRow).collect::<Vec<_>>()),
+        false => context.out.table_or_json(&rows),
     }
 }
 
@@ -54,55 +80,42 @@ pub(super) fn keyed(key: &[u8], mut line: Value) -> Value {
     line
 }
 
-/// Returns a key with its value and metadata as JSON.
-pub(super) fn entry(entry: &Entry) -> Value {
-    let (value, encoding) = encoded(&entry.value);
-    let mut line = keyed(
-        &entry.key,
-        json!({
-            "value": value,
-            "encoding": encoding,
-            "revision": entry.revision,
-            "created": entry.created,
-            "version": entry.version,
-        }),
-    );
+/// Returns a key with its value and metadata as JSON. A collection has `type` and `length` instead
+/// of a value.
+pub(super) fn entry(entry: &Entry, attributes: &Attributes) -> Value {
+    let mut line = if attributes.kind == Kind::String {
+        let (value, encoding) = encoded(&entry.value);
+        json!({ "value": value, "encoding": encoding })
+    } else {
+        json!({ "type": attributes.kind.name(), "length": attributes.length })
+    };
+    line["revision"] = json!(entry.revision);
+    line["created"] = json!(entry.created);
+    line["version"] = json!(entry.version);
+    line = keyed(&entry.key, line);
     if let Some(lease) = entry.lease {
         line["lease"] = json!(lease);
+    }
+    if let Some(ttl) = attributes.ttl {
+        line["ttl_ms"] = json!(millis(ttl));
+        line["expires_at"] = json!(attributes.expires_at);
     }
     line
 }
 
-/// Prints a change as `REVISION set KEY VALUE`, `REVISION clear KEY`, or one line of JSON.
-pub(super) fn event(event: &Event, context: &Context) -> Result<(), Failure> {
-    let revision = event.revision;
-    if !context.out.is_json() {
-        let key = text(&event.key);
-        return context.out.text(&match &event.entry {
-            Some(entry) => format!("{revision} set {key} {}", text(&entry.value)),
-            None => format!("{revision} clear {key}"),
-        });
-    }
-    let mut line = match &event.entry {
-        Some(found) => entry(found),
-        None => keyed(&event.key, json!({ "revision": revision })),
-    };
-    line["event"] = json!(if event.entry.is_some() { "set" } else { "clear" });
-    if let Some(previous) = &event.previous {
-        line["previous"] = entry(previous);
-    }
-    context.out.json(&line)
-}
-
-pub(super) fn state(state: &State, context: &Context) -> Result<(), Failure> {
+/// Prints the store's size, limits and eviction policy.
+pub(super) fn usage(usage: &Usage, context: &Context) -> Result<(), Failure> {
     if context.out.is_json() {
-        return context.out.json(state);
+        return context.out.json(usage);
     }
+    let Usage { state, expiring, leases, evicted, reserve_bytes, .. } = usage;
     let limits = &state.limits;
     let size = |bytes: u64| Size(bytes).to_string();
     context.out.text(&format!(
         "revision {}\nkeys     {}\nbytes    {} of {}\n\
-         history  {} changes of {}, {} bytes of {}, readable from revision {}",
+         history  {} changes of {}, {} bytes of {}, readable from revision {}\n\
+         full     {}\nreserve  {} for locks, leased keys and queue consumers\n\
+         expiring {expiring}\nleases   {leases}\neviction {}, {evicted} keys evicted",
         state.revision,
         state.keys,
         state.bytes,
@@ -112,7 +125,20 @@ pub(super) fn state(state: &State, context: &Context) -> Result<(), Failure> {
         state.history_bytes,
         size(limits.history_bytes_max),
         state.first,
+        if usage.is_full { "yes" } else { "no" },
+        size(*reserve_bytes),
+        if usage.eviction == Eviction::Off { "off" } else { "expiring" },
     ))
+}
+
+/// Converts a TTL for JSON.
+pub(super) fn millis(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+/// Renders a TTL, rounded up to seconds.
+pub(super) fn seconds(ttl: Duration) -> String {
+    Period(Duration::from_secs(millis(ttl).div_ceil(1_000))).to_string()
 }
 
 /// Renders arbitrary bytes on one line, escaping control characters.

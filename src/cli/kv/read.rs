@@ -1,15 +1,21 @@
 //! `zmesh kv get`, `list` and `history`.
 
-use serde_json::json;
-use zmesh::ErrorCode;
-use zmesh::kv::KeyRange;
+use std::io::{self, Write};
+use std::time::Duration;
 
-use super::super::failure::{Exit, Failure};
+use bytes::Bytes;
+use serde_json::json;
+use zmesh::kv::{self, Attributes, Entry, KeyRange, Kind};
+
+use super::super::failure::Failure;
 use super::super::{Connect, Context};
-use super::{KeyCoding, Store, print};
+use super::watch::print_event;
+use super::{KeyCoding, Store, not_found, print};
 
 /// Default maximum number of changes to print.
 const HISTORY_LIMIT: u32 = 1_000;
+/// Maximum time that a stale read waits for a key's TTL.
+const STALE_TTL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `zmesh kv get`.
 #[derive(Debug, clap::Args)]
@@ -79,30 +85,62 @@ pub(in crate::cli) struct HistoryArgs {
 pub(super) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
     let store = Store::connect(&args.connect).await?;
-    let (kv, peer) = (store.kv(), store.client.peer.clone());
-    let (index, found) = if args.stale {
-        let stale = store.read(kv.get_stale(&peer, key)).await;
-        (stale.as_ref().ok().map(|stale| stale.index), stale.map(|stale| stale.entry))
-    } else {
-        let mut get = kv.get(key).at(args.revision.unwrap_or(0));
-        if let Some(revision) = args.at_least {
-            get = get.at_least(revision).on(&peer);
-        }
-        (None, store.read(get).await)
+    let shows_ttl = context.out.is_json() || context.out.is_terminal();
+    let found = match args.stale {
+        true => store.read(read_stale(&store, key, shows_ttl)).await,
+        false => store.read(read(&store, key, args)).await,
     };
     store.close().await;
-    let Some(entry) = found? else {
-        let message = format!("{} has no value", args.key);
-        return Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message));
-    };
-    if !context.out.is_json() {
-        return context.out.bytes(&entry.value);
+    let Found { entry, attributes, index } = found?.ok_or_else(|| not_found(&args.key))?;
+    if context.out.is_json() {
+        let mut line = print::entry(&entry, &attributes);
+        if let Some(index) = index {
+            line["index"] = json!(index);
+        }
+        return context.out.json(&line);
     }
-    let mut line = print::entry(&entry);
-    if let Some(index) = index {
-        line["index"] = json!(index);
+    context.out.bytes(&entry.value)?;
+    if let Some(ttl) = attributes.ttl.filter(|_| shows_ttl) {
+        // The note is optional, so a failure to write it is ignored.
+        let _ignored = writeln!(io::stderr(), "(expires in {})", print::seconds(ttl));
     }
-    context.out.json(&line)
+    Ok(())
+}
+
+/// A string that `zmesh kv get` has read.
+struct Found {
+    entry: Entry,
+    attributes: Attributes,
+    /// The applied index of the replica, after a stale read.
+    index: Option<u64>,
+}
+
+async fn read(store: &Store, key: Bytes, args: &GetArgs) -> Result<Option<Found>, kv::Error> {
+    let mut get = store.kv().get(key).at(args.revision.unwrap_or(0));
+    if let Some(revision) = args.at_least {
+        get = get.at_least(revision).on(&store.client.peer);
+    }
+    let Some((entry, attributes)) = get.with_attributes().await? else { return Ok(None) };
+    match attributes.kind == Kind::String {
+        true => Ok(Some(Found { entry, attributes, index: None })),
+        false => Err(kv::Failure::WrongType { kind: attributes.kind }.into()),
+    }
+}
+
+async fn read_stale(store: &Store, key: Bytes, with_ttl: bool) -> Result<Option<Found>, kv::Error> {
+    let peer = &store.client.peer;
+    let stale = store.kv().get_stale(peer, key.clone()).await?;
+    let Some(entry) = stale.entry else { return Ok(None) };
+    let mut found = Found { entry, attributes: Attributes::default(), index: Some(stale.index) };
+    // The TTL takes a second query. The value is worth printing even if that one fails.
+    let again = store.kv().with_timeout(STALE_TTL_TIMEOUT).get(key).at_least(0).on(peer);
+    if with_ttl
+        && let Ok(Some((entry, attributes))) = again.with_attributes().await
+        && entry == found.entry
+    {
+        found.attributes = attributes;
+    }
+    Ok(Some(found))
 }
 
 /// Runs `zmesh kv list`.
@@ -134,11 +172,12 @@ pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failu
     let mut rows = Vec::new();
     let read = async {
         while left > 0
-            && let Some(page) = store.read(pages.next()).await?
+            && let Some((page, attributes)) = store.read(pages.next_with_attributes()).await?
         {
             let count = u64::try_from(page.entries.len()).unwrap_or(u64::MAX).min(left);
-            let taken = page.entries.into_iter().take(usize::try_from(count).unwrap_or(usize::MAX));
-            rows.extend(taken.map(|entry| print::Row::new(&entry, args.keys_only)));
+            let taken = page.entries.iter().zip(&attributes);
+            let taken = taken.take(usize::try_from(count).unwrap_or(usize::MAX));
+            rows.extend(taken.map(|(entry, it)| print::Row::new(entry, it, args.keys_only)));
             left -= count;
         }
         Ok(())
@@ -146,14 +185,20 @@ pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failu
     let read: Result<(), Failure> = read.await;
     store.close().await;
     read?;
-    context.out.table_or_json(&rows)
+    print::rows(rows, context)
 }
 
 /// Runs `zmesh kv history`.
 pub(super) async fn history(args: &HistoryArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
     let store = Store::connect(&args.connect).await?;
-    let found = store.read(store.kv().history(key, args.after, args.limit)).await;
+    let print = async {
+        for event in store.read(store.kv().history(key, args.after, args.limit)).await?.events {
+            print_event(&store, &event, context).await?;
+        }
+        Ok(())
+    };
+    let printed = print.await;
     store.close().await;
-    found?.events.iter().try_for_each(|event| print::event(event, context))
+    printed
 }

@@ -2,11 +2,12 @@
 
 use serde_json::{Value, json};
 use zmesh::ErrorCode;
-use zmesh::kv::{Entry, Operation, Settled, StepResult, Transaction, script};
+use zmesh::kv::script::Script;
+use zmesh::kv::{KeyRange, Operation, Settled, StepResult};
 
 use super::super::failure::{Exit, Failure};
 use super::super::{Connect, Context};
-use super::{Fenced, Store, print, stdin};
+use super::{Fenced, Store, prefix, print, stdin, typed};
 
 /// Maximum bytes read from standard input.
 const INPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -20,6 +21,8 @@ const EXAMPLE: &str = r#"The transaction is one JSON object; every part is optio
     ],
     "then": [
       {"set": "a", "value": "text", "lease": 12},
+      {"set": "s", "value": "text", "ttl": "30s"},
+      {"expire": "b", "ttl": "1h"}, {"persist": "c"},
       {"clear": "b"}, {"clear_prefix": "tmp/"},
       {"add": "n", "by": -1}, {"get": "c"}
     ],
@@ -41,31 +44,34 @@ pub(in crate::cli) struct Args {
 
 /// Runs `zmesh kv txn`.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let script = script::transaction(&stdin(INPUT_BYTES_MAX)?).map_err(|error| {
+    let mut script = Script::parse(&stdin(INPUT_BYTES_MAX)?).map_err(|error| {
         Failure::new(Exit::Usage, format!("standard input is not a valid transaction: {error}"))
             .next("see `zmesh kv txn --help`")
     })?;
-    let Transaction { conditions, then, otherwise } = script;
-    let (has_else, counters) = (!otherwise.is_empty(), counters(&then, &otherwise));
-    let store = Store::connect(&args.connect).await?;
-    let kv = store.fenced_kv(&args.fenced);
-    let mut txn = kv.txn();
-    // Check the fencing token first, so that nothing else is evaluated for a client that has lost
-    // the lock.
     if let Some(fence) = &args.fenced.fence {
-        txn = txn.fenced_by(fence);
+        script = script.fenced_by(fence);
     }
-    txn = conditions.into_iter().fold(txn, |txn, condition| txn.when(condition));
-    txn = then.into_iter().fold(txn, |txn, step| txn.then(step));
-    txn = otherwise.into_iter().fold(txn, |txn, step| txn.otherwise(step));
-    let settled = store.write(&kv, txn).await;
+    let store = Store::connect(&args.connect).await?;
+    let report = transact(&store, &script, &args.fenced).await;
     store.close().await;
+    context.out.json(&report?)
+}
+
+async fn transact(store: &Store, script: &Script, fenced: &Fenced) -> Result<Value, Failure> {
+    let everything = Operation::ClearRange { range: KeyRange::all() };
+    if script.operations().any(|(_, operation)| *operation == everything)
+        && let Some(loss) = prefix::loss_of_everything(store).await?
+    {
+        tracing::warn!("the transaction has an operation that {loss}");
+    }
+    let kv = store.fenced_kv(fenced);
+    let settled = store.write(&kv, script.txn(&kv)).await;
     let settled = settled.map_err(|failure| match failure.is(ErrorCode::NotANumber) {
-        true => failure.adding(&format!("the failing operation is one of {counters}")),
+        true => failure.adding(&format!("the failing operation is one of {}", counters(script))),
         false => failure,
     })?;
-    if let (Some(unmet), false) = (settled.unmet, has_else) {
-        let number = unmet.condition + 1 - u8::from(args.fenced.fence.is_some());
+    if let (Some(unmet), false) = (settled.unmet, script.has_else()) {
+        let number = unmet.condition + 1 - u8::from(fenced.fence.is_some());
         let message = format!(
             "condition {number} does not hold: the key is at revision {} (0 if it does not \
              exist); nothing was written",
@@ -73,36 +79,35 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         );
         return Err(Failure::coded(Exit::Refused, ErrorCode::CasFailed, message));
     }
-    context.out.json(&report(&settled))
+    Ok(script.condense(report(store, &settled).await))
 }
 
 /// Lists the `add` operations and their keys, for error messages.
-fn counters(then: &[Operation], otherwise: &[Operation]) -> String {
-    let named = |(part, steps): (&'static str, &[Operation])| {
-        let steps = steps.iter().enumerate().filter_map(move |(at, step)| {
-            let Operation::Add { key, .. } = step else { return None };
-            Some(format!("{part}[{at}] ({})", print::text(key)))
-        });
-        steps.collect::<Vec<_>>()
-    };
-    [("then", then), ("else", otherwise)].into_iter().flat_map(named).collect::<Vec<_>>().join(", ")
+fn counters(script: &Script) -> String {
+    let counters = script.operations().filter_map(|(path, operation)| {
+        let Operation::Add { key, .. } = operation else { return None };
+        Some(format!("{path} ({})", print::text(key)))
+    });
+    counters.collect::<Vec<_>>().join(", ")
 }
 
-fn report(settled: &Settled) -> Value {
-    let entry = |entry: &Option<Entry>| entry.as_ref().map(print::entry);
-    let results = settled.results.iter().map(|result| match result {
-        StepResult::Added(number) => json!({ "number": number }),
-        StepResult::Cleared { was_there, .. } => json!({ "cleared": u8::from(*was_there) }),
-        StepResult::ClearedRange { cleared, has_more } => {
-            json!({ "cleared": cleared, "more": has_more })
-        }
-        StepResult::Got(found) => json!({ "entry": entry(found) }),
-        StepResult::Listed(page) => {
-            json!({ "entries": page.entries.iter().map(print::entry).collect::<Vec<_>>() })
-        }
-        StepResult::Set { .. } => json!({ "set": true }),
-    });
-    let results: Vec<_> = results.collect();
+async fn report(store: &Store, settled: &Settled) -> Value {
+    let mut results = Vec::new();
+    for result in &settled.results {
+        results.push(match result {
+            StepResult::Added(number) => json!({ "number": number }),
+            StepResult::Cleared { was_there, .. } => json!({ "cleared": u8::from(*was_there) }),
+            StepResult::ClearedRange { cleared, has_more } => {
+                json!({ "cleared": cleared, "more": has_more })
+            }
+            StepResult::Got(Some(entry)) => {
+                json!({ "entry": typed::json(store, entry, settled.revision).await })
+            }
+            // A script cannot list keys.
+            StepResult::Got(None) | StepResult::Listed(_) => json!({ "entry": null }),
+            StepResult::Set { .. } => json!({ "set": true }),
+        });
+    }
     json!({
         "succeeded": settled.unmet.is_none(), "revision": settled.revision, "results": results,
     })

@@ -1,10 +1,11 @@
 //! `zmesh kv watch`: prints changes to a key or a prefix until interrupted.
 
+use serde_json::json;
 use zmesh::kv::{Error, Event, KeyRange, Revision, Watch};
 
 use super::super::failure::{Exit, Failure};
 use super::super::{Connect, Context, interrupted};
-use super::{KeyCoding, Store, print, read_failed};
+use super::{KeyCoding, Store, print, read_failed, typed};
 
 /// Arguments of `zmesh kv watch`.
 #[derive(Debug, clap::Args)]
@@ -69,10 +70,35 @@ async fn watch(
     while left > 0 {
         let event = next(&mut watch).await;
         let event = event.map_err(|error| read_failed(&error, store.client.timeout()))?;
-        print::event(&event, context)?;
+        print_event(store, &event, context).await?;
         left -= 1;
     }
     Ok(())
+}
+
+/// Prints a change as `REVISION set KEY VALUE`, `REVISION clear KEY`, or one line of JSON.
+pub(super) async fn print_event(
+    store: &Store,
+    event: &Event,
+    context: &Context,
+) -> Result<(), Failure> {
+    let revision = event.revision;
+    if !context.out.is_json() {
+        let key = print::text(&event.key);
+        return context.out.text(&match &event.entry {
+            Some(entry) => format!("{revision} set {key} {}", print::text(&entry.value)),
+            None => format!("{revision} clear {key}"),
+        });
+    }
+    let mut line = match &event.entry {
+        Some(found) => typed::json(store, found, revision).await,
+        None => print::keyed(&event.key, json!({ "revision": revision })),
+    };
+    line["event"] = json!(if event.entry.is_some() { "set" } else { "clear" });
+    if let Some(previous) = &event.previous {
+        line["previous"] = typed::json(store, previous, revision).await;
+    }
+    context.out.json(&line)
 }
 
 /// Returns the next change, retrying for as long as the store is unreachable.

@@ -1,14 +1,17 @@
 //! `zmesh kv set`, `clear` and `add`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde_json::json;
 use zmesh::ErrorCode;
-use zmesh::kv::{Condition, Fence, KeyRange, Operation, StepResult, Written};
+use zmesh::kv::{Condition, Fence, Written};
 use zmesh::replica::{AckLevel, Acks};
 
-use super::super::failure::Failure;
+use super::super::failure::{Exit, Failure};
 use super::super::{Connect, Context};
-use super::{Fenced, KeyCoding, Store, print, value};
+use super::review::Review;
+use super::{Fenced, KeyCoding, Store, parse_ttl, prefix, print, typed, value};
 
 /// Arguments of `zmesh kv set`.
 #[derive(Debug, clap::Args)]
@@ -20,6 +23,9 @@ pub(in crate::cli) struct SetArgs {
     /// Value; `-` reads it from standard input.
     #[arg(allow_negative_numbers = true)]
     value: String,
+    /// Delete the key after this time, such as `30s`. A write without a TTL makes the key permanent.
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    ttl: Option<Duration>,
     /// Attach the key to this lease, so that it is deleted with the lease (see `zmesh kv lease`).
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     lease: Option<u64>,
@@ -27,7 +33,8 @@ pub(in crate::cli) struct SetArgs {
     #[arg(long)]
     previous: bool,
     /// Acknowledgement level: none, leader, quorum, all, or all:N to require at least N in-sync
-    /// replicas [default: quorum]. A condition, --lease or --previous raises it to at least quorum.
+    /// replicas [default: quorum]. A condition, --ttl, --lease or --previous raises it to at least
+    /// quorum.
     #[arg(long, value_name = "LEVEL")]
     acks: Option<Acks>,
     #[command(flatten)]
@@ -39,12 +46,13 @@ pub(in crate::cli) struct SetArgs {
 /// Arguments of `zmesh kv clear`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ClearArgs {
-    /// Key to delete.
+    /// Key to delete, of any type.
     key: String,
     #[command(flatten)]
     coding: KeyCoding,
     /// Delete all keys that have KEY as a prefix, and print how many. Large ranges are deleted in
-    /// several steps, between which other clients may write.
+    /// several steps, between which other clients may write. An empty prefix matches every key, and
+    /// prompts at a terminal.
     #[arg(long, conflicts_with_all = ["if_revision", "if_absent", "if_exists", "if_value"])]
     prefix: bool,
     /// Print the previous entry as JSON.
@@ -55,6 +63,8 @@ pub(in crate::cli) struct ClearArgs {
     /// quorum.
     #[arg(long, value_name = "LEVEL")]
     acks: Option<Acks>,
+    #[command(flatten)]
+    review: Review,
     #[command(flatten)]
     conditions: Conditions,
     #[command(flatten)]
@@ -80,7 +90,7 @@ pub(in crate::cli) struct AddArgs {
 /// Conditions of a write; the exit code is 1 if one does not hold.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Conditions")]
-struct Conditions {
+pub(super) struct Conditions {
     /// Write only if the key was last modified at this revision; 0 if it must not exist.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
@@ -94,11 +104,11 @@ struct Conditions {
     #[arg(long, value_name = "VALUE")]
     if_value: Option<String>,
     #[command(flatten)]
-    fenced: Fenced,
+    pub(super) fenced: Fenced,
 }
 
 impl Conditions {
-    fn on(&self, key: &Bytes) -> Vec<Condition> {
+    pub(super) fn on(&self, key: &Bytes) -> Vec<Condition> {
         let key = || key.clone();
         let revision = self.if_revision.map(|revision| Condition::revision(key(), revision));
         let value = self.if_value.as_ref().map(|value| Condition::value(key(), value.clone()));
@@ -117,6 +127,9 @@ pub(super) async fn set(args: &SetArgs, context: &Context) -> Result<(), Failure
     let kv = store.fenced_kv(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
     let conditions = args.conditions.on(&key);
     let mut set = conditions.into_iter().fold(kv.set(key.clone(), value), |set, it| set.when(it));
+    if let Some(ttl) = args.ttl {
+        set = set.ttl(ttl);
+    }
     if let Some(lease) = args.lease {
         set = set.lease(lease);
     }
@@ -124,22 +137,22 @@ pub(super) async fn set(args: &SetArgs, context: &Context) -> Result<(), Failure
         set = set.with_previous();
     }
     let written = store.write(&kv, set).await;
-    store.close().await;
-    print_written(&key, &written?, args.previous, context)
+    finish(store, &key, written, args.previous, context).await
 }
 
 /// Runs `zmesh kv clear`.
 pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
-    let store = Store::connect(&args.connect).await?;
+    if args.review.dry_run && !args.prefix {
+        return Err(Failure::new(Exit::Usage, "--dry-run needs --prefix; nothing was done")
+            .next("read a single key with `zmesh kv get`"));
+    }
+    let mut store = Store::connect(&args.connect).await?;
     if args.prefix {
-        let cleared = clear_prefix(&store, &key, args).await;
+        let write = (&args.conditions.fenced, args.acks.unwrap_or_default());
+        let cleared = prefix::clear(&mut store, &key, write, &args.review, context).await;
         store.close().await;
-        let (revision, keys) = cleared?;
-        return match context.out.is_json() {
-            true => context.out.json(&json!({ "revision": revision, "cleared": keys })),
-            false => context.out.text(&format!("OK revision {revision}, {keys} keys cleared")),
-        };
+        return cleared;
     }
     let kv = store.fenced_kv(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
     let conditions = args.conditions.on(&key);
@@ -148,33 +161,7 @@ pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Fai
         clear = clear.with_previous();
     }
     let written = store.write(&kv, clear).await;
-    store.close().await;
-    print_written(&key, &written?, args.previous, context)
-}
-
-/// Clears all keys with a prefix, in batches as large as one Raft entry allows.
-async fn clear_prefix(
-    store: &Store,
-    prefix: &Bytes,
-    args: &ClearArgs,
-) -> Result<(u64, u64), Failure> {
-    let mut keys = 0;
-    loop {
-        let kv = store.fenced_kv(&args.conditions.fenced);
-        let range = KeyRange::prefix(prefix.clone());
-        let mut clear = kv.txn().then(Operation::ClearRange { range });
-        if let Some(fence) = &args.conditions.fenced.fence {
-            clear = clear.fenced_by(fence);
-        }
-        let settled = store.write(&kv, clear).await?;
-        let Some(StepResult::ClearedRange { cleared, has_more }) = settled.results.first() else {
-            return Ok((settled.revision, keys));
-        };
-        keys += u64::from(*cleared);
-        if !has_more {
-            return Ok((settled.revision, keys));
-        }
-    }
+    finish(store, &key, written, args.previous, context).await
 }
 
 /// Runs `zmesh kv add`.
@@ -197,14 +184,20 @@ pub(super) async fn add(args: &AddArgs, context: &Context) -> Result<(), Failure
     }
 }
 
-fn print_written(
+/// Disconnects and prints the result of a write.
+async fn finish(
+    store: Store,
     key: &Bytes,
-    written: &Written,
+    written: Result<Written, Failure>,
     with_previous: bool,
     context: &Context,
 ) -> Result<(), Failure> {
-    let Written { revision, index, term, level, previous } = written;
-    let previous = previous.as_ref().map(print::entry);
+    let mut previous = None;
+    if let Ok(Written { previous: Some(entry), revision, .. }) = &written {
+        previous = Some(typed::json(&store, entry, *revision).await);
+    }
+    store.close().await;
+    let Written { revision, index, term, level, .. } = written?;
     if !context.out.is_json() {
         let text = match level {
             AckLevel::None | AckLevel::Leader | AckLevel::LeaderUnsynced => {

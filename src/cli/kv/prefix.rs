@@ -1,0 +1,141 @@
+//! `zmesh kv clear --prefix`.
+//!
+//! A large prefix takes several writes. Whatever could refuse a later one is checked before the
+//! first, and a failure in between reports what is already deleted.
+
+use bytes::Bytes;
+use serde_json::json;
+use zmesh::ErrorCode;
+use zmesh::kv::{KeyRange, Operation, StepResult};
+use zmesh::replica::Acks;
+
+use super::super::Context;
+use super::super::failure::{Exit, Failure};
+use super::review::{Review, preview};
+use super::{Fenced, Store, print};
+
+/// The prefix of the keys that mark a mirror. The mirrored prefix follows it.
+const MARKS: &[u8] = b"_mirror/keys/";
+/// The prefixes of the keys that no mirror protects.
+const SYSTEM: [&[u8]; 3] = [b"_lock/", b"_mirror/", b"_mirror-revision/"];
+
+/// Deletes all keys with a prefix, and prints how many.
+pub(super) async fn clear(
+    store: &mut Store,
+    prefix: &Bytes,
+    (fenced, acks): (&Fenced, Acks),
+    review: &Review,
+    context: &Context,
+) -> Result<(), Failure> {
+    refuse_mirrored(store, prefix).await?;
+    let range = KeyRange::prefix(prefix.clone());
+    if review.dry_run {
+        let keys = store.read(store.kv().count(range)).await?;
+        return preview(&format!("deletes {keys} keys"), json!({ "keys": keys }), context);
+    }
+    if prefix.is_empty()
+        && let Some(loss) = loss_of_everything(store).await?
+    {
+        store.confirm(review, &loss)?;
+    }
+    let (mut keys, mut first) = (0, None);
+    let revision = loop {
+        let kv = store.fenced_kv(fenced).with_acks(acks);
+        let mut clear = kv.txn().then(Operation::ClearRange { range: range.clone() });
+        if let Some(fence) = &fenced.fence {
+            clear = clear.fenced_by(fence);
+        }
+        let settled = store.write(&kv, clear).await.map_err(|failure| match first {
+            Some(first) => incomplete(failure, keys, first),
+            None => failure,
+        })?;
+        let Some(StepResult::ClearedRange { cleared, has_more }) = settled.results.first() else {
+            break settled.revision;
+        };
+        keys += u64::from(*cleared);
+        first = first.or((*cleared > 0).then_some(settled.revision));
+        if !has_more {
+            break settled.revision;
+        }
+    };
+    let line = json!({ "revision": revision, "cleared": keys, "first_revision": first });
+    match context.out.is_json() {
+        true => context.out.json(&line),
+        false => context.out.text(&format!("OK revision {revision}, {keys} keys cleared")),
+    }
+}
+
+/// Describes the deletion of an empty prefix, which is usually an unset shell variable. Returns
+/// `None` for an empty store.
+pub(super) async fn loss_of_everything(store: &Store) -> Result<Option<String>, Failure> {
+    let state = store.read(store.kv().state()).await?;
+    Ok((state.keys > 0).then(|| {
+        format!(
+            "deletes all {} keys of the store, because the prefix is empty (`zmesh dump \
+             --revision {}` reads them while the history lasts)",
+            state.keys, state.revision
+        )
+    }))
+}
+
+/// Fails if a mirror protects a key with the prefix, unless the prefix also covers the mirror's mark.
+async fn refuse_mirrored(store: &Store, prefix: &Bytes) -> Result<(), Failure> {
+    if is_of_system(prefix) {
+        return Ok(());
+    }
+    let mut marks = store.kv().list(KeyRange::prefix(MARKS)).keys_only().pages();
+    while let Some(page) = store.read(marks.next()).await? {
+        for mark in page.entries.iter().filter(|mark| !mark.key.starts_with(prefix)) {
+            let mirrored = mark.key.slice(MARKS.len()..);
+            let Some(shared) = overlap(prefix, &mirrored) else { continue };
+            let list = store.kv().list(KeyRange::prefix(shared.clone())).keys_only();
+            if store.read(list).await?.entries.iter().any(|entry| !is_of_system(&entry.key)) {
+                let message = format!(
+                    "the prefix {:?} is a mirror of another cluster, and only `zmesh mirror` \
+                     changes it; nothing was written",
+                    print::text(&mirrored)
+                );
+                return Err(Failure::coded(Exit::Refused, ErrorCode::Refused, message)
+                    .next("delete its keys in the source cluster; see `zmesh mirror status`"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_of_system(key: &[u8]) -> bool {
+    SYSTEM.iter().any(|prefix| key.starts_with(prefix))
+}
+
+/// Returns the prefix of the keys that have both prefixes, if there can be any.
+fn overlap<'a>(one: &'a Bytes, other: &'a Bytes) -> Option<&'a Bytes> {
+    let (short, long) = if one.len() <= other.len() { (one, other) } else { (other, one) };
+    long.starts_with(short).then_some(long)
+}
+
+/// Reports a failure after earlier steps have deleted keys, the first of them at `revision`.
+fn incomplete(failure: Failure, keys: u64, revision: u64) -> Failure {
+    // The exit code of a timeout would claim that nothing was changed.
+    let is_timeout = failure.exit() == Exit::Unreachable;
+    let failure = if is_timeout { failure.with_status(Exit::Unknown as u8) } else { failure };
+    failure.adding(&format!("earlier steps had already deleted {keys} keys")).next(format!(
+        "repeat the command to delete the rest, or read the deleted keys with `zmesh dump \
+         --revision {}`",
+        revision.saturating_sub(1)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::ExitCode;
+
+    use super::*;
+
+    #[test]
+    fn timeout_after_the_first_step_does_not_claim_that_nothing_changed() {
+        let failure = incomplete(Failure::new(Exit::Unreachable, "timed out"), 4_096, 7);
+        assert_eq!(failure.exit_code(), ExitCode::from(Exit::Unknown));
+        let text = format!("{failure:?}");
+        assert!(text.contains("deleted 4096 keys") && text.contains("--revision 6"), "{text}");
+    }
+}
