@@ -1,14 +1,19 @@
 //! `zmesh status`: shows the status of one node or all nodes.
 
+use std::time::Duration;
+
 use serde::Serialize;
+use zmesh::config::{Period, Size};
 use zmesh::consensus::Role;
-use zmesh::replica::Divergence;
-use zmesh::status::{self, Overview, ReplicaStatus, Running, Status};
+use zmesh::kv::LEASES_MAX;
+use zmesh::replica::{CLOCK_SKEW_MAX, Divergence};
+use zmesh::status::{self, Overview, ReplicaStatus, Running, Status, StoreStatus};
 use zmesh::{NodeId, Unlinked};
 
 use super::client::{self, Client};
 use super::failure::Failure;
 use super::keyring::PROBLEM_LABEL;
+use super::kv::{WHEN_FULL, WHEN_OUT_OF_LEASES};
 use super::output::{Output, Record};
 use super::{Connect, Context, unlinked};
 
@@ -28,9 +33,10 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let own = client.node.id().clone();
     let overviews = fetch(args, &client).await;
     client.close().await;
-    let rows = overviews?.into_iter().map(|Overview { mut status, unlinked, .. }| {
+    let rows = overviews?.into_iter().map(|overview| {
+        let Overview { mut status, unlinked, store, clock_skew_ms, .. } = overview;
         status.peers.retain(|peer| peer.node != own);
-        Row { feature_level: status.agreed_level(), status, unlinked }
+        Row { feature_level: status.agreed_level(), status, unlinked, store, clock_skew_ms }
     });
     print(&rows.collect::<Vec<_>>(), context.out)
 }
@@ -63,7 +69,38 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
         unlinked.iter().map(|unlinked| (&status.node, unlinked))
     };
     unlinked::print(rows.iter().flat_map(missing), out)?;
-    rows.iter().flat_map(|row| remarks(&row.status)).try_for_each(|remark| out.text(&remark))
+    // All members hold the same store, so only the most advanced one reports on it.
+    let stores = rows.iter().filter_map(|row| Some((row.status.running()?.applied, row.store?)));
+    let store = stores.max_by_key(|(applied, _)| *applied);
+    let store = store.iter().flat_map(|(_, store)| capacity_remarks(store));
+    let clocks = rows.iter().filter_map(|row| clock_remark(&row.status.node, row.clock_skew_ms?));
+    let nodes = rows.iter().flat_map(|row| remarks(&row.status));
+    store.chain(clocks).chain(nodes).try_for_each(|remark| out.text(&remark))
+}
+
+/// Returns the limits that the store has reached.
+fn capacity_remarks(store: &StoreStatus) -> Vec<String> {
+    let StoreStatus { bytes, bytes_max, leases, .. } = *store;
+    let full = store
+        .is_full
+        .then(|| format!("the store is full ({bytes} bytes of {}): {WHEN_FULL}", Size(bytes_max)));
+    let out_of_leases = (leases >= LEASES_MAX as u64).then(|| {
+        format!("the store has its limit of {leases} leases, so locks fail: {WHEN_OUT_OF_LEASES}")
+    });
+    full.into_iter().chain(out_of_leases).collect()
+}
+
+/// Returns a warning if a member's wall clock is too far from the cluster's time.
+fn clock_remark(node: &NodeId, skew_ms: i64) -> Option<String> {
+    let skew = Duration::from_millis(skew_ms.unsigned_abs());
+    let direction = if skew_ms < 0 { "behind" } else { "ahead of" };
+    (skew > CLOCK_SKEW_MAX).then(|| {
+        format!(
+            "{node} has clock skew: it is {} {direction} the cluster's time; check its time \
+             synchronization (NTP)",
+            Period(skew)
+        )
+    })
 }
 
 /// Prints a table of the log's Raft groups on these nodes, if they run any.
@@ -177,6 +214,10 @@ struct Row {
     feature_level: u32,
     /// Configured addresses that the node has no link to.
     unlinked: Vec<Unlinked>,
+    /// How full the store is.
+    store: Option<StoreStatus>,
+    /// How far the node's clock is ahead of the cluster's time.
+    clock_skew_ms: Option<i64>,
 }
 
 impl Record for Row {
@@ -285,5 +326,28 @@ const fn role(role: Role) -> &'static str {
         Role::Candidate => "candidate",
         Role::Follower => "follower",
         Role::Leader => "leader",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_skew_beyond_the_limit_is_a_warning_in_both_directions() {
+        let node: NodeId = "n1".parse().unwrap();
+        assert_eq!((clock_remark(&node, 500), clock_remark(&node, -500)), (None, None));
+        assert!(clock_remark(&node, 501).unwrap().contains("501ms ahead of"));
+        assert!(clock_remark(&node, -60_000).unwrap().contains("1m behind"));
+    }
+
+    #[test]
+    fn each_limit_of_the_store_has_its_own_advice() {
+        let mut store = StoreStatus::default();
+        assert!(capacity_remarks(&store).is_empty());
+        store.leases = LEASES_MAX as u64;
+        assert!(capacity_remarks(&store).concat().ends_with(WHEN_OUT_OF_LEASES));
+        (store.leases, store.is_full) = (0, true);
+        assert!(capacity_remarks(&store).concat().ends_with(WHEN_FULL));
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
+use crate::kv::{Eviction, Usage};
 use crate::node::{Direction, Node, RequestError, Unlinked};
 use crate::protocol::system::Labels;
 use crate::replica::{self, FollowerState, Role, Stopped};
@@ -105,6 +106,39 @@ pub struct Overview {
     /// Cumulative latencies since the start: `handler`, and with replicas `commit` and `sync`.
     #[serde(default)]
     pub latencies: BTreeMap<String, Latency>,
+    /// How full the store is, according to the node's replica. `None` if the node has no running
+    /// replica of the store.
+    #[serde(default)]
+    pub store: Option<StoreStatus>,
+    /// How far the node's wall clock is ahead of the cluster's time, in milliseconds; negative if it
+    /// is behind. `None` if that is not known. See [`CLOCK_SKEW_MAX`](replica::CLOCK_SKEW_MAX).
+    #[serde(default)]
+    pub clock_skew_ms: Option<i64>,
+}
+
+/// How much of its capacity the store uses. See [`Usage`].
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StoreStatus {
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of the keys and values, as counted against the limit.
+    pub bytes: u64,
+    /// The limit.
+    pub bytes_max: u64,
+    /// The bytes beyond the limit that only locks, leased keys and queue consumers may use.
+    pub reserve_bytes: u64,
+    /// Whether the store rejects ordinary writes for lack of space, or is about to.
+    pub is_full: bool,
+    /// The eviction policy.
+    pub eviction: Eviction,
+    /// The number of keys that this replica has evicted since it started.
+    pub evicted: u64,
+    /// The number of keys that have an expiry.
+    pub expiring: u64,
+    /// The number of leases.
+    pub leases: u64,
 }
 
 /// The count and total duration of an operation.
@@ -320,6 +354,15 @@ impl Status {
     /// The total of everything that was dropped, refused or lost.
     pub fn drops_total(&self) -> u64 {
         self.drops.values().sum()
+    }
+}
+
+impl From<Usage> for StoreStatus {
+    fn from(usage: Usage) -> Self {
+        let Usage { state, expiring, leases, evicted, reserve_bytes, is_full, eviction, .. } =
+            usage;
+        let (keys, bytes, bytes_max) = (state.keys, state.bytes, state.limits.bytes_max);
+        Self { keys, bytes, bytes_max, reserve_bytes, is_full, eviction, evicted, expiring, leases }
     }
 }
 

@@ -41,7 +41,8 @@ pub(crate) fn serve_default(node: &Node, transport: Kind) -> Result<(), Register
 
 impl Overview {
     pub(super) fn new(node: &Node, status: Status) -> Self {
-        let mut overview = Self { status, unlinked: node.unlinked(), latencies: BTreeMap::new() };
+        let (unlinked, latencies) = (node.unlinked(), BTreeMap::new());
+        let mut overview = Self { status, unlinked, latencies, store: None, clock_skew_ms: None };
         overview.count("handler", &node.handled());
         overview
     }
@@ -154,6 +155,24 @@ mod tests {
     use super::*;
     use crate::node::route::Filter;
     use crate::status::overview;
+
+    /// A node of an earlier release sends neither field, and ignores both.
+    #[tokio::test]
+    async fn overviews_of_all_releases_are_understood() {
+        let node = Node::builder("plain").start().unwrap();
+        let build = Build::of(&node.status(), Kind::default());
+        let mut overview =
+            Overview::new(&node, Status::new(node.status(), None, Vec::new(), build));
+        let old: Overview = serde_json::from_value(serde_json::json!(overview.status)).unwrap();
+        assert_eq!((old.store, old.clock_skew_ms), (None, None));
+
+        (overview.store, overview.clock_skew_ms) =
+            (Some(crate::kv::Usage::default().into()), Some(-7));
+        let answer = encode(&overview).unwrap();
+        assert_eq!(serde_json::from_slice::<Status>(&answer).unwrap().node, overview.status.node);
+        let new: Overview = serde_json::from_slice(&answer).unwrap();
+        assert_eq!((new.store, new.clock_skew_ms), (overview.store, Some(-7)));
+    }
 
     /// `zmesh status` works for any program that runs a node.
     #[tokio::test]

@@ -2,13 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::answer::{ANSWERS_MAX, encode, shutting_down};
-use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status};
+use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status, StoreStatus};
 use crate::id::NodeId;
 use crate::keys;
+use crate::kv::command::extension::NewQuery;
+use crate::kv::{SERVICE, Usage};
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
+
+/// Maximum time that a status request waits for the store's usage.
+const USAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Registers a `_mesh.status` handler on `node`. The handler holds only weak references, so it
 /// keeps neither the node nor the replicas running.
@@ -40,7 +46,8 @@ pub fn serve(
 }
 
 impl Overview {
-    /// Collects [`Status::of`], the unlinked addresses and the latencies.
+    /// Collects [`Status::of`], the unlinked addresses, the latencies, the store's usage and the clock
+    /// skew.
     #[doc(hidden)]
     pub async fn of(
         node: &Node,
@@ -53,8 +60,22 @@ impl Overview {
             overview.count("commit", &commits);
             overview.count("sync", &syncs);
         }
+        // A program may pass the replica of its own state machine, which knows no query of the store.
+        let has_store = overview.status.labels.contains_key(&format!("_{SERVICE}.raft"));
+        if let Some(replica) = replica.filter(|_| has_store && overview.status.running().is_some())
+        {
+            overview.store = usage(replica).await;
+            overview.clock_skew_ms = replica.clock_skew_ms();
+        }
         overview
     }
+}
+
+/// Reads the usage locally, so that it is also known without a quorum.
+async fn usage(store: &replica::Replica) -> Option<StoreStatus> {
+    let read = store.read_stale(NewQuery::Usage.encode().ok()?);
+    let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
+    Usage::decode(&applied.response).ok().map(StoreStatus::from)
 }
 
 impl Status {
