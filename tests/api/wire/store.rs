@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::kv::{
-    Command, Comparison, Condition, Entry, Event, EventQuery, Events, Failure, Field,
-    InvalidCommand, KeyRange, Lease, Limits, Operation, Page, Position, Query, Response, Selection,
-    Settled, State, StepResult, Transaction, Unmet,
+    Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction, Failure, Field,
+    InvalidCommand, KeyRange, Kind, Lease, Limits, Operation, Page, Position, Query, Response,
+    Selection, Settled, State, StepResult, Transaction, Unmet, Usage,
 };
+use zmesh_node::kv::command::edit::{Edit, Expiry, Shape, Step};
+use zmesh_node::kv::command::extension::{NewCommand, NewQuery, Pinned};
+use zmesh_node::kv::command::{Annotated, Annotation, LogTime};
 
 use super::{hex, table};
 
@@ -20,6 +23,8 @@ fn tables_of_the_store_have_the_bytes_of_the_code() {
         check_examples(title, &expected);
     }
     check_examples("Answers of the store", &kv_answers());
+    check_examples("Edits of the store", &kv_edits());
+    check_examples("Logical queries of the store", &kv_logical());
     let rows = table("Failures of the store");
     let failures = kv_failures();
     assert_eq!(rows.len(), failures.len());
@@ -159,7 +164,53 @@ fn kv_answers() -> Vec<Bytes> {
     answers.iter().map(Response::encode).collect()
 }
 
-fn kv_failures() -> [Failure; 8] {
+fn kv_edits() -> Vec<Bytes> {
+    let [key, part, value] = ["k", "p", "v"].map(Bytes::from);
+    let then = |step| NewCommand::Edit(Edit { then: vec![step], ..Edit::default() });
+    let expire = |expiry| then(Step::Expire { key: key.clone(), expiry });
+    let shape = Shape { kind: Kind::Hash, length: 1, head: 0 };
+    let elements = vec![(part.clone(), Some(value.clone()))];
+    let commands = [
+        NewCommand::Edit(Edit::default()),
+        then(Step::Operation(Operation::get(key.clone()))),
+        expire(Expiry::After(Duration::from_secs(1))),
+        expire(Expiry::At(1_000)),
+        expire(Expiry::Never),
+        then(Step::Stage { id: 7, is_first: true, elements: vec![(part, value)] }),
+        then(Step::Discard { id: 7 }),
+        then(Step::Publish { key: key.clone(), shape, id: 7 }),
+        then(Step::Patch { key: key.clone(), shape, elements, trims: Vec::new() }),
+        NewCommand::Pin { id: 7 },
+        NewCommand::Unpin { id: 7 },
+        NewCommand::Eviction(Eviction::Expiring),
+    ];
+    commands.iter().map(|command| command.encode().unwrap()).collect()
+}
+
+fn kv_logical() -> Vec<Bytes> {
+    let [key, value] = ["k", "v"].map(Bytes::from);
+    let query = Query::Entry { key: key.clone(), revision: 0 }.encode().unwrap();
+    let (range, from) = (KeyRange::all(), Position { revision: 7, ordinal: 1 });
+    let events = EventQuery { range, from, limit: 10, bytes_max: 256, wants_previous: true };
+    let time = LogTime { now: 1_000, ahead: 0 };
+    let entry = Entry { key, value, revision: 7, created: 6, version: 2, lease: None };
+    let annotation = Annotation { position: 0, kind: Kind::String, expiry: Some(3_000), length: 0 };
+    let response = Response::Entry { revision: 7, entry };
+    let mut usage = Usage::default();
+    (usage.expiring, usage.leases, usage.evicted, usage.reserve_bytes) = (1, 2, 3, 4);
+    (usage.time, usage.is_full) = (time, true);
+    usage.state.limits = Limits { bytes_max: 7, history_changes_max: 8, history_bytes_max: 9 };
+    vec![
+        Annotated::query(0, &query),
+        NewQuery::RowEvents(events).encode().unwrap(),
+        NewQuery::Usage.encode().unwrap(),
+        Annotated { time, annotations: vec![annotation], response }.encode(),
+        Pinned { revision: 7, time }.encode(),
+        usage.encode(),
+    ]
+}
+
+fn kv_failures() -> [Failure; 11] {
     [
         Failure::Behind { revision: 1 },
         Failure::Compacted { first: 1 },
@@ -169,5 +220,8 @@ fn kv_failures() -> [Failure; 8] {
         Failure::NotNumber,
         Failure::Quota { bytes_max: 1 },
         Failure::ResultsTooLarge,
+        Failure::NoCollection { step: 1 },
+        Failure::Outdated,
+        Failure::WrongType { kind: Kind::Hash },
     ]
 }
