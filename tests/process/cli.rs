@@ -12,6 +12,7 @@ use serde_json::Value;
 use zmesh::config::Settings;
 
 mod bench;
+mod destructive;
 mod directories;
 mod documents;
 mod expiry;
@@ -26,6 +27,8 @@ mod store;
 mod tcp;
 #[cfg(target_os = "linux")]
 mod terminal;
+#[cfg(all(feature = "http", feature = "tcp"))]
+mod values;
 
 /// Time limit for a command, far above what any needs even on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
