@@ -140,7 +140,9 @@ fn loss(usage: &Usage, limits: Limits, eviction: Eviction) -> Option<String> {
         let over = format!("the store holds {bytes} bytes, over {}", Size(limits.bytes_max));
         losses.push(match eviction == Eviction::Off || usage.expiring == 0 {
             true => format!("rejects writes until keys are deleted: {over}"),
-            false => format!("evicts up to {} keys that have a TTL: {over}", usage.expiring),
+            false => {
+                format!("lets writes evict the {} keys that have a TTL: {over}", usage.expiring)
+            }
         });
     }
     if history_changes > limits.history_changes_max || history_bytes > limits.history_bytes_max {
@@ -209,7 +211,7 @@ mod tests {
 
         let small = Limits { bytes_max: 699, ..limits };
         assert!(loss(&usage, small, Eviction::Off).unwrap().starts_with("rejects writes"));
-        assert!(loss(&usage, small, Eviction::Expiring).unwrap().starts_with("evicts up to 3 "));
+        assert!(loss(&usage, small, Eviction::Expiring).unwrap().contains("evict the 3 keys"));
         let short = Limits { history_changes_max: 4, ..limits };
         assert!(loss(&usage, short, Eviction::Off).unwrap().contains("has 5 changes"));
 

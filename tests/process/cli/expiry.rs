@@ -108,7 +108,7 @@ fn full_store_is_reported_and_eviction_is_a_setting() {
     assert!(!served.run(&["status"]).stdout.contains("full"));
     let lower = ["kv", "limits", "--bytes-max", "1KiB"];
     let preview = served.run(&[&lower[..], &["--eviction", "expiring", "--dry-run"]].concat());
-    assert!(preview.stdout.contains("evicts up to 1 keys"), "{preview:?}");
+    assert!(preview.stdout.contains("evict the 1 keys"), "{preview:?}");
     let lowered = served.run(&lower);
     assert!(lowered.stderr.contains("rejects writes"), "{lowered:?}");
     assert!(lowered.stdout.contains("full     yes") && lowered.stdout.contains("eviction off"));
