@@ -17,7 +17,10 @@ const FILLERS: usize = 16;
 pub(super) async fn run(scale: Scale) {
     let keys = scale.keys[1];
     println!("\n{keys} keys expire together; latency of other sets, before and meanwhile");
-    println!("{:<10}{:>14}{:>14}{:>8}{:>14}", "in flight", "p99 us before", "meanwhile", "ratio", "deleted in s");
+    println!(
+        "{:<10}{:>14}{:>14}{:>8}{:>14}",
+        "in flight", "p99 us before", "meanwhile", "ratio", "deleted in s"
+    );
     for clients in [1, 64] {
         let cluster = Processes::start(3).await;
         let node = cluster.client("client", 0).await;
@@ -47,7 +50,8 @@ async fn fill(kv: &Kv, keys: u64, expiry: Expiry) -> Duration {
     for first in (0..keys / FILL).map(|batch| batch * FILL) {
         let txn = (first..first + FILL).fold(kv.txn(), |txn, number| {
             let key = format!("session:{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-            txn.then(Operation::set(key.clone(), "value")).then_step(Step::Expire { key: key.into(), expiry })
+            txn.then(Operation::set(key.clone(), "value"))
+                .then_step(Step::Expire { key: key.into(), expiry })
         });
         if work.len() == FILLERS {
             work.join_next().await.unwrap().unwrap().unwrap();

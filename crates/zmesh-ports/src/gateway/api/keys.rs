@@ -22,7 +22,7 @@ use crate::gateway::ttl_leases::revoke_if_empty;
 use crate::gateway::watchers::Keys;
 use crate::kv::script;
 use crate::kv::{
-    Clear, Error, Failure, KeyRange, Kind, Kv, Revision, Set, Settled, StepResult, Txn, Written,
+    Clear, Error, Failure, KeyRange, Kind, Kv, Revision, Set, Settled, StepResult, Written,
 };
 use crate::protocol::json::Coding;
 
@@ -182,11 +182,11 @@ fn written(kv: &Kv, Written { revision, .. }: &Written) -> Response<Body> {
 
 /// Runs a transaction.
 pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
-    let transaction = script::transaction(&request.body)
+    let script = script::Script::parse(&request.body)
         .map_err(|error| Problem::invalid(format!("invalid transaction: {error}")))?;
-    let has_else = !transaction.otherwise.is_empty();
+    let has_else = script.has_else();
     let kv = idempotency::store(mesh, request)?;
-    let settled = Txn::from((&kv, transaction)).await?;
+    let settled = script.txn(&kv).await?;
     if let (Some(unmet), false) = (settled.unmet, has_else) {
         let message = format!(
             "condition {} does not hold: the key is at revision {} (0 means absent)",
@@ -195,7 +195,7 @@ pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Respon
         );
         return Err(Problem::new(ErrorCode::CasFailed, Effect::None, message));
     }
-    Ok(response::json(StatusCode::OK, &report(&settled)))
+    Ok(response::json(StatusCode::OK, &script.condense(report(&settled))))
 }
 
 fn report(settled: &Settled) -> Value {
