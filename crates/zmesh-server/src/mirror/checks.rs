@@ -42,6 +42,13 @@ impl Clusters {
     }
 }
 
+/// Makes every check that must pass before a mirror begins, or begins again from another source.
+pub(super) async fn check_start(mirror: &Mirror, clusters: &Clusters) -> Result<(), MirrorError> {
+    clusters.check_distinct(mirror)?;
+    clusters.check_direction(mirror).await?;
+    check_overlap(mirror).await
+}
+
 /// Fails if another mirror in the target covers some of the same keys.
 pub(super) async fn check_overlap(mirror: &Mirror) -> Result<(), MirrorError> {
     let mut others = status(&mirror.target).await?.into_iter().map(|other| other.what);

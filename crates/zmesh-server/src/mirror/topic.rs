@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 
 use super::checkpoint::{self, Checkpoint};
-use super::checks::{Clusters, first_contact};
+use super::checks::{Clusters, check_start, first_contact};
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, is_source_replaced, target};
 use crate::kv::{self, Kv};
 use crate::log::{Bookmark, Error, Log, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
@@ -90,7 +90,7 @@ async fn resume(
         Err(error) => return Err(error.into()),
     }
     if target::mark(source).load().await?.is_some() {
-        clusters.check_direction(mirror).await?;
+        check_start(mirror, clusters).await?;
     }
     let records = view.next - view.first;
     tracing::warn!(what = %mirror.what, records, "deleting the target's topic to replace it");
