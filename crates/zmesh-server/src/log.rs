@@ -3,6 +3,7 @@
 mod compaction;
 #[expect(hidden_glob_reexports, reason = "it extends the module of `zmesh-node`")]
 mod consumers;
+pub(crate) mod control;
 pub(crate) mod copy;
 mod index;
 mod machine;

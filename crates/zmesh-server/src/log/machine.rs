@@ -22,6 +22,7 @@ use super::command::query::{Query, Read};
 use super::command::refusal::Refusal;
 use super::command::{Append, Command, Expected, TOPIC_ID_LEVEL};
 use super::consumers::{AlarmChange, GroupAlarm, GroupCommand, GroupQuery, GroupResponse, Groups};
+use super::control::{self, Control};
 use super::copy::{self, Copy};
 use super::index::ages::Ages;
 use super::index::extent::Extent;
@@ -34,6 +35,7 @@ use part::Part;
 use rewrite::Relocation;
 use topic::{Location, Topic};
 
+mod mirrors;
 pub(crate) mod part;
 pub(crate) mod rewrite;
 mod rounds;
@@ -118,12 +120,8 @@ impl LogMachine {
     }
 
     fn change(&mut self, index: u64, command: Command, effects: &mut Effects) -> Changed {
+        self.check_mirror(&command, effects.level())?;
         match command {
-            Command::Append(Append { topic, .. })
-                if effects.level() >= copy::LEVEL && self.is_mirror(&topic) =>
-            {
-                Err(Refusal::Mirror)
-            }
             Command::Append(append) => self.append(index, append, effects.level()),
             Command::Carry(parts) => Ok(self.carry(index, &parts)),
             Command::ClearCursor { topic, cursor } => self.clear_cursor(&topic, &cursor),
@@ -153,7 +151,7 @@ impl LogMachine {
     fn append(&mut self, index: u64, append: Append, level: u32) -> Changed {
         let Append { topic: name, expected, must_exist, timestamp, count, records } = append;
         let (options, next) = match self.topics.get(&name) {
-            Some(topic) => (topic.options, topic.next),
+            Some(topic) => (topic.options, topic.end()),
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),
         };
@@ -191,34 +189,6 @@ impl LogMachine {
     fn place(&self, index: u64) -> Location {
         let stamp = self.clock.saturating_add(self.step().unwrap_or(STEP_MAX));
         Location { index, position: self.extent.position(), stamp }
-    }
-
-    fn is_mirror(&self, name: &Bytes) -> bool {
-        self.topics.get(name).is_some_and(|topic| topic.is_mirror())
-    }
-
-    /// Appends records from another cluster, preserving their offsets.
-    fn copy(&mut self, index: u64, copy: &Copy) -> Changed {
-        let Copy { topic: name, id: was, next, batches } = copy;
-        let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
-        if topic.id != *was {
-            return Err(Refusal::TopicRemade { was: *was, is: topic.id });
-        }
-        if !topic.is_mirror() {
-            return Err(Refusal::CursorMissing);
-        }
-        if topic.next != *next {
-            return Err(Refusal::OffsetMismatch { current: topic.next });
-        }
-        for batch in batches {
-            record::walk(&batch.records, batch.count, copy::LEVEL, |_| {})?;
-        }
-        let place = self.place(index);
-        let next = self.with(name, |topic| {
-            topic.copy(place, batches);
-            topic.next
-        })?;
-        Ok(Answer::Appended { id: *was, first: copy.next, next })
     }
 
     /// Adds a topic whose options the caller has validated.
@@ -317,6 +287,9 @@ impl LogMachine {
         let (mut alarms, before) = (Vec::new(), topic.groups.len());
         let response = topic.groups.apply(index, topic.bounds(), &command, &mut alarms);
         self.consumer_groups = self.consumer_groups - before + topic.groups.len();
+        if makes_local(&command) && !matches!(response, GroupResponse::Refused(_)) {
+            topic.copied.groups.remove(command.group());
+        }
         if is_new && matches!(response, GroupResponse::Refused(_)) {
             self.topics.remove(name);
         }
@@ -355,14 +328,16 @@ impl LogMachine {
             }
             self.cursors += 1;
         }
-        Arc::make_mut(topic).cursors.insert(Bytes::copy_from_slice(cursor), offset);
+        let topic = Arc::make_mut(topic);
+        topic.cursors.insert(Bytes::copy_from_slice(cursor), offset);
+        topic.copied.cursors.remove(cursor);
         Ok(Answer::Done)
     }
 
     fn clear_cursor(&mut self, name: &Bytes, cursor: &Bytes) -> Changed {
         let topic = self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?;
         if topic.cursors.contains_key(cursor) {
-            Arc::make_mut(topic).cursors.remove(cursor);
+            Arc::make_mut(topic).clear_cursor(cursor);
             self.cursors -= 1;
         }
         Ok(Answer::Done)
@@ -496,7 +471,7 @@ impl LogMachine {
             Query::Dirty { after } => Ok(Answer::Dirty(self.dirty(&after))),
             Query::Find { topic: name, timestamp } => {
                 let topic = self.topics.get(&name).ok_or(Refusal::TopicUnknown)?;
-                Ok(Answer::Offset(scan::find(&name, topic, timestamp, past)?))
+                Ok(Answer::Offset(scan::find(topic, timestamp, past)?))
             }
             Query::Group { topic, query } => {
                 let topic = self.topics.get(&topic).ok_or(Refusal::TopicUnknown)?;
@@ -565,9 +540,11 @@ impl Machine for LogMachine {
             level @ TOPIC_ID_LEVEL.. => Command::decode_with_id(command, level),
         };
         let copy = Copy::peek(command).filter(|_| effects.level() >= copy::LEVEL);
-        let changed = match copy {
-            Some(copy) => self.copy(index, &copy),
-            None => decoded.map_err(Refusal::from).and_then(|(command, id)| {
+        let control = Control::peek(command).filter(|_| effects.level() >= control::LEVEL);
+        let changed = match (copy, control) {
+            (Some(copy), _) => self.copy(index, &copy),
+            (None, Some(control)) => self.control(index, control, effects),
+            (None, None) => decoded.map_err(Refusal::from).and_then(|(command, id)| {
                 self.check_id(&command, id)?;
                 self.change(index, command, effects)
             }),
@@ -629,6 +606,12 @@ impl Machine for LogMachine {
         *self = snapshot::read(input)?;
         Ok(())
     }
+}
+
+/// Whether a consumer group stops following a mirror's source once it has accepted this command.
+fn makes_local(command: &GroupCommand) -> bool {
+    use GroupCommand::{Delete, Drop, Join, Requeue, Settle};
+    matches!(command, Delete { .. } | Drop { .. } | Join { .. } | Requeue { .. } | Settle { .. })
 }
 
 /// Wraps a consumer group timer in a log command.

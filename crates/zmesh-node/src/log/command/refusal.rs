@@ -54,8 +54,8 @@ pub enum Refusal {
     /// The topic is compacted by key, and a record has no key.
     #[error("records in a compacted topic must have a key")]
     KeyMissing,
-    /// The topic mirrors another cluster and accepts no other records.
-    #[error("the topic is a mirror of another cluster, and only `zmesh mirror` appends to it")]
+    /// The topic mirrors another cluster, so other clients cannot add or remove records.
+    #[error("the topic is a mirror of another cluster, and read-only until `zmesh mirror promote`")]
     Mirror,
     /// A name is invalid.
     #[error("a name must be 1 to 255 ASCII letters, digits, dots, underscores or hyphens")]

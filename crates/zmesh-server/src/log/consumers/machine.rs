@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::log::control::GroupPosition;
 use crate::replica::InvalidSnapshot;
 
-use super::group::{GroupMap, State};
+use super::group::{GroupMap, State, Tried};
 use super::{
     BATCH_MAX, Bounds, GROUPS_MAX, GroupCommand, GroupOptions, GroupQuery, GroupResponse, Outcome,
     Refusal, Start, WheelKind, snapshot,
@@ -109,6 +110,36 @@ impl Groups {
     /// Whether a consumer group with this name exists.
     pub fn contains(&self, name: &str) -> bool {
         self.groups.contains_key(name)
+    }
+
+    /// Whether a consumer group exists, has no consumers, and has never delivered a record.
+    pub(in crate::log) fn is_unused(&self, name: &str) -> bool {
+        self.groups.get(name).is_some_and(|group| group.deliveries == 0 && group.members.is_empty())
+    }
+
+    /// Creates or replaces a consumer group without consumers, and so without timers, at a position
+    /// from another cluster. Returns false if the topic has too many.
+    pub(in crate::log) fn place(&mut self, index: u64, bounds: Bounds, at: &GroupPosition) -> bool {
+        if self.groups.len() >= GROUPS_MAX && !self.contains(&at.name) {
+            return false;
+        }
+        let GroupPosition { name, options, floor, dead } = at;
+        let mut group = State::new(index, *options, Start::Offset(*floor).resolve(bounds));
+        // The records from the start position on are delivered again, dead letters included.
+        let done = bounds.first..group.next;
+        let limit = options.dead_max as usize + options.pending_max as usize;
+        for letter in dead.iter().filter(|letter| done.contains(&letter.offset)).take(limit) {
+            group.deliveries = 1;
+            let tries = letter.tries.min(options.tries_max);
+            group.dead.insert(letter.offset, Tried { tries, delivery: 1 });
+        }
+        self.groups.insert(name.clone(), Arc::new(group));
+        true
+    }
+
+    /// Deletes a consumer group that was [placed](Self::place) and not used since.
+    pub(in crate::log) fn forget(&mut self, name: &str) {
+        self.groups.remove(name);
     }
 
     /// Drops the state of records below `first`. Correctness does not depend on this call, because

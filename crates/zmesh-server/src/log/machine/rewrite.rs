@@ -39,23 +39,23 @@ pub(crate) struct Relocation<'a> {
 
 impl<'a> Relocation<'a> {
     pub(crate) fn new(past: &'a dyn AppliedLog) -> Self {
-        Self { out: BytesMut::new(), parts: 0, scan: Scan::new(&[], past), is_full: false }
+        Self { out: BytesMut::new(), parts: 0, scan: Scan::new(past), is_full: false }
     }
 
     /// Adds the next points of a topic's sweep until the command is full. Add topics in log order,
     /// so that the log is read only once.
-    pub(crate) fn add(&mut self, name: &'a Bytes, topic: &Topic) -> Result<(), Refusal> {
+    pub(crate) fn add(&mut self, name: &Bytes, topic: &Topic) -> Result<(), Refusal> {
         self.add_until(name, topic, u64::MAX)
     }
 
     /// Like [`add`](Self::add), but excludes points that end after the offset `until`.
     pub(crate) fn add_until(
         &mut self,
-        name: &'a Bytes,
+        name: &Bytes,
         topic: &Topic,
         until: u64,
     ) -> Result<(), Refusal> {
-        self.scan.follow(name);
+        self.scan.follow();
         for position in topic.points.swept()..topic.points.len() {
             let Some(point) = topic.points.at(position) else { break };
             if topic.end_of(position) > until {

@@ -1,7 +1,8 @@
 //! Reads a topic's records from the Raft log.
 //!
 //! Pure, except that the [`AppliedLog`] may read from disk. Points that are adjacent in the log are
-//! read together.
+//! read together. A topic may have been renamed, so the name that its appends have in the log is
+//! taken from the first entry of each point.
 
 use std::collections::VecDeque;
 
@@ -29,8 +30,6 @@ pub(crate) const PAGE_BYTES_MAX: u32 = 4 * 1024 * 1024;
 
 /// A buffered reader over the Raft log.
 pub(crate) struct Scan<'a> {
-    /// The name of the topic.
-    name: &'a [u8],
     past: &'a dyn AppliedLog,
     commands: VecDeque<(u64, Bytes)>,
     /// The log index and unread remainder of the last relocation, compaction or mirror command that
@@ -68,7 +67,7 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
     let bytes_max = read.bytes_max.min(PAGE_BYTES_MAX) as usize;
     let end = read.from.saturating_add(u64::from(read.records_max));
     let (mut bytes, mut is_full) = (0, false);
-    let mut scan = Scan::new(&read.topic, past);
+    let mut scan = Scan::new(past);
     // The last point that begins at or before the offset.
     let begin = topic.points.partition(|point| point.offset <= read.from).saturating_sub(1);
     for point in begin..topic.points.len() {
@@ -101,19 +100,14 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
 /// # Errors
 ///
 /// [`Refusal`]: this replica cannot read the log.
-pub(crate) fn find(
-    name: &[u8],
-    topic: &Topic,
-    timestamp: u64,
-    past: &dyn AppliedLog,
-) -> Result<u64, Refusal> {
+pub(crate) fn find(topic: &Topic, timestamp: u64, past: &dyn AppliedLog) -> Result<u64, Refusal> {
     let later = topic.points.partition(|point| point.timestamp < timestamp);
     let Some(point) = later.checked_sub(1) else { return Ok(topic.first) };
     let Some(mut latest) = topic.points.at(point).map(|point| point.timestamp) else {
         return Ok(topic.next);
     };
     let mut found = None;
-    let ended = Scan::new(name, past).point(topic, point, |batch| {
+    let ended = Scan::new(past).point(topic, point, |batch| {
         latest = latest.max(batch.timestamp);
         if found.is_none() && latest >= timestamp {
             found = Some(batch.base);
@@ -139,17 +133,47 @@ fn compacted((point, end): (&Point, u64), left: &mut Bytes) -> Option<Vec<Batch>
     match_point(&batches, point, end).then_some(batches)
 }
 
+/// Passes the batches of `point`, which ends at offset `end`, to `visit` if the command `moved`
+/// contains them. Consumes `moved` up to and including that point. Returns `end` if the point
+/// was found, and its start offset otherwise. Parts that were rejected when the command was
+/// applied are skipped here too.
+fn visit_moved(
+    topic: &Topic,
+    (point, end): (&Point, u64),
+    moved: &mut Moved,
+    visit: &mut impl FnMut(Batch),
+) -> u64 {
+    let batches = match moved {
+        Moved::Carried(parts) => carried(topic, (point, end), parts),
+        Moved::Compacted(step) if step.id == topic.id => compacted((point, end), &mut step.batches),
+        Moved::Copied(copy) if copy.id == topic.id => {
+            let batches = std::mem::take(&mut copy.batches);
+            match_point(&batches, point, end).then_some(batches)
+        }
+        Moved::Compacted(_) | Moved::Copied(_) => None,
+    };
+    let Some(batches) = batches else { return point.offset };
+    batches.into_iter().for_each(visit);
+    end
+}
+
+/// Finds a point's batches among the parts of a relocation.
+fn carried(topic: &Topic, (point, end): (&Point, u64), parts: &mut Bytes) -> Option<Vec<Batch>> {
+    let is_of = |part: &Part| part.id == topic.id;
+    std::iter::from_fn(|| Part::take(parts))
+        .find_map(|part| if is_of(&part) { part.batches_of(point, end) } else { None })
+}
+
 impl<'a> Scan<'a> {
     /// Switches to another topic, keeping the buffered commands.
-    pub(crate) fn follow(&mut self, name: &'a [u8]) {
-        self.name = name;
+    pub(crate) fn follow(&mut self) {
         // Discard the partly read command: it may hold points of the new topic before the position
         // already reached.
         self.moved = None;
     }
 
-    pub(crate) fn new(name: &'a [u8], past: &'a dyn AppliedLog) -> Self {
-        Self { name, past, commands: VecDeque::new(), moved: None, begin: 0, next: 0, fetches: 0 }
+    pub(crate) fn new(past: &'a dyn AppliedLog) -> Self {
+        Self { past, commands: VecDeque::new(), moved: None, begin: 0, next: 0, fetches: 0 }
     }
 
     /// Passes each batch of a point to `visit`, in order.
@@ -163,9 +187,10 @@ impl<'a> Scan<'a> {
         let Some(place) = topic.points.at(point) else { return Err(damaged) };
         let (last, mut base) = (place.last(), place.offset);
         let end = topic.end_of(point);
+        let (mut name, mut bytes) = (None, 0);
         let mut moved = self.moved.take().filter(|(at, _)| *at == place.index);
         if let Some((_, moved)) = &mut moved {
-            base = self.visit_moved(topic, (place, end), moved, &mut visit);
+            base = visit_moved(topic, (place, end), moved, &mut visit);
         } else {
             self.seek(place.index);
         }
@@ -175,18 +200,22 @@ impl<'a> Scan<'a> {
             {
                 let Some((index, command)) = self.commands.pop_front() else { break };
                 self.begin = index + 1;
-                if let Some(mut append) = Append::peek(&command).filter(|of| of.topic == self.name)
-                {
+                let append = Append::peek(&command);
+                if index == place.index {
+                    name = append.as_ref().map(|first| first.topic.clone());
+                }
+                if let Some(mut append) = append.filter(|of| Some(&of.topic) == name.as_ref()) {
                     // Strip the trailing topic id, if any. The append was applied, so its records
                     // are valid and can be parsed at the feature level that supports headers.
                     append.take_id(HEADERS_LEVEL);
                     let Append { timestamp, count, records, .. } = append;
+                    bytes += records.len();
                     visit(Batch { base, timestamp, count, records });
                     base = base.saturating_add(u64::from(count));
                 } else if index == place.index
                     && let Some(mut found) = Moved::peek(&command)
                 {
-                    base = self.visit_moved(topic, (place, end), &mut found, &mut visit);
+                    base = visit_moved(topic, (place, end), &mut found, &mut visit);
                     moved = Some((index, found));
                 }
             }
@@ -196,47 +225,13 @@ impl<'a> Scan<'a> {
             self.fetch()?;
         }
         self.moved = moved;
-        // If the log differs from what was applied, fail rather than assign wrong offsets.
-        if base == end { Ok(()) } else { Err(damaged) }
-    }
-
-    /// Passes the batches of `point`, which ends at offset `end`, to `visit` if the command `moved`
-    /// contains them. Consumes `moved` up to and including that point. Returns `end` if the point
-    /// was found, and its start offset otherwise. Parts that were rejected when the command was
-    /// applied are skipped here too.
-    fn visit_moved(
-        &self,
-        topic: &Topic,
-        (point, end): (&Point, u64),
-        moved: &mut Moved,
-        visit: &mut impl FnMut(Batch),
-    ) -> u64 {
-        let batches = match moved {
-            Moved::Carried(parts) => self.carried(topic, (point, end), parts),
-            Moved::Compacted(step) if step.id == topic.id && step.topic == self.name => {
-                compacted((point, end), &mut step.batches)
-            }
-            Moved::Copied(copy) if copy.id == topic.id && copy.topic == self.name => {
-                let batches = std::mem::take(&mut copy.batches);
-                match_point(&batches, point, end).then_some(batches)
-            }
-            Moved::Compacted(_) | Moved::Copied(_) => None,
-        };
-        let Some(batches) = batches else { return point.offset };
-        batches.into_iter().for_each(visit);
-        end
-    }
-
-    /// Finds a point's batches among the parts of a relocation.
-    fn carried(
-        &self,
-        topic: &Topic,
-        (point, end): (&Point, u64),
-        parts: &mut Bytes,
-    ) -> Option<Vec<Batch>> {
-        let is_of = |part: &Part| part.id == topic.id && part.topic == self.name;
-        std::iter::from_fn(|| Part::take(parts))
-            .find_map(|part| if is_of(&part) { part.batches_of(point, end) } else { None })
+        // If the log differs from what was applied, fail rather than assign wrong offsets. Appends
+        // end early only before offsets that a mirror has skipped.
+        if base == end || (base < end && topic.cleaned > 0 && bytes == place.bytes as usize) {
+            Ok(())
+        } else {
+            Err(damaged)
+        }
     }
 
     /// Like [`Self::point`], but returns false if the read limit was reached before the end of the

@@ -499,6 +499,7 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
 
 mod compacted;
 mod consumers;
+mod controlled;
 mod copied;
 mod model;
 mod recreated;

@@ -7,7 +7,7 @@
 
 mod retention;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -33,8 +33,11 @@ pub(crate) struct Topic {
     pub(crate) options: TopicOptions,
     /// The oldest retained offset.
     pub(crate) first: u64,
-    /// The offset of the next record.
+    /// The offset after the last record.
     pub(crate) next: u64,
+    /// The offset of the next record, if a mirror has skipped the offsets from `next` up to it. A
+    /// topic without records skips by moving `first` and `next` instead.
+    pub(crate) skip: Option<u64>,
     /// Total record bytes of all points.
     pub(crate) bytes: u64,
     /// The highest record timestamp so far.
@@ -51,6 +54,14 @@ pub(crate) struct Topic {
     pub(crate) round: Option<Round>,
     pub(crate) cursors: BTreeMap<Bytes, u64>,
     pub(crate) groups: Groups,
+    pub(crate) copied: Copied,
+}
+
+/// The cursors and consumer groups of a mirror that follow those of its source.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Copied {
+    pub(crate) cursors: BTreeSet<Bytes>,
+    pub(crate) groups: BTreeSet<String>,
 }
 
 /// The log location and append time of a batch.
@@ -71,6 +82,7 @@ impl Topic {
             options,
             first: 0,
             next: 0,
+            skip: None,
             bytes: 0,
             timestamp: 0,
             stamp: 0,
@@ -80,11 +92,13 @@ impl Topic {
             round: None,
             cursors: BTreeMap::new(),
             groups: Groups::new(),
+            copied: Copied::default(),
         }
     }
 
     /// Indexes a batch that starts at the next offset.
     pub(crate) fn append(&mut self, place: Location, batch: &Batch) {
+        self.take_skip();
         let bytes = u32::try_from(batch.records.len()).expect("batch size is bounded");
         self.timestamp = self.timestamp.max(batch.timestamp);
         // The stamp includes the clock step, which may shrink. Take the maximum so that stamps
@@ -124,6 +138,7 @@ impl Topic {
         else {
             return;
         };
+        self.take_skip();
         if self.points.len() == 0 {
             // An empty mirror starts at the source's first offset.
             (self.first, self.next) = (first.base, first.base);
@@ -151,6 +166,41 @@ impl Topic {
         (self.next, self.open) = (end, None);
         self.bytes += u64::from(bytes);
         self.trim_to_size();
+    }
+
+    /// The offset of the next record.
+    pub(crate) fn end(&self) -> u64 {
+        self.skip.unwrap_or(self.next)
+    }
+
+    /// Makes sure that no further record gets an offset below `offset`.
+    pub(crate) fn skip_to(&mut self, offset: u64) {
+        if offset > self.end() {
+            (self.skip, self.open) = (Some(offset), None);
+            if self.points.len() == 0 {
+                self.take_skip();
+            }
+        }
+    }
+
+    /// Moves `next` past the skipped offsets. The topic must be empty, or about to get a record.
+    fn take_skip(&mut self) {
+        let Some(offset) = self.skip.take() else { return };
+        self.next = offset;
+        match self.points.len() {
+            0 => self.first = offset,
+            // Readers accept the gap only if `cleaned` is nonzero.
+            _ => self.cleaned = self.cleaned.max(1),
+        }
+    }
+
+    /// Deletes a cursor. Without the mark of a mirror, all positions are local.
+    pub(crate) fn clear_cursor(&mut self, cursor: &[u8]) {
+        self.cursors.remove(cursor);
+        self.copied.cursors.remove(cursor);
+        if cursor == copy::MARK {
+            self.copied = Copied::default();
+        }
     }
 
     /// Whether the topic mirrors another cluster and so rejects ordinary appends.
@@ -289,7 +339,7 @@ impl Topic {
             id: self.id,
             options: self.options,
             first: self.first,
-            next: self.next,
+            next: self.end(),
             bytes: self.bytes,
             timestamp: self.timestamp,
             cursors: u32::try_from(self.cursors.len()).unwrap_or(u32::MAX),

@@ -52,6 +52,7 @@ impl Topic {
         }
         if self.points.len() == 0 {
             self.open = None;
+            self.take_skip();
         }
         self.settle_round();
     }
