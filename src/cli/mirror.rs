@@ -4,8 +4,8 @@
 //! It runs until interrupted. A second instance stands by until the first exits.
 
 use serde_json::json;
-use zmesh::mirror::{self, Mirror, MirrorError, Status, What};
-use zmesh::{Address, Effect};
+use zmesh::mirror::{self, Mirror, MirrorError, Promotion, Report, State, Status, What};
+use zmesh::{Address, Effect, ErrorCode};
 
 use super::client::{self, Client};
 use super::failure::{Exit, Failure};
@@ -25,7 +25,8 @@ pub(super) struct Args {
     from_cluster: Option<String>,
     #[command(flatten)]
     what: Named,
-    /// At startup, delete the target's topic or keys if they were not copied from this source.
+    /// At startup, set the target's topic or keys aside if they were not copied from this source,
+    /// and override an earlier promotion.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -35,10 +36,14 @@ pub(super) struct Args {
 /// Subcommands of `zmesh mirror`.
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List a cluster's mirrors and their lag.
+    /// List a cluster's mirrors with their state and lag.
     Status(StatusArgs),
-    /// Turn a mirror into an ordinary, writable topic or ordinary keys.
-    End(EndArgs),
+    /// Stop a mirror for good, and make its topic or keys writable.
+    Promote(NamedArgs),
+    /// Stop a mirror for good, and bring back what --replace set aside.
+    Undo(NamedArgs),
+    /// Like promote, but fail if the mirror was promoted before.
+    End(NamedArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -48,7 +53,7 @@ struct StatusArgs {
 }
 
 #[derive(Debug, clap::Args)]
-struct EndArgs {
+struct NamedArgs {
     #[command(flatten)]
     what: Named,
     #[command(flatten)]
@@ -80,7 +85,9 @@ impl Named {
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         None => copy(args).await,
-        Some(Command::End(args)) => end(args, context).await,
+        Some(Command::End(args)) => promote(args, false, context).await,
+        Some(Command::Promote(args)) => promote(args, true, context).await,
+        Some(Command::Undo(args)) => undo(args, context).await,
         Some(Command::Status(args)) => status(args, context).await,
     }
 }
@@ -101,44 +108,111 @@ async fn copy(args: &Args) -> Result<(), Failure> {
     ended
 }
 
-async fn end(args: &EndArgs, context: &Context) -> Result<(), Failure> {
+async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
     let what = args.what.what();
     let client = Client::connect(&args.connect).await?;
-    let ended = mirror::end(&client.node, &what).await;
+    let promoted = mirror::promote(&client.node, &what).await;
     client.close().await;
-    match (ended?, context.out.is_json()) {
-        (false, _) => Err(Failure::new(Exit::Refused, format!("there is no mirror of {what}"))
-            .next("see `zmesh mirror status`")),
-        (true, true) => context.out.json(&json!({ "ended": what.to_string() })),
-        (true, false) => context.out.text(&format!("{what}: others can write there now")),
+    let Some(promotion) = promoted.map_err(unfinished)?.filter(|it| may_repeat || it.is_new) else {
+        return Err(Failure::new(Exit::Refused, format!("there is no mirror of {what}"))
+            .next("see `zmesh mirror status`"));
+    };
+    if !context.out.is_json() {
+        return context.out.text(&describe(&what, &promotion).join("\n"));
     }
+    let Promotion { position, not_copied, next_offset, expiring_keys, .. } = promotion;
+    context.out.json(&json!({
+        "ended": what.to_string(), "kind": kind(&what), "name": what.name(), "position": position,
+        "not_copied": not_copied.end - not_copied.start, "next_offset": next_offset,
+        "expiring_keys": expiring_keys,
+    }))
+}
+
+/// The lines that report a promotion.
+fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
+    let Promotion { position, not_copied, next_offset, expiring_keys, .. } = promotion;
+    let (first, last) = (not_copied.start, not_copied.end.saturating_sub(1));
+    let mut lines = vec![format!("{what}: others can write there now")];
+    lines.push(match (what, position) {
+        (What::Keys(_), None) => "the first copy was not complete: keys may be missing".to_owned(),
+        _ if not_copied.is_empty() => "everything up to the last contact was copied".to_owned(),
+        (What::Keys(_), _) => format!("not copied: the source's revisions {first} to {last}"),
+        (What::Topic(_), _) => format!("not copied: offsets {first} to {last}"),
+    });
+    lines.extend(next_offset.map(|next| match next < not_copied.end {
+        true => format!("next offset: {next}; offsets are reused, as a member cannot skip them"),
+        false => format!("next offset: {next}"),
+    }));
+    if *expiring_keys > 0 {
+        lines.push(format!("keys that had a lease and now expire after its TTL: {expiring_keys}"));
+    }
+    lines
+}
+
+async fn undo(args: &NamedArgs, context: &Context) -> Result<(), Failure> {
+    let what = args.what.what();
+    let client = Client::connect(&args.connect).await?;
+    let undone = mirror::undo(&client.node, &what).await;
+    client.close().await;
+    let undone = undone.map_err(unfinished)?;
+    if context.out.is_json() {
+        return context.out.json(&json!({
+            "kind": kind(&what), "name": what.name(), "restored": undone.restored,
+            "from": undone.from, "copy": undone.copy,
+        }));
+    }
+    let from = undone.from.map_or_else(|| format!("{} keys", undone.restored), topic);
+    context.out.text(&format!("{what}: brought back {from}; others can write there now"))?;
+    let copy = undone.copy.map(|copy| format!("the mirror's copy is kept as {}", topic(copy)));
+    copy.map_or(Ok(()), |copy| context.out.text(&copy))
 }
 
 async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
-    let found = mirror::status(&client.node).await;
+    let found = mirror::reports(&client.node).await;
     client.close().await;
     let found = found.map_err(|error| Failure::from_code(error.code(), Effect::None, &error))?;
     if found.is_empty() && !context.out.is_json() {
         return context.out.text("no mirrors");
     }
-    for Status { what, position, lag, silent } in found {
+    for Report { state, status: Status { what, position, lag, silent }, .. } in found {
         let silent = silent.as_secs();
-        let (kind, name) = match &what {
-            What::Keys(prefix) => ("keys", prefix),
-            What::Topic(name) => ("topic", name),
-        };
-        match context.out.is_json() {
-            true => context.out.json(&json!({
-                "kind": kind, "name": name, "position": position, "lag": lag, "silent_seconds": silent,
-            }))?,
-            false => {
-                let position = position.unwrap_or_else(|| "the first copy is not complete".to_owned());
-                context.out.text(&format!("{what}  lag {lag}  heard {silent} s ago  at {position}"))?;
-            }
+        if context.out.is_json() {
+            context.out.json(&json!({
+                "kind": kind(&what), "name": what.name(), "state": state.name(),
+                "position": position, "lag": lag, "silent_seconds": silent,
+            }))?;
+        } else if state == State::Promoted {
+            context.out.text(&format!("{what}  {state}  {lag} not copied"))?;
+        } else {
+            let lag =
+                if state == State::NoContact { "unknown".to_owned() } else { lag.to_string() };
+            let at = position.unwrap_or_else(|| "the first copy is not complete".to_owned());
+            context
+                .out
+                .text(&format!("{what}  {state}  lag {lag}  heard {silent} s ago  at {at}"))?;
         }
     }
     Ok(())
+}
+
+fn kind(what: &What) -> &'static str {
+    match what {
+        What::Keys(_) => "keys",
+        What::Topic(_) => "topic",
+    }
+}
+
+fn topic(name: String) -> String {
+    What::Topic(name).to_string()
+}
+
+/// The failure of a command with several steps, of which some may have been taken.
+fn unfinished(error: MirrorError) -> Failure {
+    match matches!(error, MirrorError::Kv(_) | MirrorError::Log(_)) {
+        true => Failure::from(error).next("the mirror may have stopped; run this command again"),
+        false => error.into(),
+    }
 }
 
 impl From<MirrorError> for Failure {
@@ -149,21 +223,35 @@ impl From<MirrorError> for Failure {
         if let MirrorError::Log(cause) = &error {
             return Self::from_code(cause.code(), cause.effect(), cause);
         }
+        if let MirrorError::SourceMissing(_) = error {
+            return Self::from_code(ErrorCode::TopicUnknown, Effect::None, &error).next(
+                "check --from and --topic, or create the topic there; the target is unchanged",
+            );
+        }
         let failure = Self::from_error(Exit::Refused, &error);
-        if let MirrorError::Ended(_) = error {
-            failure.next("leave it stopped; restarting with --replace discards what was written to the target since")
+        if let MirrorError::CannotSetAside(_) = error {
+            failure.next("upgrade all members, or save the data with `zmesh dump` and delete it")
+        } else if let MirrorError::Ended(_) = error {
+            failure.next(
+                "leave it stopped; --replace begins again, and sets aside what was written since",
+            )
         } else if let MirrorError::InUse(_) = error {
-            failure.next("clear it first, or pass --replace to overwrite it with the source's data")
+            failure.next("if `zmesh mirror status` shows it as promoted, leave this mirror stopped; --replace sets the target's data aside")
+        } else if let MirrorError::NothingSetAside(_) = error {
+            failure.next("to stop a mirror and keep its copy, run `zmesh mirror promote`")
         } else if let MirrorError::OtherSource { .. } = error {
-            failure.next("if this source is correct, pass --replace to copy everything again")
+            failure.next(
+                "if this source is correct, pass --replace to set the copy aside and begin again",
+            )
         } else if let MirrorError::SameCluster(_) = error {
             failure.next("name the source with --from and the target with --connect")
         } else if let MirrorError::SourceEmpty(_) = error {
             failure.next("check --from, --topic and --prefix; nothing was changed")
         } else if let MirrorError::Reversed(_) = error {
-            failure.next("swap --from and --connect; to fail back, first run `zmesh mirror end` on the source")
+            failure.next("check --from and --connect; to fail back, first run `zmesh mirror promote` on the source")
         } else if let MirrorError::Overlaps(_) = error {
-            failure.next("choose another prefix, or first run `zmesh mirror end` for that mirror")
+            failure
+                .next("choose another prefix, or first run `zmesh mirror promote` for that mirror")
         } else {
             failure
         }

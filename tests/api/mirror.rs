@@ -13,6 +13,8 @@ use zmesh::testing::TestCluster;
 use zmesh::{Address, Headers, Node, log};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
+mod failover;
+
 /// Two clusters, and a node connected to the source through proxies that can be cut.
 struct World {
     source: TestCluster,

@@ -2,7 +2,7 @@
 //!
 //! A [`Mirror`] copies from a source cluster to a target cluster as fast as both allow, and resumes
 //! after any interruption. Records keep their offsets and timestamps. The copy is read-only for
-//! other clients until [`end`] turns it into an ordinary topic or ordinary keys.
+//! other clients until [`promote`] turns it into an ordinary topic or ordinary keys.
 //! docs/operating/mirrors.md describes what is preserved.
 //!
 //! Invariant: the position is written atomically with the copied data, so a crash at any point
@@ -10,34 +10,42 @@
 
 // Shell: this module does I/O.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::error::{Effect, ErrorCode};
-use crate::kv::{self, Entry, Failure, KeyRange, Kv, Query, Response, Selection};
-use crate::log::{self, Log, Refusal};
+use crate::kv::{self, Failure, Kv};
+use crate::log;
 use crate::node::Node;
-use crate::replica::Replica;
 
+mod aside;
 mod checkpoint;
 mod checks;
 mod keys;
+mod positions;
+mod promotion;
 mod revisions;
+mod status;
 mod steps;
 mod target;
+mod tombstones;
 mod topic;
+mod upstream;
 
-use checkpoint::Checkpoint;
+use checks::Clusters;
+pub use promotion::{Promotion, Undone, end, promote, undo};
 pub use revisions::get;
+pub use status::{Report, State, Status, known, reports, status};
 
 /// The TTL of the mirror's lock. After this long without a renewal, another process may take over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
 /// The delay before retrying after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a mirror reports its lag.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for one operation.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -48,6 +56,23 @@ pub enum What {
     Keys(String),
     /// A topic.
     Topic(String),
+}
+
+impl What {
+    /// The key prefix or the topic's name.
+    pub fn name(&self) -> &str {
+        let (Self::Keys(name) | Self::Topic(name)) = self;
+        name
+    }
+
+    /// Returns the data that belongs to both, if there is any.
+    fn shared<'a>(&'a self, other: &'a Self) -> Option<&'a Self> {
+        match (self, other) {
+            (Self::Keys(wide), Self::Keys(narrow)) if narrow.starts_with(wide) => Some(other),
+            (Self::Keys(narrow), Self::Keys(wide)) if narrow.starts_with(wide) => Some(self),
+            _ => (self == other).then_some(self),
+        }
+    }
 }
 
 impl fmt::Display for What {
@@ -79,14 +104,20 @@ pub struct Mirror {
     what: What,
     /// Whether the target's data may be replaced. Each run clears its own copy once it is in sync.
     replaces: Arc<AtomicBool>,
+    /// The target cluster's time at which the monotonic clock of its node read zero.
+    started_at: Arc<AtomicU64>,
 }
 
 /// The error that stopped a mirror. The data already copied remains.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MirrorError {
-    /// The mirror was [ended](end), and the target may have been written to since.
-    #[error("{0} is no longer a mirror")]
+    /// A member of the target runs a release that cannot keep the data that would be replaced.
+    /// Nothing was changed.
+    #[error("cannot replace {0}: a member of the target runs a release that cannot set it aside")]
+    CannotSetAside(What),
+    /// The mirror was [promoted](promote), and the target may have been written to since.
+    #[error("{0} was promoted, and is no longer a mirror")]
     Ended(What),
     /// The target has data under this name that did not come from the mirror.
     #[error("the target already has its own {0}")]
@@ -97,6 +128,9 @@ pub enum MirrorError {
     /// A log operation failed.
     #[error(transparent)]
     Log(#[from] log::Error),
+    /// No replaced data is kept under this name. Nothing was changed.
+    #[error("there is nothing to bring back: no replaced data of {0} is kept")]
+    NothingSetAside(What),
     /// The source is a different cluster than before, or its topic was deleted and recreated.
     #[error("{what} was copied from a different source: {reason}")]
     OtherSource {
@@ -118,9 +152,12 @@ pub enum MirrorError {
     /// Nothing was changed.
     #[error("the source has no data for {0}, so the target was not replaced")]
     SourceEmpty(What),
-    /// The source's data is a mirror of the target, so the two are probably swapped. Nothing was
+    /// The source does not have the topic. Nothing was changed.
+    #[error("the source has no {0}")]
+    SourceMissing(What),
+    /// The source's data is a mirror of the target, directly or through other clusters. Nothing was
     /// changed.
-    #[error("cannot mirror {0}: the source is itself a mirror of the target")]
+    #[error("cannot mirror {0}: the source is itself a mirror of the target, which makes a loop")]
     Reversed(What),
     /// The target already mirrors some of these keys under another prefix. Nothing was changed.
     #[error("the target already has an overlapping mirror of {0}")]
@@ -131,12 +168,15 @@ impl MirrorError {
     /// Returns whether the mirror retries after this error.
     fn is_transient(&self) -> bool {
         match self {
-            Self::Ended(_)
+            Self::CannotSetAside(_)
+            | Self::Ended(_)
+            | Self::NothingSetAside(_)
             | Self::InUse(_)
             | Self::OtherSource { .. }
             | Self::Overlaps(_)
             | Self::Reversed(_)
             | Self::SameCluster(_)
+            | Self::SourceMissing(_)
             | Self::SourceEmpty(_) => false,
             Self::Kv(error) => error.is_retryable() || error.effect() == Effect::Unknown,
             // Whether a changed source may be copied is decided when the copy restarts.
@@ -151,33 +191,20 @@ impl MirrorError {
     }
 }
 
-/// The progress of a mirror.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Status {
-    /// The mirrored data.
-    pub what: What,
-    /// The source [revision](kv::Revision) or [bookmark](log::Bookmark) up to which data was
-    /// copied. `None` until the initial copy of the keys is complete.
-    pub position: Option<String>,
-    /// How many revisions or records the source was ahead at the last report.
-    pub lag: u64,
-    /// The time since that report, by the clocks of the mirror and of this node. More than a few
-    /// seconds means that the mirror is not running or cannot reach the source.
-    pub silent: Duration,
-}
-
 impl Mirror {
     /// Creates a mirror from the cluster reached through `source` to the one reached through
     /// `target`.
     pub fn new(source: &Node, target: &Node, what: What) -> Self {
-        Self { source: source.clone(), target: target.clone(), what, replaces: Arc::default() }
+        let (source, target) = (source.clone(), target.clone());
+        Self { source, target, what, replaces: Arc::default(), started_at: Arc::default() }
     }
 
     /// Replaces the target's data under this name if it was not copied from the current source.
     ///
-    /// Nothing is deleted until the source has responded, is a different cluster, is not itself a
-    /// mirror of the target, and has at least one record or key. This applies only at startup: if
-    /// the source is recreated later, the mirror stops with [`MirrorError::OtherSource`].
+    /// The data is set aside, and [`undo`] brings it back. Nothing is changed until the source has
+    /// responded, is a different cluster, is not itself a mirror of the target, and has data. This
+    /// applies only at startup: it overrides an earlier [promotion](promote), but a later one stops
+    /// the mirror, and so does a source that is recreated later.
     pub fn replace(self) -> Self {
         Self { replaces: Arc::new(true.into()), ..self }
     }
@@ -195,24 +222,20 @@ impl Mirror {
 
     async fn retry(&self) -> MirrorError {
         let store = Kv::new(&self.target).with_timeout(OPERATION_TIMEOUT);
-        let mut last_error = None;
+        // Only a promotion that precedes this run can be what its operator meant to override.
+        let (mut may_override, mut last_error) = (self.may_replace(), None);
         loop {
-            let error = match store.lock(&checkpoint::lock_name(&self.what), LOCK_TTL).await {
-                Ok(guard) => {
-                    if last_error.take().is_some() {
-                        tracing::info!(what = %self.what, "mirror resumed");
-                    }
-                    let error = tokio::select! {
-                        error = self.copy(&store) => error,
-                        () = guard.lost() => MirrorError::Overtaken,
-                    };
-                    // Best effort: the lock is also released when its lease expires.
-                    let _late = tokio::time::timeout(RETRY_DELAY, guard.release()).await;
+            let error = match promotion::admit(self, &store, may_override).await {
+                Ok(()) => {
+                    may_override = false;
+                    let Err(error) = self.take_turn(&store, &mut last_error).await;
                     error
                 }
-                Err(error) => error.into(),
+                Err(error) => error,
             };
             if !error.is_transient() {
+                let abandon = upstream::abandon(&store, &self.what);
+                let _late = tokio::time::timeout(RETRY_DELAY, abandon).await;
                 return error;
             }
             let message = error.to_string();
@@ -224,16 +247,76 @@ impl Mirror {
         }
     }
 
-    /// Copies until an error occurs.
-    async fn copy(&self, store: &Kv) -> MirrorError {
-        let copied = match &self.what {
-            What::Keys(prefix) => keys::copy(self, store, prefix).await,
-            What::Topic(name) => topic::copy(self, store, name).await,
+    /// Stands by until this process has the lock, then copies until an error occurs.
+    async fn take_turn(
+        &self,
+        store: &Kv,
+        last_error: &mut Option<String>,
+    ) -> Result<Infallible, MirrorError> {
+        let name = checkpoint::lock_name(&self.what);
+        let guard = tokio::select! {
+            guard = store.lock(&name, LOCK_TTL) => guard?,
+            promoted = promotion::wait(store, &self.what) => return promoted,
         };
-        match copied {
-            Ok(never) => match never {},
-            Err(error) => error,
+        if last_error.take().is_some() {
+            tracing::info!(what = %self.what, "mirror resumed");
         }
+        let Err(error) = tokio::select! {
+            stopped = self.copy(store) => stopped,
+            () = guard.lost() => Err(MirrorError::Overtaken),
+        };
+        // Best effort: the lock is also released when its lease expires.
+        if let MirrorError::Ended(_) = error {
+            let record = promotion::record(store, &self.what, guard.fence());
+            let _late = tokio::time::timeout(LOCK_TTL, record).await;
+        }
+        let _late = tokio::time::timeout(RETRY_DELAY, guard.release()).await;
+        if let MirrorError::Overtaken = error {
+            promotion::check(store, &self.what).await?;
+        }
+        Err(error)
+    }
+
+    /// Copies until an error occurs.
+    async fn copy(&self, store: &Kv) -> Result<Infallible, MirrorError> {
+        self.set_clock(store).await?;
+        let copying = async {
+            match &self.what {
+                What::Keys(prefix) => keys::copy(self, store, prefix).await,
+                What::Topic(name) => topic::copy(self, store, name).await,
+            }
+        };
+        tokio::select! {
+            stopped = copying => stopped,
+            stopped = self.observe(store) => stopped,
+        }
+    }
+
+    /// Follows the target's clock and the mirrors upstream. Fails if they have come to form a loop.
+    async fn observe(&self, store: &Kv) -> Result<Infallible, MirrorError> {
+        loop {
+            tokio::time::sleep(REPORT_INTERVAL).await;
+            let observed = async {
+                self.set_clock(store).await?;
+                let clusters = Clusters::of_mirror(self).await?;
+                clusters.check_distinct(self)?;
+                upstream::trace(self, clusters.source, clusters.target).await
+            };
+            // The copy meets other errors itself, and reports them.
+            if let Err(error @ MirrorError::Reversed(_)) = observed.await {
+                return Err(error);
+            }
+        }
+    }
+
+    async fn set_clock(&self, store: &Kv) -> Result<(), kv::Error> {
+        let now = status::time_of(store).await?;
+        self.started_at.store(now.saturating_sub(self.uptime_ms()), Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        u64::try_from(self.target.clock().now().since_start().as_millis()).unwrap_or(u64::MAX)
     }
 
     fn may_replace(&self) -> bool {
@@ -245,67 +328,10 @@ impl Mirror {
         self.replaces.store(false, Ordering::Relaxed);
     }
 
+    /// The target cluster's time, in milliseconds since the Unix epoch.
     fn now(&self) -> u64 {
-        self.target.wall().unix_ms()
+        self.started_at.load(Ordering::Relaxed).saturating_add(self.uptime_ms())
     }
-}
-
-/// Returns the status of all mirrors in the cluster reached through `target`.
-///
-/// # Errors
-///
-/// Returns a [`kv::Error`] if the store cannot be read. The call has no effect.
-///
-/// # Cancel safety
-///
-/// Dropping the future has no effect.
-pub async fn status(target: &Node) -> Result<Vec<Status>, kv::Error> {
-    let now = target.wall().unix_ms();
-    let mut pages = Kv::new(target).list(KeyRange::prefix(checkpoint::PREFIX)).pages();
-    let mut all = Vec::new();
-    while let Some(page) = pages.next().await? {
-        let status = |entry: &Entry| Checkpoint::status(&entry.key, &entry.value, now);
-        all.extend(page.entries.iter().filter_map(status));
-    }
-    Ok(all)
-}
-
-/// Like [`status`], but reads only the local replica, which may be stale.
-#[doc(hidden)]
-pub async fn known(store: &Replica, now: u64) -> Vec<Status> {
-    let query = Query::List(Selection::of(KeyRange::prefix(checkpoint::PREFIX))).encode();
-    let Ok(query) = query else { return Vec::new() };
-    let Ok(answer) = store.read_stale(query).await else { return Vec::new() };
-    let Ok(Response::Page(page)) = Response::decode(&answer.response) else { return Vec::new() };
-    page.entries
-        .iter()
-        .filter_map(|entry| Checkpoint::status(&entry.key, &entry.value, now))
-        .collect()
-}
-
-/// Turns a mirror into an ordinary topic or ordinary keys: other clients can then write to it, and
-/// the mirror process stops. Returns whether the mirror existed.
-///
-/// # Errors
-///
-/// Returns a [`MirrorError`]. If its [effect](crate::error::Effect) is unknown, the mirror may have
-/// been ended.
-///
-/// # Cancel safety
-///
-/// Dropping the future does not cancel the operation: it may have taken effect, or may still do so.
-pub async fn end(target: &Node, what: &What) -> Result<bool, MirrorError> {
-    if let What::Topic(name) = what {
-        match target::mark(&Log::new(target).topic(name)).clear().await {
-            Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    let cleared = Kv::new(target).clear(checkpoint::key(what)).with_previous().await?;
-    if let (What::Keys(prefix), Some(_)) = (what, &cleared.previous) {
-        revisions::forget(&Kv::new(target), prefix).await?;
-    }
-    Ok(cleared.previous.is_some())
 }
 
 /// Returns whether the source has compacted the changes that are needed next.

@@ -28,7 +28,7 @@ struct Numbers {
     status: Status,
     store: Option<State>,
     consumers: Consumers,
-    mirrors: Vec<mirror::Status>,
+    mirrors: Vec<mirror::Report>,
     disk_free: Option<u64>,
 }
 

@@ -1,8 +1,10 @@
-//! The checkpoint that a mirror stores in the target cluster.
+//! The keys that a mirror stores in the target cluster.
 //!
 //! ```text
-//! _mirror/keys/PREFIX     {"position": "812@CLUSTER", "end": 815, "told": 1767225600000}
-//! _mirror/topics/NAME     {"position": "42@TOPIC.CLUSTER", "end": 42, "told": 1767225600000}
+//! _mirror/keys/PREFIX     {"position": "812@CLUSTER", "end": 815, "told": 1767225600000, ...}
+//! _mirror/topics/NAME     {"position": "42@TOPIC.CLUSTER", "end": 42, "told": 1767225600000, ...}
+//! _mirror/upstream/...    the clusters that the data has passed through
+//! _lock/mirror/...        the lock of the active process, and the record of a promotion
 //! ```
 //!
 //! The first key also marks the prefix as writable only by the mirror.
@@ -14,39 +16,43 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Status, What};
-use crate::kv::mirror::MARKS;
+use super::{REPORT_INTERVAL, What};
 
-/// The prefix of all checkpoint keys.
-pub(super) const PREFIX: &str = "_mirror/";
-const TOPICS: &str = "_mirror/topics/";
+/// The prefixes of the checkpoint keys.
+pub(super) const PREFIXES: [&str; 2] = ["_mirror/keys/", "_mirror/topics/"];
+/// The prefix of the queues of all mirror locks.
+pub(super) const LOCKS: &str = "_lock/mirror/";
+/// The end of a promotion's key: a place in the lock's queue that no contender draws.
+const PROMOTED: &str = "/0000000000000000";
+/// The report interval of the release that does not store it, in milliseconds.
+const FORMER_INTERVAL_MS: u64 = 5_000;
 
 /// The stored progress of a mirror.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Checkpoint {
-    /// The source position up to which data was copied, as text. `None` until the initial copy is
-    /// complete.
+    /// The source position up to which data was copied, as text. `None` until the initial copy of
+    /// keys is complete.
     pub(super) position: Option<String>,
     /// The source's last revision or next offset.
     pub(super) end: u64,
-    /// When `end` was read, in milliseconds since the Unix epoch.
+    /// When `end` was read, in milliseconds since the Unix epoch on the target's clock.
     pub(super) told: u64,
+    /// Whether a topic has yet to reach the end that its source had when the process started.
+    #[serde(default)]
+    pub(super) is_catching_up: bool,
+    /// The time until the next report is due, in milliseconds.
+    #[serde(default = "former_interval_ms")]
+    pub(super) interval_ms: u64,
 }
 
-/// Returns the key of a mirror's checkpoint.
-pub(super) fn key(what: &What) -> Bytes {
-    match what {
-        What::Keys(prefix) => [MARKS, prefix.as_bytes()].concat().into(),
-        What::Topic(name) => format!("{TOPICS}{name}").into(),
-    }
-}
-
-/// Returns the name of the lock that the active mirror process holds.
-pub(super) fn lock_name(what: &What) -> String {
-    match what {
-        What::Keys(prefix) => format!("mirror/keys/{prefix}"),
-        What::Topic(name) => format!("mirror/topics/{name}"),
-    }
+/// The stored outcome of a promotion.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Promoted {
+    /// The source position up to which data was copied, as in the last checkpoint.
+    pub(super) position: Option<String>,
+    /// The last known end of the source, and below when it was read.
+    pub(super) end: u64,
+    pub(super) told: u64,
 }
 
 impl Checkpoint {
@@ -59,37 +65,112 @@ impl Checkpoint {
         serde_json::from_slice(value).unwrap_or_default()
     }
 
-    /// Returns the status in a key-value pair, or `None` if it is not a checkpoint.
-    pub(super) fn status(key: &[u8], value: &[u8], now: u64) -> Option<Status> {
-        let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
-        let what = match (key.strip_prefix(MARKS), key.strip_prefix(TOPICS.as_bytes())) {
-            (Some(prefix), _) => What::Keys(text(prefix)),
-            (None, Some(name)) => What::Topic(text(name)),
-            (None, None) => return None,
-        };
-        let Self { position, end, told } = Self::of(value);
-        let number = |position: &String| position.split('@').next()?.parse().ok();
-        let copied: u64 = position.as_ref().and_then(number).unwrap_or(0);
-        let silent = Duration::from_millis(now.saturating_sub(told));
-        Some(Status { what, lag: end.saturating_sub(copied), position, silent })
+    pub(super) fn interval(&self) -> Duration {
+        Duration::from_millis(self.interval_ms)
     }
+}
+
+impl Default for Checkpoint {
+    fn default() -> Self {
+        let interval_ms = REPORT_INTERVAL.as_secs() * 1_000;
+        Self { position: None, end: 0, told: 0, is_catching_up: false, interval_ms }
+    }
+}
+
+impl Promoted {
+    pub(super) fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// Parses the record. An invalid value yields one without a position.
+    pub(super) fn of(value: &[u8]) -> Self {
+        serde_json::from_slice(value).unwrap_or_default()
+    }
+}
+
+impl From<Checkpoint> for Promoted {
+    fn from(Checkpoint { position, end, told, .. }: Checkpoint) -> Self {
+        Self { position, end, told }
+    }
+}
+
+/// Returns the key of a mirror's checkpoint.
+pub(super) fn key(what: &What) -> Bytes {
+    format!("_mirror/{}", path(what)).into()
+}
+
+/// Returns the key that lists the clusters upstream of a mirror.
+pub(super) fn upstream_key(what: &What) -> Bytes {
+    format!("_mirror/upstream/{}", path(what)).into()
+}
+
+/// Returns the name of the lock that the active mirror process holds.
+pub(super) fn lock_name(what: &What) -> String {
+    format!("mirror/{}", path(what))
+}
+
+/// Returns the key that records a promotion.
+pub(super) fn promoted_key(what: &What) -> Bytes {
+    format!("{LOCKS}{}{PROMOTED}", path(what)).into()
+}
+
+/// Returns the prefix of the keys in the queue of a mirror's lock. Its own keys are as long as the
+/// [`promoted_key`]; longer ones belong to other mirrors.
+pub(super) fn queue_prefix(what: &What) -> Bytes {
+    format!("{LOCKS}{}/", path(what)).into()
+}
+
+/// The inverse of [`key`].
+pub(super) fn what_of(key: &[u8]) -> Option<What> {
+    of_path(key.strip_prefix(b"_mirror/")?)
+}
+
+/// The inverse of [`promoted_key`].
+pub(super) fn what_was_promoted(key: &[u8]) -> Option<What> {
+    of_path(key.strip_prefix(LOCKS.as_bytes())?.strip_suffix(PROMOTED.as_bytes())?)
+}
+
+/// Returns the revision or offset of a position, or 0 if there is none.
+pub(super) fn number_of(position: Option<&str>) -> u64 {
+    position.and_then(|position| position.split('@').next()?.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the id of a position's cluster, with which both revisions and bookmarks end.
+pub(super) fn cluster_of(position: &str) -> Option<&str> {
+    position.split_once('@')?.1.rsplit('.').next()
+}
+
+fn path(what: &What) -> String {
+    match what {
+        What::Keys(prefix) => format!("keys/{prefix}"),
+        What::Topic(name) => format!("topics/{name}"),
+    }
+}
+
+fn of_path(path: &[u8]) -> Option<What> {
+    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+    let keys = path.strip_prefix(b"keys/").map(text).map(What::Keys);
+    keys.or_else(|| path.strip_prefix(b"topics/").map(text).map(What::Topic))
+}
+
+const fn former_interval_ms() -> u64 {
+    FORMER_INTERVAL_MS
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::mirror::MARKS;
 
     #[test]
-    fn status_reflects_the_checkpoint() {
-        let topic = What::Topic("orders".to_owned());
-        let position = Some("42@7.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c".to_owned());
-        let checkpoint = Checkpoint { position: position.clone(), end: 45, told: 9 };
-        let silent = Duration::from_millis(3);
-        let status = Status { what: topic.clone(), position, lag: 3, silent };
-        assert_eq!(Checkpoint::status(&key(&topic), &checkpoint.to_bytes(), 12), Some(status));
-        let keys = What::Keys(String::new());
-        let status = Status { what: keys.clone(), position: None, lag: 0, silent: Duration::ZERO };
-        assert_eq!(Checkpoint::status(&key(&keys), b"written by hand", 0), Some(status));
-        assert_eq!(Checkpoint::status(b"_mirror/other", b"", 0), None);
+    fn keys_name_their_mirror() {
+        for what in [What::Keys(String::new()), What::Keys("a/".into()), What::Topic("t".into())] {
+            assert_eq!(what_of(&key(&what)), Some(what.clone()));
+            assert_eq!(what_was_promoted(&promoted_key(&what)), Some(what.clone()));
+            assert_eq!(what_of(&upstream_key(&what)), None);
+        }
+        assert_eq!(key(&What::Keys(String::new())), MARKS);
+        assert_eq!(what_was_promoted(b"_lock/mirror/topics/t/00000000000000a7"), None);
+        assert_eq!(["4@7.c-1", "4@c-1", "4"].map(cluster_of), [Some("c-1"), Some("c-1"), None]);
     }
 }

@@ -1,16 +1,24 @@
 //! Shell: Checks that a mirror makes before it changes the target, which may hold the only copy.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{Mirror, MirrorError, REPORT_INTERVAL, Status, What, status};
+use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, checkpoint, status, target, upstream};
+use crate::kv::mirror::is_of_system;
+use crate::kv::{self, KeyRange, Kv};
+use crate::log;
+use crate::node::Node;
 use crate::replica::{Client, ClientError};
+
+/// How long the first contact with the source may take without a warning.
+const CONTACT_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The ids of the source and the target cluster.
 pub(super) struct Clusters {
     pub(super) source: Option<Uuid>,
-    target: Option<Uuid>,
+    pub(super) target: Option<Uuid>,
 }
 
 impl Clusters {
@@ -20,57 +28,66 @@ impl Clusters {
         Ok(Self { source: source.cluster(), target: target.cluster() })
     }
 
+    /// Waits until the Raft groups that hold the mirrored data respond.
+    pub(super) async fn of_mirror(mirror: &Mirror) -> Result<Self, MirrorError> {
+        let nodes = [&mirror.source, &mirror.target];
+        match &mirror.what {
+            What::Keys(_) => {
+                let [from, to] = nodes.map(|node| Kv::new(node).with_timeout(OPERATION_TIMEOUT));
+                Ok(Self::of(from.client(), to.client()).await.map_err(kv::Error::from)?)
+            }
+            What::Topic(name) => {
+                let [from, to] = nodes.map(|node| target::topic(node, name));
+                let (from, to) = (from.client().await?, to.client().await?);
+                Ok(Self::of(&from, &to).await.map_err(log::Error::from)?)
+            }
+        }
+    }
+
     pub(super) fn check_distinct(&self, mirror: &Mirror) -> Result<(), MirrorError> {
         match self.source == self.target {
             true => Err(MirrorError::SameCluster(mirror.what.clone())),
             false => Ok(()),
         }
     }
-
-    /// Fails if the source mirrors any of this data from the target.
-    pub(super) async fn check_direction(&self, mirror: &Mirror) -> Result<(), MirrorError> {
-        let Some(target) = self.target.map(|id| id.to_string()) else { return Ok(()) };
-        // Revisions and bookmarks both end in the id of their cluster.
-        let is_reverse = |other: &Status| {
-            overlap(&other.what, &mirror.what)
-                && other.position.as_ref().is_some_and(|it| it.ends_with(&target))
-        };
-        match status(&mirror.source).await?.iter().any(is_reverse) {
-            true => Err(MirrorError::Reversed(mirror.what.clone())),
-            false => Ok(()),
-        }
-    }
 }
 
 /// Makes every check that must pass before a mirror begins, or begins again from another source.
+/// A promotion needs no check here: it keeps every process from taking the mirror's lock.
 pub(super) async fn check_start(mirror: &Mirror, clusters: &Clusters) -> Result<(), MirrorError> {
     clusters.check_distinct(mirror)?;
-    clusters.check_direction(mirror).await?;
-    check_overlap(mirror).await
+    let others = status::checkpoints(&Kv::new(&mirror.target)).await?;
+    let mut others = others.iter().filter_map(|entry| checkpoint::what_of(&entry.key));
+    match others.find(|other| *other != mirror.what && other.shared(&mirror.what).is_some()) {
+        Some(other) => Err(MirrorError::Overlaps(other)),
+        None => upstream::trace(mirror, clusters.source, clusters.target).await,
+    }
 }
 
-/// Fails if another mirror in the target covers some of the same keys.
-pub(super) async fn check_overlap(mirror: &Mirror) -> Result<(), MirrorError> {
-    let mut others = status(&mirror.target).await?.into_iter().map(|other| other.what);
-    match others.find(|other| *other != mirror.what && overlap(other, &mirror.what)) {
-        Some(other) => Err(MirrorError::Overlaps(other)),
-        None => Ok(()),
+/// Returns whether a cluster has keys with the prefix, or has had records in the topic.
+pub(super) async fn has_data(node: &Node, what: &What) -> Result<bool, MirrorError> {
+    let prefix = match what {
+        What::Keys(prefix) => KeyRange::prefix(prefix.clone()),
+        What::Topic(name) => {
+            let view = target::view(&target::topic(node, name)).await?;
+            return Ok(view.is_some_and(|view| view.next > 0));
+        }
+    };
+    let mut pages = Kv::new(node).with_timeout(OPERATION_TIMEOUT).list(prefix).keys_only().pages();
+    while let Some(page) = pages.next().await? {
+        if page.entries.iter().any(|entry| !is_of_system(&entry.key)) {
+            return Ok(true);
+        }
     }
+    Ok(false)
 }
 
 /// Awaits the first contact with the source, and warns if it takes long: the address may be wrong.
 pub(super) async fn first_contact<T>(mirror: &Mirror, contact: impl Future<Output = T>) -> T {
     let mut contact = pin!(contact);
-    if let Ok(done) = tokio::time::timeout(REPORT_INTERVAL, &mut contact).await {
+    if let Ok(done) = tokio::time::timeout(CONTACT_WARNING_DELAY, &mut contact).await {
         return done;
     }
     tracing::warn!(what = %mirror.what, "waiting for the source cluster to respond");
     contact.await
-}
-
-fn overlap(one: &What, other: &What) -> bool {
-    match (one, other) {
-        (What::Keys(one), What::Keys(other)) => one.starts_with(other) || other.starts_with(one),
-        _ => one == other,
-    }
 }

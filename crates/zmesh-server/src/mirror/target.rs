@@ -1,11 +1,97 @@
-//! Shell: Appends records copied from another cluster to a mirror topic.
+//! Shell: The operations on topics that only a mirror needs.
 
+use std::ops::Range;
+use std::time::Duration;
+
+use super::OPERATION_TIMEOUT;
+use crate::id::NodeId;
 use crate::log::batch::Batch;
 use crate::log::command::answer::Answer;
+use crate::log::control::{self, Action, Control};
 use crate::log::copy::{Copy, LEVEL, MARK};
+use crate::log::groups::{GroupError, GroupStatus};
 use crate::log::record::{self, InvalidRecord, WithHeaders};
-use crate::log::{Cursor, Error, Stored, Topic, TopicView, decode_answer, unexpected_answer};
+use crate::log::{Cursor, Error, Log, PAGE_ROWS_MAX, ReadLimits, Records, Refusal, Stored};
+use crate::log::{Topic, TopicView, decode_answer, unexpected_answer};
+use crate::node::Node;
 use crate::protocol::headers::Headers;
+
+/// How long the members of a new cluster may take to agree on their feature level, and below how
+/// often it is checked meanwhile.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+const AGREEMENT_POLL: Duration = Duration::from_millis(20);
+
+/// Reads the records that a topic retains in a range of offsets.
+pub(super) struct Pages<'a> {
+    topic: &'a Topic,
+    left: Range<u64>,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn new(topic: &'a Topic, offsets: Range<u64>) -> Self {
+        Self { topic, left: offsets }
+    }
+
+    /// Returns the next page, which has at least one record.
+    pub(super) async fn next(&mut self) -> Result<Option<Records>, Error> {
+        while !self.left.is_empty() {
+            match self.topic.read(self.left.start, ReadLimits::default()).await {
+                Err(Error::Refused(Refusal::OffsetTooOld { first })) => self.left.start = first,
+                page => {
+                    let mut page = page?;
+                    page.records.retain(|record| record.offset < self.left.end);
+                    let Some(last) = page.records.last() else { break };
+                    self.left.start = last.offset + 1;
+                    return Ok(Some(page));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Ends the range at `end`, if it is longer.
+    pub(super) fn end_at(&mut self, end: u64) {
+        self.left.end = self.left.end.min(end);
+    }
+}
+
+/// Returns a handle with the mirror's timeout.
+pub(super) fn topic(node: &Node, name: &str) -> Topic {
+    Log::new(node).with_timeout(OPERATION_TIMEOUT).topic(name)
+}
+
+/// Returns the state of a topic, if it exists.
+pub(super) async fn view(topic: &Topic) -> Result<Option<TopicView>, Error> {
+    match topic.view().await {
+        Err(Error::Refused(Refusal::TopicUnknown)) => Ok(None),
+        view => view.map(Some),
+    }
+}
+
+/// Lists all cursors but the mark.
+pub(super) async fn cursors(topic: &Topic) -> Result<Vec<(String, u64)>, Error> {
+    let mut all = Vec::<(String, u64)>::new();
+    loop {
+        let after = all.last().map_or("", |(name, _)| name);
+        let page = topic.cursors(after, PAGE_ROWS_MAX).await?;
+        let is_last = page.len() < usize::from(PAGE_ROWS_MAX);
+        all.extend(page);
+        if is_last {
+            all.retain(|(name, _)| name.as_bytes() != MARK);
+            return Ok(all);
+        }
+    }
+}
+
+/// Lists the consumer groups.
+pub(super) async fn groups(topic: &Topic) -> Result<Vec<GroupStatus>, Error> {
+    match topic.groups().await {
+        Ok(groups) => Ok(groups),
+        Err(GroupError::Log(error)) => Err(error),
+        // The query names no consumer group or consumer that could be refused.
+        Err(_) => Err(Refusal::Invalid.into()),
+    }
+}
 
 /// The cursor that marks the topic as a mirror.
 pub(super) fn mark(topic: &Topic) -> Cursor {
@@ -17,16 +103,54 @@ pub(super) async fn may_mirror(topic: &Topic) -> Result<bool, Error> {
     Ok(topic.client().await?.agreed_level() >= LEVEL)
 }
 
-/// Appends records, preserving offsets and timestamps, to the topic identified by `view`, provided
+/// Whether the agreed feature level has the [control commands](control).
+pub(super) async fn has_controls(topic: &Topic) -> Result<bool, Error> {
+    Ok(topic.client().await?.agreed_level() >= control::LEVEL)
+}
+
+/// Like [`has_controls`], but gives the members of a new cluster time to agree.
+pub(super) async fn gains_controls(topic: &Topic) -> Result<bool, Error> {
+    let agreement = async {
+        while !has_controls(topic).await? {
+            tokio::time::sleep(AGREEMENT_POLL).await;
+        }
+        Ok(true)
+    };
+    topic.client().await?;
+    tokio::time::timeout(AGREEMENT_TIMEOUT, agreement).await.unwrap_or(Ok(false))
+}
+
+/// Submits an action that is answered with a topic.
+pub(super) async fn change(topic: &Topic, id: u64, action: Action) -> Result<TopicView, Error> {
+    match submit(topic, id, action).await? {
+        (_, Answer::Topic(view)) => Ok(view),
+        (node, _) => Err(unexpected_answer(node)),
+    }
+}
+
+/// Submits an action that is answered with a number.
+pub(super) async fn count(topic: &Topic, id: u64, action: Action) -> Result<u64, Error> {
+    match submit(topic, id, action).await? {
+        (_, Answer::Offset(number)) => Ok(number),
+        (node, _) => Err(unexpected_answer(node)),
+    }
+}
+
+async fn submit(topic: &Topic, id: u64, action: Action) -> Result<(NodeId, Answer), Error> {
+    let control = Control { topic: topic.name_bytes(), id, action };
+    decode_answer(topic.client().await?.command(control.encode()).await?)
+}
+
+/// Appends records, preserving offsets and timestamps, to the topic with this id, provided
 /// that its next offset is still `next`. Returns the new next offset.
 pub(super) async fn copy(
     topic: &Topic,
-    view: &TopicView,
+    id: u64,
     next: u64,
     records: &[(Stored, Headers)],
 ) -> Result<u64, Error> {
     let batches = batches(records)?;
-    let copy = Copy { topic: topic.name_bytes(), id: view.id, next, batches };
+    let copy = Copy { topic: topic.name_bytes(), id, next, batches };
     match decode_answer(topic.client().await?.command(copy.encode()).await?)? {
         (_, Answer::Appended { next, .. }) => Ok(next),
         (node, _) => Err(unexpected_answer(node)),

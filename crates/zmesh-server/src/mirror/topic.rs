@@ -1,20 +1,32 @@
-//! Shell: Mirrors the records of a topic, preserving their offsets.
+//! Shell: Mirrors the records of a topic, preserving their offsets, and the positions of its readers.
 //!
-//! The target's end offset is the mirror's position. The checkpoint only identifies the source
-//! topic.
+//! The target's end offset is the mirror's position. The checkpoint identifies the source topic, and
+//! holds its last known end for the status and for a promotion.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use super::checkpoint::{self, Checkpoint};
-use super::checks::{Clusters, check_start, first_contact};
-use super::{Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, is_source_replaced, target};
+use super::positions::{Positions, Sender};
+use super::tombstones::Tombstones;
+use super::{Mirror, MirrorError, REPORT_INTERVAL, target};
 use crate::kv::{self, Kv};
-use crate::log::{Bookmark, Error, Log, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
+use crate::log::control::Action;
+use crate::log::{Bookmark, Error, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
 use crate::protocol::headers::Headers;
+
+mod start;
+
+pub(super) use start::check_can_begin;
 
 /// The maximum number of records, and below of bytes, per step. A single record may be larger.
 const RECORDS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 256 << 10;
+/// How often the source's end and the positions of its readers are read.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+type Step = Vec<(Stored, Headers)>;
 
 /// The state of a running topic mirror.
 struct Records<'a> {
@@ -22,11 +34,14 @@ struct Records<'a> {
     store: &'a Kv,
     source: Topic,
     target: Topic,
-    /// The identity of the source topic, and an offset before which nothing remains to be copied.
+    /// The identity of the source topic, at offset 0, and below its id.
     origin: Bookmark,
-    /// The target topic, and below its end offset.
-    view: TopicView,
-    next: u64,
+    source_id: u64,
+    /// The id of the target topic, and below its end offset.
+    id: u64,
+    next: AtomicU64,
+    /// The last known end offset of the source.
+    end: AtomicU64,
 }
 
 /// Copies until an error occurs.
@@ -35,180 +50,201 @@ pub(super) async fn copy(
     store: &Kv,
     name: &str,
 ) -> Result<Infallible, MirrorError> {
-    let topic = |node| Log::new(node).with_timeout(OPERATION_TIMEOUT).topic(name);
-    let (source, target) = (topic(&mirror.source), topic(&mirror.target));
-    let contact = async {
-        Ok::<_, Error>(Clusters::of(&*source.client().await?, &*target.client().await?).await?)
-    };
-    let clusters = first_contact(mirror, contact).await?;
-    clusters.check_distinct(mirror)?;
-    if !target::may_mirror(&target).await? {
-        return Err(MirrorError::Outdated);
-    }
-    let (origin, view) = match resume(mirror, store, &clusters, &source, &target).await? {
-        Some(found) => found,
-        None => begin(mirror, store, &source, &target).await?,
-    };
+    let [source, target] = [&mirror.source, &mirror.target].map(|node| target::topic(node, name));
+    let started = start::start(mirror, store, [&source, &target]).await?;
     mirror.stop_replacing();
-    let next = view.next;
-    Records { mirror, store, source, target, origin, view, next }.follow().await
-}
-
-/// Returns the source bookmark and the target topic, if there is an earlier copy to resume.
-async fn resume(
-    mirror: &Mirror,
-    store: &Kv,
-    clusters: &Clusters,
-    source: &Topic,
-    target: &Topic,
-) -> Result<Option<(Bookmark, TopicView)>, MirrorError> {
-    let view = match target.view().await {
-        Ok(view) if view.next > 0 => view,
-        Ok(_) | Err(Error::Refused(Refusal::TopicUnknown)) => return Ok(None),
-        Err(error) => return Err(error.into()),
+    let (origin, source_id, id) = (started.origin, started.source.id, started.copy.id);
+    let (next, end) = (started.copy.next.into(), started.source.next.into());
+    let records = Records { mirror, store, source, target, origin, source_id, id, next, end };
+    let Err(error) = tokio::select! {
+        stopped = records.follow() => stopped,
+        stopped = records.report() => stopped,
     };
-    let checkpoint =
-        store.get(checkpoint::key(&mirror.what)).await?.map(|entry| Checkpoint::of(&entry.value));
-    let origin = checkpoint.and_then(|checkpoint| checkpoint.position?.parse::<Bookmark>().ok());
-    let is_marked = target::mark(target).load().await?.is_some();
-    let mismatch = match origin.filter(|_| is_marked) {
-        Some(origin) => match other_source(mirror, source, origin.at(view.next)).await? {
-            None => return Ok(Some((origin, view))),
-            Some(mismatch) => mismatch,
-        },
-        None => MirrorError::InUse(mirror.what.clone()),
-    };
-    if !mirror.may_replace() {
-        return Err(mismatch);
+    let MirrorError::Log(Error::Refused(refusal)) = error else { return Err(error) };
+    if refusal == Refusal::TopicUnknown && target::view(&records.source).await?.is_none() {
+        return Err(start::missing(mirror));
     }
-    // The target may hold the only copy: keep it unless the source has records to replace it with.
-    match source.view().await {
-        Ok(found) if found.first < found.next => {}
-        Ok(_) | Err(Error::Refused(Refusal::TopicUnknown)) => {
-            return Err(MirrorError::SourceEmpty(mirror.what.clone()));
-        }
-        Err(error) => return Err(error.into()),
+    if matches!(refusal, Refusal::CursorMissing | Refusal::TopicUnknown) {
+        // The source may have been recreated meanwhile, which a restart finds out.
+        let is_marked = target::view(&records.target).await?.is_some()
+            && target::mark(&records.target).load().await?.is_some();
+        return Err(match is_marked {
+            true => MirrorError::Overtaken,
+            false => MirrorError::Ended(mirror.what.clone()),
+        });
     }
-    if target::mark(source).load().await?.is_some() {
-        check_start(mirror, clusters).await?;
-    }
-    let records = view.next - view.first;
-    tracing::warn!(what = %mirror.what, records, "deleting the target's topic to replace it");
-    target.delete().await?;
-    Ok(None)
-}
-
-/// Marks the target topic as a mirror, before anything is copied.
-async fn begin(
-    mirror: &Mirror,
-    store: &Kv,
-    source: &Topic,
-    target: &Topic,
-) -> Result<(Bookmark, TopicView), MirrorError> {
-    let first = source.view().await?;
-    let origin = source.bookmark(first.first).ok_or(MirrorError::Overtaken)?;
-    let checkpoint =
-        Checkpoint { position: Some(origin.to_string()), end: first.next, told: mirror.now() };
-    store.set(checkpoint::key(&mirror.what), checkpoint.to_bytes()).await?;
-    match target.create(first.options).await {
-        // Keep an existing empty topic: its options may be deliberate.
-        Ok(_) | Err(Error::Refused(Refusal::TopicExists)) => {}
-        Err(error) => return Err(error.into()),
-    }
-    target::mark(target).store(0).await?;
-    let view = target.view().await?;
-    // The mark blocks further appends, but one may have happened just before it.
-    if view.next == 0 { Ok((origin, view)) } else { Err(MirrorError::InUse(mirror.what.clone())) }
-}
-
-/// Returns the error to report if the source topic is not the one that was copied.
-async fn other_source(
-    mirror: &Mirror,
-    source: &Topic,
-    position: Bookmark,
-) -> Result<Option<MirrorError>, MirrorError> {
-    let limits = ReadLimits { records: 1, bytes: 1 };
-    match source.read_at(&position, limits).await {
-        Ok(_) | Err(Error::Refused(Refusal::OffsetTooOld { .. })) => Ok(None),
-        Err(error) if is_source_replaced(error.code()) => {
-            let (what, reason) = (mirror.what.clone(), error.to_string());
-            Ok(Some(MirrorError::OtherSource { what, reason }))
-        }
-        Err(error) => Err(error.into()),
-    }
+    let is_overtaken = matches!(refusal, Refusal::OffsetMismatch { .. });
+    Err(if is_overtaken { MirrorError::Overtaken } else { error })
 }
 
 impl Records<'_> {
-    async fn follow(mut self) -> Result<Infallible, MirrorError> {
-        let mut tail = self.tail();
-        let mut reported_at = 0;
+    /// Copies the records.
+    async fn follow(&self) -> Result<Infallible, MirrorError> {
+        let mut tombstones = Tombstones::default();
+        let mut tail = self.source.tail_at(&self.origin.at(self.next()));
         loop {
-            let now = self.mirror.now();
-            if now.saturating_sub(reported_at) > REPORT_INTERVAL.as_secs() * 1_000 {
-                self.report(now).await?;
-                reported_at = now;
-            }
-            let first = tokio::select! {
-                first = tail.next() => first,
-                () = tokio::time::sleep(REPORT_INTERVAL) => continue,
+            let resume_at = match tokio::time::timeout(POLL_INTERVAL, tail.next()).await {
+                Ok(Ok(first)) => {
+                    let step = gather(&mut tail, first).await;
+                    self.write_with_gaps(step, &mut tombstones).await?
+                }
+                Ok(Err(Error::Refused(Refusal::OffsetTooOld { first }))) => {
+                    self.skip_dropped(first).await?;
+                    Some(first)
+                }
+                Ok(Err(error)) => return Err(error.into()),
+                Err(_idle) => self.skip_unused().await?,
             };
-            match first {
-                Ok(first) => {
-                    let records = gather(&mut tail, first).await;
-                    let copied = target::copy(&self.target, &self.view, self.next, &records).await;
-                    self.next = copied.map_err(|error| self.copy_error(error))?;
-                }
-                Err(Error::Refused(Refusal::OffsetTooOld { first })) => {
-                    tracing::warn!(
-                        what = %self.mirror.what, copied = self.next, first,
-                        "the source dropped records before they were copied; resuming at its first offset"
-                    );
-                    // Trim, so that the mirror's readers notice the gap as they would at the
-                    // source.
-                    self.target.trim(self.next).await?;
-                    self.origin = self.origin.at(first);
-                    tail = self.tail();
-                }
-                Err(error) => return Err(error.into()),
+            if let Some(offset) = resume_at {
+                tail = self.source.tail_at(&self.origin.at(offset));
             }
         }
     }
 
-    fn tail(&self) -> Tail {
-        self.source.tail_at(&self.origin.at(self.next.max(self.origin.offset())))
-    }
-
-    fn copy_error(&self, error: Error) -> MirrorError {
-        let Error::Refused(refusal) = error else { return error.into() };
-        if matches!(refusal, Refusal::CursorMissing | Refusal::TopicUnknown) {
-            return MirrorError::Ended(self.mirror.what.clone());
+    /// Copies a step, and the missed tombstones that belong in its gaps. At a gap that was not
+    /// checked for them, checks instead, and returns the offset from which to read again.
+    async fn write_with_gaps(
+        &self,
+        step: Step,
+        tombstones: &mut Tombstones,
+    ) -> Result<Option<u64>, MirrorError> {
+        // A copy that is empty, or that cannot skip, does not end where its tail started.
+        let start = step.first().map_or(0, |(first, _)| first.offset);
+        let mut next = if self.next() == 0 { start } else { self.next() };
+        let (mut ready, mut bytes) = (Step::new(), 0);
+        for record in step {
+            let (mut gap, timestamp) = (next..record.0.offset, record.0.timestamp);
+            if !gap.is_empty() && gap.end > tombstones.until {
+                self.write(&ready).await?;
+                let view = self.source_view().await?;
+                *tombstones = Tombstones::find((&self.source, &view), &self.target, next).await?;
+                return Ok(Some(next.max(view.first.min(gap.end))));
+            }
+            while let Some(tombstone) = tombstones.fill(&mut gap, timestamp) {
+                bytes += size(&tombstone.0, &tombstone.1);
+                ready.push(tombstone);
+                if ready.len() >= RECORDS_MAX || bytes >= BYTES_MAX {
+                    self.write(&std::mem::take(&mut ready)).await?;
+                    bytes = 0;
+                }
+            }
+            next = record.0.offset + 1;
+            ready.push(record);
         }
-        let is_overtaken = matches!(refusal, Refusal::OffsetMismatch { .. });
-        if is_overtaken { MirrorError::Overtaken } else { error.into() }
+        self.write(&ready).await?;
+        Ok(None)
     }
 
-    /// Reports the mirror's progress, for monitoring only.
-    async fn report(&self, now: u64) -> Result<(), MirrorError> {
-        let end = self.source.view().await?.next;
-        let position = Some(self.origin.at(self.next).to_string());
-        let checkpoint = Checkpoint { position, end, told: now };
-        match self
-            .store
-            .set(checkpoint::key(&self.mirror.what), checkpoint.to_bytes())
-            .if_exists()
-            .await
+    async fn write(&self, records: &[(Stored, Headers)]) -> Result<(), Error> {
+        if !records.is_empty() {
+            let next = target::copy(&self.target, self.id, self.next(), records).await?;
+            self.next.store(next, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Moves past records that the source no longer has. The copy drops its older ones too, so that
+    /// its readers notice the loss as they would at the source.
+    async fn skip_dropped(&self, first: u64) -> Result<(), Error> {
+        // The refusal must be about the topic that was copied, not about a recreated one.
+        self.source_view().await?;
+        if self.next() > 0 {
+            tracing::warn!(
+                what = %self.mirror.what, copied = self.next(), first,
+                "the source dropped records before they were copied; resuming at its first offset"
+            );
+        }
+        match target::has_controls(&self.target).await? {
+            true => self.advance(first, first).await,
+            false => self.target.trim(self.next()).await.map(drop),
+        }
+    }
+
+    /// Moves past offsets at the end of the source that have no records, because it skipped them
+    /// when it was promoted. Returns the new end.
+    async fn skip_unused(&self) -> Result<Option<u64>, Error> {
+        let (next, end) = (self.next(), self.end.load(Ordering::Relaxed));
+        if end <= next || !target::has_controls(&self.target).await? {
+            return Ok(None);
+        }
+        match self.source.read_at(&self.origin.at(next), ReadLimits { records: 1, bytes: 1 }).await
         {
+            Ok(page) if page.records.is_empty() => self.advance(0, end).await.map(|()| Some(end)),
+            Ok(_) | Err(Error::Refused(Refusal::OffsetTooOld { .. })) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn advance(&self, first: u64, next: u64) -> Result<(), Error> {
+        target::count(&self.target, self.id, Action::Advance { first, next }).await?;
+        self.next.fetch_max(next, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Copies the positions of the source's readers, and stores the progress.
+    async fn report(&self) -> Result<Infallible, MirrorError> {
+        let (mut positions, mut sender) = (Positions::default(), Sender::default());
+        let (initial_end, mut stored) = (self.end.load(Ordering::Relaxed), Checkpoint::default());
+        let mut had_controls = None;
+        loop {
+            let has_controls = target::has_controls(&self.target).await?;
+            match (had_controls.replace(has_controls), has_controls) {
+                (None | Some(false), true) => start::guard(&self.target).await?,
+                (None, false) => tracing::warn!(
+                    what = %self.mirror.what,
+                    "cursors and consumer groups are not copied until the target is upgraded"
+                ),
+                (Some(_), _) => {}
+            }
+            positions.update(&self.source).await?;
+            // Read last, which proves that the positions belong to the same topic.
+            let (view, told) = (self.source_view().await?, self.mirror.now());
+            self.end.store(view.next, Ordering::Relaxed);
+            let next = self.next();
+            if has_controls {
+                sender.send(&positions, (&self.target, self.id), next).await?;
+            }
+            let position = Some(self.origin.at(next).to_string());
+            let (end, is_catching_up) = (view.next, next < initial_end);
+            let latest = Checkpoint { position, end, is_catching_up, ..stored.clone() };
+            let is_due = Duration::from_millis(told.abs_diff(stored.told)) >= REPORT_INTERVAL;
+            if is_due || latest != stored {
+                stored = Checkpoint { told, ..latest };
+                self.store(&stored).await?;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn store(&self, checkpoint: &Checkpoint) -> Result<(), MirrorError> {
+        let set = self.store.set(checkpoint::key(&self.mirror.what), checkpoint.to_bytes());
+        match set.if_exists().await {
             Ok(_) => Ok(()),
             Err(kv::Error::Conflict { .. }) => Err(MirrorError::Ended(self.mirror.what.clone())),
             Err(error) => Err(error.into()),
         }
     }
+
+    /// Returns the state of the source topic, provided that it is still the same topic.
+    async fn source_view(&self) -> Result<TopicView, Error> {
+        let view = self.source.view().await?;
+        match self.source.bookmark(0) == Some(self.origin) {
+            true => Ok(view),
+            false => Err(Refusal::TopicRemade { was: self.source_id, is: view.id }.into()),
+        }
+    }
+
+    fn next(&self) -> u64 {
+        self.next.load(Ordering::Relaxed)
+    }
+}
+
+fn size(record: &Stored, headers: &Headers) -> usize {
+    record.record.bytes() + headers.as_bytes().len()
 }
 
 /// Collects the records that are already available, up to the limits of one step.
-async fn gather(tail: &mut Tail, first: Stored) -> Vec<(Stored, Headers)> {
-    let size =
-        |record: &Stored, headers: &Headers| record.record.bytes() + headers.as_bytes().len();
+async fn gather(tail: &mut Tail, first: Stored) -> Step {
     let mut bytes = size(&first, tail.headers());
     let mut records = vec![(first, tail.headers().clone())];
     while records.len() < RECORDS_MAX && bytes < BYTES_MAX {

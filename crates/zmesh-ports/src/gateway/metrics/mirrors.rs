@@ -1,27 +1,40 @@
 //! Metrics of this cluster's mirrors, read from the local store replica.
 
 use super::text::Text;
-use crate::mirror::{Status, What};
+use crate::mirror::{Report, State, What};
 
-/// Writes the lag of each mirror.
-pub(super) fn mirrors(found: &[Status], text: &mut Text) {
+const STATES: [State; 4] = [State::Copying, State::Following, State::NoContact, State::Promoted];
+
+/// Writes the state of each mirror, and the lag of those that were not promoted.
+pub(super) fn mirrors(found: &[Report], text: &mut Text) {
     if found.is_empty() {
         return;
     }
-    let labels = |of: &Status| match &of.what {
-        What::Keys(prefix) => ("keys", prefix.clone()),
-        What::Topic(name) => ("topic", name.clone()),
-    };
-    let help = "Lag of a mirror in records or revisions.";
-    let mut lag = text.gauge("zmesh_mirror_lag", help);
+    let help = "1 for the state of a mirror: copying, following, no_contact or promoted.";
+    let mut states = text.gauge("zmesh_mirror_state", help);
     for mirror in found {
-        let (kind, name) = labels(mirror);
-        lag.with(&[("kind", kind), ("name", &name)], mirror.lag);
+        let [kind, name] = labels(mirror);
+        for state in STATES {
+            states.with(&[kind, name, ("state", state.name())], mirror.state == state);
+        }
+    }
+    let present = || found.iter().filter(|mirror| mirror.state != State::Promoted);
+    let help = "Lag of a mirror in records or revisions; at least 1 unless it is following.";
+    let mut lag = text.gauge("zmesh_mirror_lag", help);
+    for mirror in present() {
+        lag.with(&labels(mirror), mirror.status.lag);
     }
     let help = "Time since a mirror last reported its progress.";
     let mut silent = text.gauge("zmesh_mirror_silent_seconds", help);
-    for mirror in found {
-        let (kind, name) = labels(mirror);
-        silent.with(&[("kind", kind), ("name", &name)], mirror.silent.as_secs());
+    for mirror in present() {
+        silent.with(&labels(mirror), mirror.status.silent.as_secs());
     }
+}
+
+fn labels(mirror: &Report) -> [(&'static str, &str); 2] {
+    let kind = match mirror.status.what {
+        What::Keys(_) => "keys",
+        What::Topic(_) => "topic",
+    };
+    [("kind", kind), ("name", mirror.status.what.name())]
 }

@@ -1,0 +1,154 @@
+//! Shell: Topics that were set aside instead of being deleted.
+//!
+//! ```text
+//! NAME.replaced-N     what the topic was before a mirror replaced it
+//! NAME.undone-N       the mirror's copy, after that was undone
+//! ```
+//!
+//! `N` increases each time. It skips numbers, because a topic can be renamed only within its Raft
+//! group, which depends on its name.
+
+use super::checkpoint::{self, Promoted};
+use super::{Mirror, MirrorError, target};
+use crate::kv::Kv;
+use crate::log::control::Action;
+use crate::log::{Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, Topic, TopicView, group_of};
+
+const REPLACED: &str = "replaced";
+const UNDONE: &str = "undone";
+/// The longest name that leaves space for a suffix.
+const STEM_BYTES_MAX: usize = NAME_BYTES_MAX - 32;
+
+/// The topics that were set aside from one name.
+pub(super) struct Siblings {
+    name: String,
+    raft_groups: u16,
+    /// The number and name of the latest.
+    latest: Option<(u32, String)>,
+}
+
+impl Siblings {
+    pub(super) async fn of(log: &Log, name: &str) -> Result<Self, Error> {
+        let (prefix, raft_groups) = (format!("{}.", stem(name)), log.group_count().await?);
+        let mut latest = None;
+        for kind in [REPLACED, UNDONE] {
+            let (prefix, mut after) = (format!("{prefix}{kind}-"), String::new());
+            loop {
+                let page = log.topics(&prefix, &after, PAGE_ROWS_MAX).await?;
+                let Some((last, _)) = page.last() else { break };
+                after.clone_from(last);
+                let numbered = page.into_iter().filter_map(|(sibling, _)| {
+                    let is_near = group_of(&sibling, raft_groups) == group_of(name, raft_groups);
+                    let number = sibling.strip_prefix(&prefix)?.parse::<u32>().ok()?;
+                    is_near.then_some((number, sibling))
+                });
+                latest = latest.max(numbered.max());
+            }
+        }
+        Ok(Self { name: name.to_owned(), raft_groups, latest })
+    }
+
+    /// The topic that the latest replacement set aside, unless that was undone.
+    pub(super) fn replaced(&self) -> Option<String> {
+        let (number, name) = self.latest.clone()?;
+        (name == self.sibling(REPLACED, number.into())).then_some(name)
+    }
+
+    /// The name under which the next replacement sets the topic aside.
+    pub(super) fn next_replaced(&self) -> String {
+        self.unused(REPLACED)
+    }
+
+    /// Gives the name back to the topic `from`. Returns it, and the new name of the topic that had
+    /// the name.
+    pub(super) async fn restore(
+        &self,
+        topic: &Topic,
+        from: &str,
+    ) -> Result<(TopicView, Option<String>), Error> {
+        let (id, aside) = (target::view(topic).await?.map(|view| view.id), self.unused(UNDONE));
+        let action = Action::Restore { from: from.to_owned().into(), aside: aside.clone().into() };
+        Ok((target::change(topic, id.unwrap_or(0), action).await?, id.map(|_| aside)))
+    }
+
+    /// The next name of this kind that belongs to the topic's Raft group.
+    fn unused(&self, kind: &str) -> String {
+        let first = self.latest.as_ref().map_or(1, |(number, _)| u64::from(*number) + 1);
+        let wanted = group_of(&self.name, self.raft_groups);
+        let mut names = (first..u64::MAX).map(|number| self.sibling(kind, number));
+        names.find(|name| group_of(name, self.raft_groups) == wanted).unwrap_or_default()
+    }
+
+    fn sibling(&self, kind: &str, number: u64) -> String {
+        format!("{}.{kind}-{number}", stem(&self.name))
+    }
+}
+
+/// Shortens a name so that a suffix fits, and keeps it distinct.
+fn stem(name: &str) -> String {
+    match name.get(..STEM_BYTES_MAX - 9).filter(|_| name.len() > STEM_BYTES_MAX) {
+        Some(start) => format!("{start}-{:08x}", crc32c::crc32c(name.as_bytes())),
+        None => name.to_owned(),
+    }
+}
+
+/// Describes what the target's topic holds, for the operator who replaces it.
+pub(super) async fn describe(
+    mirror: &Mirror,
+    topic: &Topic,
+    view: &TopicView,
+) -> Result<String, MirrorError> {
+    let mut text = match count(topic, view).await? {
+        0 => format!("no records (next offset {})", view.next),
+        records => format!("{records} records at offsets {} to {}", view.first, view.next - 1),
+    };
+    // After a failover, the source knows how much of this topic it had copied.
+    let promoted = Kv::new(&mirror.source).get(checkpoint::promoted_key(&mirror.what)).await?;
+    let position = promoted.and_then(|entry| Promoted::of(&entry.value).position);
+    let copied = checkpoint::number_of(position.as_deref());
+    if position.is_some()
+        && position == topic.bookmark(copied).map(|it| it.to_string())
+        && copied.max(view.first) < view.next
+    {
+        let (from, to) = (copied.max(view.first), view.next - 1);
+        text = format!("{text}, of which offsets {from} to {to} never reached the other cluster");
+    }
+    let (cursors, groups) = (target::cursors(topic).await?, target::groups(topic).await?);
+    let cursors = list(cursors.iter().map(|(name, offset)| format!("{name} at {offset}")));
+    let groups = list(groups.iter().map(|group| format!("{} at {}", group.name, group.floor)));
+    Ok(format!("{text}; cursors: {cursors}; consumer groups: {groups}"))
+}
+
+/// Counts a topic's records. They are read only if their offsets have gaps.
+async fn count(topic: &Topic, view: &TopicView) -> Result<u64, Error> {
+    let (mut pages, mut records) = (target::Pages::new(topic, view.first..view.next), 0);
+    while let Some(page) = pages.next().await? {
+        if !page.gaps {
+            return Ok(page.end.saturating_sub(page.first));
+        }
+        records += page.records.len() as u64;
+    }
+    Ok(records)
+}
+
+fn list(items: impl Iterator<Item = String>) -> String {
+    items.reduce(|all, item| format!("{all}, {item}")).unwrap_or_else(|| "none".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::{GROUPS_MAX, is_name};
+
+    #[test]
+    fn sibling_has_a_valid_name_in_the_same_raft_group() {
+        for name in ["orders".to_owned(), "n".repeat(STEM_BYTES_MAX), "n".repeat(NAME_BYTES_MAX)] {
+            for raft_groups in 1..=GROUPS_MAX {
+                let latest = Some((u32::MAX, String::new()));
+                let sibling = Siblings { name: name.clone(), raft_groups, latest }.unused(REPLACED);
+                assert!(is_name(sibling.as_bytes()), "{sibling}");
+                assert_eq!(group_of(&sibling, raft_groups), group_of(&name, raft_groups));
+            }
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Shell: Ends a mirror for good: promotion, and undoing a replacement.
+//!
+//! A promotion is recorded as the head of the queue of the mirror's lock, in a key without a lease.
+//! No process of any release gets the lock after that, until one that was told to replace the
+//! target's data has passed all checks and deleted the record.
+//!
+//! Invariant: the record is written first and the checkpoint is deleted last, so a promotion that
+//! was interrupted is still listed as a mirror, and repeating it completes it.
+
+use std::convert::Infallible;
+use std::ops::Range;
+
+use super::checkpoint::{self, Checkpoint, Promoted};
+use super::checks::{Clusters, check_start, first_contact, has_data};
+use super::replaced::Replacement;
+use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, target, topic};
+use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
+use crate::log::control::Action;
+use crate::log::{Bookmark, Log, Topic, TopicView};
+use crate::node::Node;
+
+/// The outcome of [`promote`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Promotion {
+    /// Whether this call ended the mirror. If not, an earlier one had.
+    pub is_new: bool,
+    /// The source [revision](kv::Revision) or [bookmark](Bookmark) up to which data was copied.
+    /// `None` if the initial copy of the keys was not complete.
+    pub position: Option<String>,
+    /// The offsets or source revisions that are known not to have been copied. The source may have
+    /// accepted more after the last contact.
+    pub not_copied: Range<u64>,
+    /// The offset that a topic gives to its next record. It follows [`not_copied`](Self::not_copied)
+    /// unless a member runs a release that cannot skip offsets.
+    pub next_offset: Option<u64>,
+    /// The number of keys that had a lease in the source, and now expire after that lease's TTL.
+    pub expiring_keys: u64,
+}
+
+/// The outcome of [`undo`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Undone {
+    /// The number of keys that were brought back, or of offsets in the topic that was.
+    pub restored: u64,
+    /// The name under which that topic had been set aside.
+    pub from: Option<String>,
+    /// The new name of the topic that it displaced.
+    pub copy: Option<String>,
+}
+
+/// Turns a mirror into an ordinary topic or ordinary keys, which other clients can write. Returns
+/// `None` if there never was such a mirror. The source is not contacted.
+///
+/// The promotion is durable: running mirrors stop, and only one that is started later with
+/// [`Mirror::replace`] begins again. A topic continues at the last known end of its source, so that
+/// no offset is used twice. Keys that had a lease in the source expire after its TTL.
+///
+/// # Errors
+///
+/// Returns a [`MirrorError`]. The mirror may have been stopped; calling again completes the
+/// promotion.
+///
+/// # Cancel safety
+///
+/// Dropping the future is like an error.
+pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, MirrorError> {
+    let store = Kv::new(target);
+    let Some(mut promotion) = stop(&store, what).await? else { return Ok(None) };
+    if let What::Keys(prefix) = what {
+        promotion.expiring_keys = keys::promote(&store, prefix).await?;
+    }
+    Ok(Some(promotion))
+}
+
+/// Like [`promote`], but returns only whether the mirror existed.
+///
+/// # Errors
+///
+/// As [`promote`].
+///
+/// # Cancel safety
+///
+/// As [`promote`].
+pub async fn end(target: &Node, what: &What) -> Result<bool, MirrorError> {
+    Ok(promote(target, what).await?.is_some_and(|promotion| promotion.is_new))
+}
+
+/// Ends a mirror as [`promote`] does, and brings back the data that [`Mirror::replace`] set aside.
+/// A topic that has the name by then is set aside in turn.
+///
+/// # Errors
+///
+/// - [`MirrorError::NothingSetAside`]: nothing was changed.
+/// - Others: the mirror may have been ended; calling again completes the operation.
+///
+/// # Cancel safety
+///
+/// Dropping the future is like an error.
+pub async fn undo(target: &Node, what: &What) -> Result<Undone, MirrorError> {
+    let (store, nothing) = (Kv::new(target), MirrorError::NothingSetAside(what.clone()));
+    match what {
+        What::Keys(prefix) => {
+            if Replacement::load(&store, prefix).await?.is_none() {
+                return Err(nothing);
+            }
+            stop(&store, what).await?;
+            let restored = keys::undo(&store, prefix).await?;
+            Ok(Undone { restored, from: None, copy: None })
+        }
+        What::Topic(name) => {
+            let log = Log::new(target);
+            let siblings = aside::Siblings::of(&log, name).await?;
+            let from = siblings.replaced().ok_or(nothing)?;
+            stop(&store, what).await?;
+            let (view, copy) = siblings.restore(&log.topic(name), &from).await?;
+            Ok(Undone { restored: view.next - view.first, from: Some(from), copy })
+        }
+    }
+}
+
+/// Records the promotion and makes the data writable.
+async fn stop(store: &Kv, what: &What) -> Result<Option<Promotion>, MirrorError> {
+    let topic = match what {
+        What::Keys(_) => None,
+        What::Topic(name) => Some(Log::new(store.client().node()).topic(name)),
+    };
+    let (key, record_key) = (checkpoint::key(what), checkpoint::promoted_key(what));
+    let is_new = store.get(key.clone()).await?.is_some() || marked(topic.as_ref()).await?.is_some();
+    if is_new {
+        exclude_processes(store, what).await?;
+    }
+    let Some(record) = store.get(record_key.clone()).await? else { return Ok(None) };
+    let mut record = Promoted::of(&record.value);
+    while is_new {
+        let last = store.get(key.clone()).await?;
+        // After an interruption, the record has the exact end of a topic that is writable already.
+        let marked = marked(topic.as_ref()).await?;
+        if let Some(last) = &last
+            && (topic.is_none() || marked.is_some() || record.position.is_none())
+        {
+            record = Checkpoint::of(&last.value).into();
+        }
+        if let Some((topic, view)) = marked {
+            record.position = at(record.position.as_deref(), view.next);
+            store.set(record_key.clone(), record.to_bytes()).await?;
+            let copied = release(topic, &view, record.end).await?;
+            record.position = at(record.position.as_deref(), copied);
+        }
+        let is_last = Condition::revision(key.clone(), last.map_or(0, |last| last.revision));
+        let txn = store.txn().when(is_last).then(Operation::clear(key.clone()));
+        let txn = txn.then(Operation::clear(checkpoint::upstream_key(what)));
+        if txn.then(Operation::set(record_key.clone(), record.to_bytes())).await?.unmet.is_none() {
+            break;
+        }
+    }
+    let next_offset = match &topic {
+        Some(topic) => target::view(topic).await?.map(|view| view.next),
+        None => None,
+    };
+    // An offset names the next record, but a revision the last change.
+    let (copied, shift) = (checkpoint::number_of(record.position.as_deref()), topic.is_none());
+    let not_copied = copied + u64::from(shift)..record.end.max(copied) + u64::from(shift);
+    let position = record.position;
+    Ok(Some(Promotion { is_new, position, not_copied, next_offset, expiring_keys: 0 }))
+}
+
+/// Returns the topic and its view if it is marked as a mirror.
+async fn marked(topic: Option<&Topic>) -> Result<Option<(&Topic, TopicView)>, MirrorError> {
+    let Some(topic) = topic else { return Ok(None) };
+    let Some(view) = target::view(topic).await? else { return Ok(None) };
+    Ok(target::mark(topic).load().await?.map(|_| (topic, view)))
+}
+
+/// Makes a topic writable from the offset `next` on, and returns the end of what was copied.
+async fn release(topic: &Topic, view: &TopicView, next: u64) -> Result<u64, MirrorError> {
+    if target::has_controls(topic).await? {
+        return Ok(target::count(topic, view.id, Action::Promote { next }).await?);
+    }
+    target::mark(topic).clear().await?;
+    Ok(view.next)
+}
+
+/// Moves a topic's position to another offset.
+fn at(position: Option<&str>, offset: u64) -> Option<String> {
+    Some(position?.parse::<Bookmark>().ok()?.at(offset).to_string())
+}
+
+/// Puts the record at the head of the lock's queue. Those before it lose their place, and the
+/// holder its lock.
+async fn exclude_processes(store: &Kv, what: &What) -> Result<(), kv::Error> {
+    let key = checkpoint::promoted_key(what);
+    let record = Operation::set(key.clone(), Promoted::default().to_bytes());
+    store.txn().when(Condition::absent(key.clone())).then(record).await?;
+    let mut pages = store.list(KeyRange::prefix(checkpoint::queue_prefix(what))).pages();
+    let mut queue = Vec::new();
+    while let Some(page) = pages.next().await? {
+        queue.extend(page.entries.into_iter().filter(|it| it.key.len() == key.len()));
+    }
+    queue.retain(|entry| entry.key != key);
+    // The holder goes last, so that nobody else moves up.
+    queue.sort_by_key(|entry| std::cmp::Reverse(entry.created));
+    for entries in queue.chunks(OPERATIONS_MAX) {
+        let clears = entries.iter().map(|entry| Operation::clear(entry.key.clone()));
+        clears.fold(store.txn(), Txn::then).await?;
+    }
+    Ok(())
+}
+
+/// Fails if the mirror was promoted. With `may_override`, deletes the record instead, provided that
+/// the mirror can begin.
+pub(super) async fn admit(
+    mirror: &Mirror,
+    store: &Kv,
+    may_override: bool,
+) -> Result<(), MirrorError> {
+    let (what, key) = (&mirror.what, checkpoint::promoted_key(&mirror.what));
+    let Some(record) = store.get(key.clone()).await? else { return Ok(()) };
+    let is_in_use = has_data(&mirror.target, what).await?;
+    if !may_override {
+        let error = if is_in_use { MirrorError::InUse } else { MirrorError::Ended };
+        return Err(error(what.clone()));
+    }
+    let clusters = first_contact(mirror, Clusters::of_mirror(mirror)).await?;
+    check_start(mirror, &clusters).await?;
+    if is_in_use && !has_data(&mirror.source, what).await? {
+        return Err(MirrorError::SourceEmpty(what.clone()));
+    }
+    if let What::Topic(name) = what {
+        topic::check_can_begin(mirror, name, is_in_use).await?;
+    }
+    let is_same = Condition::revision(key.clone(), record.revision);
+    match store.txn().when(is_same).then(Operation::clear(key)).await?.unmet {
+        Some(unmet) if unmet.current != 0 => Err(MirrorError::Ended(what.clone())),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Fails if the mirror has been promoted.
+pub(super) async fn check(store: &Kv, what: &What) -> Result<(), MirrorError> {
+    match store.get(checkpoint::promoted_key(what)).await {
+        Ok(Some(_)) => Err(MirrorError::Ended(what.clone())),
+        // The caller is about to use the store, and handles its errors.
+        Ok(None) | Err(_) => Ok(()),
+    }
+}
+
+/// Waits until the mirror is promoted.
+pub(super) async fn wait(store: &Kv, what: &What) -> Result<Infallible, MirrorError> {
+    loop {
+        tokio::time::sleep(RETRY_DELAY).await;
+        check(store, what).await?;
+    }
+}
+
+/// Records that the mirror was ended by a release that leaves no record. The caller still holds the
+/// lock only in that case.
+pub(super) async fn record(store: &Kv, what: &What, fence: &Fence) -> Result<(), kv::Error> {
+    let record = Operation::set(checkpoint::promoted_key(what), Promoted::default().to_bytes());
+    let txn = store.txn().fenced_by(fence).when(Condition::absent(checkpoint::promoted_key(what)));
+    match txn.then(record).await?.unmet {
+        None => exclude_processes(store, what).await,
+        Some(_) => Ok(()),
+    }
+}

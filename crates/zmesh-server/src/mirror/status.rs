@@ -1,0 +1,219 @@
+//! Shell: The state and lag of a cluster's mirrors.
+//!
+//! A mirror stamps its checkpoint with the target's clock, and the age of the stamp is measured on
+//! the same clock, so the clocks of the mirror's machine and of the observer do not matter.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::What;
+use super::checkpoint::{self, Checkpoint, Promoted};
+use crate::kv::{self, Entry, KeyRange, Kv};
+use crate::node::Node;
+use crate::replica::Replica;
+
+/// The number of report intervals after which a mirror counts as having no contact.
+const INTERVALS_MISSED_MAX: u32 = 3;
+
+/// The progress of a mirror.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Status {
+    /// The mirrored data.
+    pub what: What,
+    /// The source [revision](kv::Revision) or [bookmark](crate::log::Bookmark) up to which data was
+    /// copied. `None` until the initial copy of the keys is complete.
+    pub position: Option<String>,
+    /// How many revisions or records the source was ahead at the last report. While the mirror is
+    /// [copying](State::Copying) or has [no contact](State::NoContact), this is at least 1.
+    pub lag: u64,
+    /// The time since that report.
+    pub silent: Duration,
+}
+
+/// The [`Status`] of a present or promoted mirror, with its state.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Report {
+    /// What the mirror is doing.
+    pub state: State,
+    /// Its progress. After a promotion, the lag is what is known not to have been copied.
+    pub status: Status,
+}
+
+/// What a mirror is doing.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[non_exhaustive]
+pub enum State {
+    /// It is copying the data that the source already had.
+    Copying,
+    /// It has caught up, and copies changes as they happen.
+    Following,
+    /// It is not running or cannot reach the source, so its lag is unknown.
+    NoContact,
+    /// It was [promoted](super::promote): the data is writable, and nothing is copied.
+    Promoted,
+}
+
+impl State {
+    /// The name in JSON output and in metrics, such as `no_contact`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Copying => "copying",
+            Self::Following => "following",
+            Self::NoContact => "no_contact",
+            Self::Promoted => "promoted",
+        }
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.name().replace('_', " "))
+    }
+}
+
+impl Report {
+    fn of_mirror(what: What, checkpoint: Checkpoint, now: u64) -> Self {
+        let silent_max = checkpoint.interval().saturating_mul(INTERVALS_MISSED_MAX);
+        let is_copying = checkpoint.is_catching_up || checkpoint.position.is_none();
+        let Self { status, .. } = Self::of_promoted(what, checkpoint.into(), now);
+        let state = match status.silent > silent_max {
+            true => State::NoContact,
+            false if is_copying => State::Copying,
+            false => State::Following,
+        };
+        // Scripts and alerts take a lag of 0 as proof that the copy is complete.
+        let lag = status.lag.max(u64::from(state != State::Following));
+        Self { state, status: Status { lag, ..status } }
+    }
+
+    fn of_promoted(what: What, Promoted { position, end, told }: Promoted, now: u64) -> Self {
+        let lag = end.saturating_sub(checkpoint::number_of(position.as_deref()));
+        // A stamp from the future was made with a wrong clock, and proves no more than an old one.
+        let silent = Duration::from_millis(now.abs_diff(told));
+        Self { state: State::Promoted, status: Status { what, position, lag, silent } }
+    }
+}
+
+/// Returns the status of all mirrors in the cluster reached through `target`.
+///
+/// # Errors
+///
+/// Returns a [`kv::Error`] if the store cannot be read. The call has no effect.
+///
+/// # Cancel safety
+///
+/// Dropping the future has no effect.
+pub async fn status(target: &Node) -> Result<Vec<Status>, kv::Error> {
+    let present = reports(target).await?.into_iter().filter(|it| it.state != State::Promoted);
+    Ok(present.map(|report| report.status).collect())
+}
+
+/// Like [`status`], but includes each mirror's state, and the mirrors that were promoted.
+///
+/// # Errors
+///
+/// Returns a [`kv::Error`] if the store cannot be read. The call has no effect.
+///
+/// # Cancel safety
+///
+/// Dropping the future has no effect.
+pub async fn reports(target: &Node) -> Result<Vec<Report>, kv::Error> {
+    let store = Kv::new(target);
+    let mut entries = checkpoints(&store).await?;
+    entries.extend(entries_of(&store, checkpoint::LOCKS).await?);
+    Ok(judge(&entries, time_of(&store).await?))
+}
+
+/// Like [`reports`], but reads only the local replica, which may be stale. `now` is the wall clock
+/// of its node.
+#[doc(hidden)]
+pub async fn known(store: &Replica, now: u64) -> Vec<Report> {
+    let mut entries = Vec::new();
+    for prefix in checkpoint::PREFIXES.into_iter().chain([checkpoint::LOCKS]) {
+        let query = kv::Query::List(kv::Selection::of(KeyRange::prefix(prefix))).encode();
+        let Ok(query) = query else { continue };
+        let Ok(answer) = store.read_stale(query).await else { continue };
+        if let Ok(kv::Response::Page(page)) = kv::Response::decode(&answer.response) {
+            entries.extend(page.entries);
+        }
+    }
+    // Log time stands still on a replica without a leader, which must not look like contact.
+    let skew = store.clock_skew_ms().unwrap_or(0);
+    judge(&entries, now.saturating_add_signed(skew.saturating_neg()))
+}
+
+/// Returns a cluster's time in milliseconds since the Unix epoch. While a member runs a release
+/// without the replicated clock, this node's wall clock stands in.
+pub(super) async fn time_of(store: &Kv) -> Result<u64, kv::Error> {
+    let replicated = store.usage().await?.unix_ms();
+    Ok(replicated.unwrap_or_else(|| store.client().node().wall().unix_ms()))
+}
+
+/// Reads the checkpoints of all mirrors in a cluster.
+pub(super) async fn checkpoints(store: &Kv) -> Result<Vec<Entry>, kv::Error> {
+    let mut entries = Vec::new();
+    for prefix in checkpoint::PREFIXES {
+        entries.extend(entries_of(store, prefix).await?);
+    }
+    Ok(entries)
+}
+
+async fn entries_of(store: &Kv, prefix: &'static str) -> Result<Vec<Entry>, kv::Error> {
+    let mut pages = store.list(KeyRange::prefix(prefix)).pages();
+    let mut entries = Vec::new();
+    while let Some(page) = pages.next().await? {
+        entries.extend(page.entries);
+    }
+    Ok(entries)
+}
+
+/// Derives the reports from checkpoints, followed by lock keys.
+fn judge(entries: &[Entry], now: u64) -> Vec<Report> {
+    let mut reports = Vec::<Report>::new();
+    for Entry { key, value, .. } in entries {
+        if let Some(what) = checkpoint::what_of(key) {
+            reports.push(Report::of_mirror(what, Checkpoint::of(value), now));
+        } else if let Some(what) = checkpoint::what_was_promoted(key)
+            // A promotion is complete only when it has deleted the checkpoint.
+            && reports.iter().all(|report| report.status.what != what)
+        {
+            reports.push(Report::of_promoted(what, Promoted::of(value), now));
+        }
+    }
+    reports
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_767_225_600_000;
+
+    fn judged(checkpoint: Checkpoint) -> (State, u64) {
+        let report = Report::of_mirror(What::Topic("orders".to_owned()), checkpoint, NOW);
+        (report.state, report.status.lag)
+    }
+
+    #[test]
+    fn lag_is_zero_only_with_contact_and_a_complete_copy() {
+        let position = Some("42@7.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c".to_owned());
+        let good =
+            || Checkpoint { position: position.clone(), end: 42, told: NOW, ..<_>::default() };
+        assert_eq!(judged(good()), (State::Following, 0));
+        assert_eq!(judged(Checkpoint { end: 45, ..good() }), (State::Following, 3));
+        assert_eq!(judged(Checkpoint { is_catching_up: true, ..good() }), (State::Copying, 1));
+        assert_eq!(judged(Checkpoint { position: None, end: 0, ..good() }), (State::Copying, 1));
+        for told in [0, NOW - 7_000, NOW + 3_600_000] {
+            assert_eq!(judged(Checkpoint { told, ..good() }), (State::NoContact, 1), "{told}");
+        }
+        assert_eq!(judged(Checkpoint::of(b"written by hand")), (State::NoContact, 1));
+    }
+
+    /// That release reports every five to ten seconds.
+    #[test]
+    fn checkpoint_of_the_earlier_release_has_longer_to_report() {
+        let stored = format!(r#"{{"position": "4@c", "end": 4, "told": {}}}"#, NOW - 10_000);
+        assert_eq!(judged(Checkpoint::of(stored.as_bytes())), (State::Following, 0));
+    }
+}

@@ -1,0 +1,175 @@
+//! Shell: Decides whether a topic mirror resumes, begins or replaces the target's topic.
+
+use crate::kv::{Condition, Kv, Operation};
+use crate::log::control::{Action, GUARDED};
+use crate::log::{Bookmark, Error, Log, Refusal, Topic, TopicOptions, TopicView};
+use crate::mirror::checkpoint::{self, Checkpoint};
+use crate::mirror::checks::{Clusters, check_start, first_contact};
+use crate::mirror::{Mirror, MirrorError, OPERATION_TIMEOUT, aside, target};
+
+/// A copy that is ready for records.
+pub(super) struct Started {
+    /// The identity of the source topic, and below its state.
+    pub(super) origin: Bookmark,
+    pub(super) source: TopicView,
+    pub(super) copy: TopicView,
+}
+
+/// Makes the target's topic a mirror of the source's, unless it is one.
+pub(super) async fn start(
+    mirror: &Mirror,
+    store: &Kv,
+    [source, topic]: [&Topic; 2],
+) -> Result<Started, MirrorError> {
+    let what = || mirror.what.clone();
+    let clusters = first_contact(mirror, Clusters::of_mirror(mirror)).await?;
+    clusters.check_distinct(mirror)?;
+    if !target::may_mirror(topic).await? {
+        return Err(MirrorError::Outdated);
+    }
+    let used = target::view(topic).await?.filter(|view| view.next > 0);
+    let found = target::view(source).await?.zip(source.bookmark(0));
+    let Some((view, origin)) = found else {
+        let would_replace = used.is_some() && mirror.may_replace();
+        return Err(if would_replace { MirrorError::SourceEmpty(what()) } else { missing(mirror) });
+    };
+    let former = match used {
+        Some(_) => copied_from(mirror, store, topic).await?,
+        None => None,
+    };
+    if let Some(copy) = used.filter(|_| former == Some(origin)) {
+        return Ok(Started { origin, source: view, copy });
+    }
+    check_start(mirror, &clusters).await?;
+    let copy = match used {
+        None => begin(mirror, topic, view.options).await?,
+        Some(old) if mirror.may_replace() => replace(mirror, topic, &old, &view).await?,
+        Some(old) => {
+            let contents = aside::describe(mirror, topic, &old).await?;
+            tracing::warn!(what = %mirror.what, "replacing the topic would set aside {contents}");
+            return Err(former.map_or_else(
+                || MirrorError::InUse(what()),
+                |former| other_source(mirror, former, origin),
+            ));
+        }
+    };
+    // The topic comes first: a checkpoint of the new source must never describe the old records.
+    let position = Some(origin.at(view.first).to_string());
+    let (end, told, is_catching_up) = (view.next, mirror.now(), view.first < view.next);
+    let checkpoint = Checkpoint { position, end, told, is_catching_up, ..Checkpoint::default() };
+    let write = Operation::set(checkpoint::key(&mirror.what), checkpoint.to_bytes());
+    let is_wanted = Condition::absent(checkpoint::promoted_key(&mirror.what));
+    if store.txn().when(is_wanted).then(write).await?.unmet.is_some() {
+        target::mark(topic).clear().await?;
+        return Err(MirrorError::Ended(what()));
+    }
+    Ok(Started { origin, source: view, copy })
+}
+
+/// Checks that the source has the topic, and that the target can set its own aside if it is in use.
+pub(in crate::mirror) async fn check_can_begin(
+    mirror: &Mirror,
+    name: &str,
+    is_in_use: bool,
+) -> Result<(), MirrorError> {
+    target::view(&target::topic(&mirror.source, name)).await?.ok_or_else(|| missing(mirror))?;
+    match is_in_use && !target::gains_controls(&target::topic(&mirror.target, name)).await? {
+        true => Err(MirrorError::CannotSetAside(mirror.what.clone())),
+        false => Ok(()),
+    }
+}
+
+/// Protects a mirror that an earlier release began from being trimmed or deleted.
+pub(super) async fn guard(topic: &Topic) -> Result<(), Error> {
+    match target::mark(topic).store_if(Some(0), GUARDED).await {
+        Err(Error::Refused(Refusal::CursorMismatch { .. })) => Ok(()),
+        stored => stored,
+    }
+}
+
+pub(super) fn missing(mirror: &Mirror) -> MirrorError {
+    MirrorError::SourceMissing(mirror.what.clone())
+}
+
+fn other_source(mirror: &Mirror, former: Bookmark, present: Bookmark) -> MirrorError {
+    let [former, present] = [former, present].map(|bookmark| bookmark.to_string());
+    let reason = match checkpoint::cluster_of(&former) == checkpoint::cluster_of(&present) {
+        true => "the source's topic was deleted and recreated",
+        false => "the source is another cluster",
+    };
+    MirrorError::OtherSource { what: mirror.what.clone(), reason: reason.to_owned() }
+}
+
+/// Returns the source of the target's topic, at offset 0, if it is a mirror.
+async fn copied_from(
+    mirror: &Mirror,
+    store: &Kv,
+    topic: &Topic,
+) -> Result<Option<Bookmark>, MirrorError> {
+    let stored = store.get(checkpoint::key(&mirror.what)).await?;
+    let position = stored.and_then(|entry| Checkpoint::of(&entry.value).position);
+    let origin = position.and_then(|position| position.parse::<Bookmark>().ok());
+    Ok(target::mark(topic).load().await?.and(origin).map(|origin| origin.at(0)))
+}
+
+/// Marks a topic that is missing or never had a record.
+async fn begin(
+    mirror: &Mirror,
+    topic: &Topic,
+    options: TopicOptions,
+) -> Result<TopicView, MirrorError> {
+    let in_use = MirrorError::InUse(mirror.what.clone());
+    if target::has_controls(topic).await? {
+        return match target::change(topic, 0, Action::Begin { aside: None, options }).await {
+            Err(Error::Refused(Refusal::OffsetMismatch { .. })) => Err(in_use),
+            // The handle must refer to the new topic, also if it has seen an earlier one.
+            begun => Ok(begun.and(topic.view().await)?),
+        };
+    }
+    match topic.create(options).await {
+        // A consumer that joins creates a missing topic with the defaults, which nobody chose.
+        Err(Error::Refused(Refusal::TopicExists))
+            if topic.view().await?.options == TopicOptions::default() =>
+        {
+            topic.configure(options).await?;
+        }
+        Ok(_) | Err(Error::Refused(Refusal::TopicExists)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    topic.view().await?;
+    target::mark(topic).store(0).await?;
+    let view = topic.view().await?;
+    // The mark blocks further appends, but one may have happened just before it.
+    if view.next > 0 {
+        target::mark(topic).clear().await?;
+        return Err(in_use);
+    }
+    Ok(view)
+}
+
+/// Sets the target's topic aside, and says what it holds.
+async fn replace(
+    mirror: &Mirror,
+    topic: &Topic,
+    old: &TopicView,
+    source: &TopicView,
+) -> Result<TopicView, MirrorError> {
+    // A source that never had a record was probably created by a stray consumer.
+    if source.next == 0 {
+        return Err(MirrorError::SourceEmpty(mirror.what.clone()));
+    }
+    let name = topic.name();
+    check_can_begin(mirror, name, true).await?;
+    let contents = aside::describe(mirror, topic, old).await?;
+    let log = Log::new(&mirror.target).with_timeout(OPERATION_TIMEOUT);
+    let siblings = aside::Siblings::of(&log, name).await?;
+    let aside = siblings.next_replaced();
+    tracing::warn!(
+        what = %mirror.what,
+        "replacing the target's topic, which has {contents}. It is kept as topic {aside} until you \
+         delete that, and `zmesh mirror undo --topic {name}` brings it back"
+    );
+    let action = Action::Begin { aside: Some(aside.into()), options: source.options };
+    target::change(topic, old.id, action).await?;
+    Ok(topic.view().await?)
+}

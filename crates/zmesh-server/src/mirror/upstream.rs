@@ -1,0 +1,88 @@
+//! Shell: Loop detection. Each mirror stores the clusters that its data has passed through, so that
+//! a loop of any length is visible from the source alone.
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::checkpoint::{self, Checkpoint};
+use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, status};
+use crate::kv::{Condition, Kv, Operation};
+
+/// A cluster from which a mirror receives data, directly or through other mirrors.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+struct Upstream {
+    cluster: String,
+    /// The topic, or the prefix of the keys that come from there.
+    name: String,
+}
+
+/// Fails if any of the data came from the target. Otherwise stores where it came from.
+pub(super) async fn trace(
+    mirror: &Mirror,
+    source_id: Option<Uuid>,
+    target_id: Option<Uuid>,
+) -> Result<(), MirrorError> {
+    let store = |node| Kv::new(node).with_timeout(OPERATION_TIMEOUT);
+    let (source, target) = (store(&mirror.source), store(&mirror.target));
+    let upstream = |cluster: &str, what: &What| Upstream {
+        cluster: cluster.to_owned(),
+        name: what.name().to_owned(),
+    };
+    let mut all = vec![upstream(&source_id.unwrap_or_default().to_string(), &mirror.what)];
+    for entry in status::checkpoints(&source).await? {
+        let Some(other) = checkpoint::what_of(&entry.key) else { continue };
+        let Some(both) = other.shared(&mirror.what) else { continue };
+        let position = Checkpoint::of(&entry.value).position;
+        let direct = position.as_deref().and_then(checkpoint::cluster_of);
+        all.extend(direct.map(|cluster| upstream(cluster, both)));
+        let stored = source.get(checkpoint::upstream_key(&other)).await?;
+        let stored = stored.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+        all.extend(narrow(stored.unwrap_or_default(), both));
+    }
+    let own = target_id.unwrap_or_default().to_string();
+    if all.iter().any(|upstream| upstream.cluster == own) {
+        return Err(MirrorError::Reversed(mirror.what.clone()));
+    }
+    all.sort();
+    all.dedup();
+    let (key, value) = (checkpoint::upstream_key(&mirror.what), serde_json::to_vec(&all));
+    let value = value.unwrap_or_default();
+    if target.get(key.clone()).await?.is_none_or(|entry| entry.value != value) {
+        let is_mirror = Condition::absent(checkpoint::promoted_key(&mirror.what));
+        target.txn().when(is_mirror).then(Operation::set(key, value)).await?;
+    }
+    Ok(())
+}
+
+/// Deletes what [`trace`] stored for a mirror that did not begin after all.
+pub(super) async fn abandon(store: &Kv, what: &What) -> Result<(), MirrorError> {
+    let clear = Operation::clear(checkpoint::upstream_key(what));
+    store.txn().when(Condition::absent(checkpoint::key(what))).then(clear).await?;
+    Ok(())
+}
+
+/// Keeps the clusters that supply some of `what`, with the part that they supply.
+fn narrow(all: Vec<Upstream>, what: &What) -> impl Iterator<Item = Upstream> {
+    all.into_iter().filter_map(move |Upstream { cluster, name }| {
+        let supplied = match what {
+            What::Keys(_) => What::Keys(name),
+            What::Topic(_) => What::Topic(name),
+        };
+        supplied.shared(what).map(|both| Upstream { cluster, name: both.name().to_owned() })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Clusters may exchange different prefixes in a ring.
+    #[test]
+    fn only_clusters_that_supply_the_same_keys_are_upstream() {
+        let of =
+            |cluster: &str, name: &str| Upstream { cluster: cluster.into(), name: name.into() };
+        let all = vec![of("a", "east/"), of("b", ""), of("c", "west/7")];
+        let found: Vec<_> = narrow(all, &What::Keys("west/".to_owned())).collect();
+        assert_eq!(found, [of("b", "west/"), of("c", "west/7")]);
+    }
+}

@@ -1,0 +1,265 @@
+//! Promotion, failback and undo, between clusters of one member each.
+
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use zmesh::kv::Kv;
+use zmesh::log::groups::GroupOptions;
+use zmesh::log::{self, Compaction, Record, Refusal, Start, Topic, TopicOptions};
+use zmesh::mirror::{self, Mirror, MirrorError, State, What};
+use zmesh::testing::TestCluster;
+use zmesh_testkit::waiting::{DEADLINE, until};
+
+use super::{all, append, keys, wait_for_same_keys, wait_for_same_records};
+
+struct Site {
+    cluster: TestCluster,
+    kv: Kv,
+}
+
+impl Site {
+    async fn start() -> Self {
+        let cluster = TestCluster::builder(1).log_groups(2).start().await.unwrap();
+        Self { kv: cluster.kv().with_timeout(DEADLINE), cluster }
+    }
+
+    fn topic(&self, name: &str) -> Topic {
+        self.cluster.log().with_timeout(DEADLINE).topic(name)
+    }
+
+    fn orders(&self) -> Topic {
+        self.topic("orders")
+    }
+
+    fn mirror_of(&self, source: &Self, what: &What) -> Mirror {
+        Mirror::new(source.cluster.client(), self.cluster.client(), what.clone())
+    }
+
+    async fn promote(&self, what: &What) -> mirror::Promotion {
+        mirror::promote(self.cluster.client(), what).await.unwrap().unwrap()
+    }
+
+    async fn wait_for(&self, what: &What, state: State) -> mirror::Status {
+        until("the mirror's state", async || {
+            let reports = mirror::reports(self.cluster.client()).await.ok()?;
+            let found = reports.into_iter().find(|it| it.status.what == *what && it.state == state);
+            found.map(|report| report.status)
+        })
+        .await
+    }
+}
+
+fn orders() -> What {
+    What::Topic("orders".to_owned())
+}
+
+fn users() -> What {
+    What::Keys("users/".to_owned())
+}
+
+fn run(mirror: Mirror) -> JoinHandle<MirrorError> {
+    tokio::spawn(async move { mirror.run().await })
+}
+
+async fn exit_of(running: JoinHandle<MirrorError>) -> MirrorError {
+    tokio::time::timeout(DEADLINE, running).await.unwrap().unwrap()
+}
+
+async fn stop(running: JoinHandle<MirrorError>) {
+    running.abort();
+    running.await.unwrap_err();
+}
+
+async fn offsets(topic: &Topic) -> Vec<u64> {
+    all(topic).await.iter().map(|(stored, _)| stored.offset).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failover_and_failback_lose_no_record_and_no_position() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    append(&east.orders(), 0..5).await;
+    east.kv.set("users/1", "ada").await.unwrap();
+    east.orders().cursor("reader").store(3).await.unwrap();
+    let options = GroupOptions { tries_max: 2, ..GroupOptions::default() };
+    east.orders().group("clerks").create(Start::Offset(4), options).await.unwrap();
+    let running = [orders(), users()].map(|what| run(west.mirror_of(&east, &what)));
+    wait_for_same_keys(&east.kv, &west.kv).await;
+    let floor = async |site: &Site| Some(site.orders().group("clerks").status().await.ok()?.floor);
+    until("the position", async || (floor(&west).await == Some(4)).then_some(())).await;
+    let refused = west.orders().delete().await.unwrap_err();
+    assert_eq!(refused, log::Error::Refused(Refusal::Mirror));
+    for running in running {
+        stop(running).await;
+    }
+
+    // East accepts writes that are never copied. The mirror had seen how far the topic goes.
+    append(&east.orders(), 5..8).await;
+    east.kv.set("users/12", "only in the east").await.unwrap();
+    let key = "_mirror/topics/orders";
+    let stored = west.kv.get(key).await.unwrap().unwrap().value;
+    let mut checkpoint: serde_json::Value = serde_json::from_slice(&stored).unwrap();
+    checkpoint["end"] = 8.into();
+    west.kv.set(key, checkpoint.to_string()).await.unwrap();
+    let promotion = west.promote(&orders()).await;
+    assert_eq!((promotion.not_copied, promotion.next_offset), (5..8, Some(8)));
+    assert_eq!(west.promote(&orders()).await.not_copied, 5..8, "the report can be repeated");
+    west.promote(&users()).await;
+    west.kv.set("users/13", "written in the west").await.unwrap();
+
+    // The skipped offsets come along, although no record follows them yet.
+    let running = [orders(), users()].map(|what| run(east.mirror_of(&west, &what).replace()));
+    let is_copy = async || east.orders().cursor("_mirror").load().await.ok().flatten();
+    until("the replacement", is_copy).await;
+    wait_for_same_records(&west.orders(), &east.orders()).await;
+    assert_eq!(west.orders().append(Record::new("west")).await.unwrap().first, 8);
+    assert_eq!(west.orders().cursor("reader").load().await.unwrap(), Some(3));
+    assert_eq!(west.orders().group("clerks").status().await.unwrap().options, options);
+    let mut clerk = west.orders().group("clerks").member("ada").join().await.unwrap();
+    for offset in [4, 8] {
+        let delivery = clerk.next().await.unwrap();
+        assert_eq!(delivery.offset, offset);
+        delivery.ack().await.unwrap();
+    }
+    until("the position", async || (floor(&east).await == Some(9)).then_some(())).await;
+    wait_for_same_keys(&west.kv, &east.kv).await;
+    let kept = east.cluster.log().topics("orders.replaced-", "", 9).await.unwrap();
+    assert_eq!(offsets(&east.topic(&kept[0].0)).await, [0, 1, 2, 3, 4, 5, 6, 7]);
+
+    for (what, running) in [orders(), users()].iter().zip(running) {
+        assert!(east.promote(what).await.not_copied.is_empty() || *what == users());
+        assert!(matches!(exit_of(running).await, MirrorError::Ended(_)));
+    }
+    append(&east.orders(), 9..10).await;
+    east.kv.set("users/14", "back in the east").await.unwrap();
+    let _running = [orders(), users()].map(|what| run(west.mirror_of(&east, &what).replace()));
+    wait_for_same_records(&east.orders(), &west.orders()).await;
+    assert_eq!(offsets(&west.orders()).await, [0, 1, 2, 3, 4, 8, 9]);
+    wait_for_same_keys(&east.kv, &west.kv).await;
+    assert_eq!(keys(&west.kv).await.len(), 3);
+}
+
+/// An empty topic or prefix, such as a drained queue, looks like one that was never mirrored.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promotion_stops_standbys_and_restarts_although_nothing_was_copied() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    east.orders().create(TopicOptions::default()).await.unwrap();
+    for what in [orders(), users()] {
+        let mirror = west.mirror_of(&east, &what);
+        assert_eq!(mirror::promote(west.cluster.client(), &what).await.unwrap(), None);
+        let running = [run(mirror.clone().replace()), run(mirror.clone().replace())];
+        let queue = zmesh::kv::KeyRange::prefix("_lock/mirror/");
+        let has_standby = async || {
+            let entries = west.kv.list(queue.clone()).await.ok()?.entries;
+            (entries.iter().filter(|entry| entry.lease.is_some()).count() == 2).then_some(())
+        };
+        until("the standby", has_standby).await;
+        west.wait_for(&what, State::Following).await;
+        assert!(mirror::end(west.cluster.client(), &what).await.unwrap());
+        for running in running.into_iter().chain([run(mirror.clone())]) {
+            assert!(matches!(exit_of(running).await, MirrorError::Ended(_)), "{what}");
+        }
+        let error = exit_of(run(west.mirror_of(&west, &what).replace())).await;
+        assert!(matches!(error, MirrorError::SameCluster(_)), "{error}");
+        west.wait_for(&what, State::Promoted).await;
+
+        let running = run(mirror.replace());
+        west.wait_for(&what, State::Following).await;
+        west.promote(&what).await;
+        exit_of(running).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_brings_back_what_was_replaced() {
+    let (wrong, right) = tokio::join!(Site::start(), Site::start());
+    append(&wrong.orders(), 0..2).await;
+    wrong.kv.set("users/1", "wrong").await.unwrap();
+    append(&right.orders(), 10..15).await;
+    right.orders().cursor("reader").store(4).await.unwrap();
+    right.kv.set("users/2", "right").await.unwrap();
+    let before = (all(&right.orders()).await, keys(&right.kv).await);
+    for what in [orders(), users()] {
+        let undo = async || mirror::undo(right.cluster.client(), &what).await;
+        assert!(matches!(undo().await, Err(MirrorError::NothingSetAside(_))), "{what}");
+        let running = run(right.mirror_of(&wrong, &what).replace());
+        right.wait_for(&what, State::Following).await;
+        undo().await.unwrap();
+        assert!(matches!(exit_of(running).await, MirrorError::Ended(_)));
+        assert!(matches!(undo().await, Err(MirrorError::NothingSetAside(_))), "{what}");
+    }
+    assert!((all(&right.orders()).await, keys(&right.kv).await) == before);
+    assert_eq!(right.orders().cursor("reader").load().await.unwrap(), Some(4));
+    assert_eq!(right.orders().append(Record::new("x")).await.unwrap().first, 5);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_ends_where_a_drained_source_does() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    let error = exit_of(run(west.mirror_of(&east, &orders()))).await;
+    assert!(matches!(error, MirrorError::SourceMissing(_)), "{error}");
+    assert!(west.orders().view().await.is_err() && west.kv.state().await.unwrap().keys == 0);
+
+    append(&east.orders(), 0..20).await;
+    let running = run(west.mirror_of(&east, &orders()));
+    wait_for_same_records(&east.orders(), &west.orders()).await;
+    stop(running).await;
+    append(&east.orders(), 20..30).await;
+    east.orders().trim(30).await.unwrap();
+    let _running = run(west.mirror_of(&east, &orders()));
+    wait_for_same_records(&east.orders(), &west.orders()).await;
+    west.promote(&orders()).await;
+    assert_eq!(west.orders().append(Record::new("x")).await.unwrap().first, 30);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn loop_through_three_clusters_is_refused() {
+    let (a, b, c) = tokio::join!(Site::start(), Site::start(), Site::start());
+    append(&a.orders(), 0..2).await;
+    a.kv.set("users/1", "ada").await.unwrap();
+    for (what, closing) in [(orders(), orders()), (users(), What::Keys(String::new()))] {
+        let mut running = Vec::new();
+        for (source, target) in [(&a, &b), (&b, &c)] {
+            running.push(run(target.mirror_of(source, &what)));
+            target.wait_for(&what, State::Following).await;
+        }
+        let error = exit_of(run(a.mirror_of(&c, &closing).replace())).await;
+        assert!(matches!(error, MirrorError::Reversed(_)), "{error}");
+        running.iter().for_each(JoinHandle::abort);
+    }
+    append(&a.orders(), 2..3).await;
+    a.kv.set("users/2", "bob").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: waits for a round of compaction"]
+async fn key_whose_tombstone_was_dropped_ends_in_the_copy_too() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    let compaction = Some(Compaction {
+        after: Duration::ZERO,
+        tombstones_for: Duration::ZERO,
+        dirty_percent: 1,
+    });
+    east.orders().create(TopicOptions { compaction, ..TopicOptions::default() }).await.unwrap();
+    let put = async |key: &'static str, value: String| {
+        east.orders().append(Record::with_key(key, value)).await.unwrap();
+    };
+    put("ada", "here".to_owned()).await;
+    put("bob", "stays".to_owned()).await;
+    let running = run(west.mirror_of(&east, &orders()));
+    wait_for_same_records(&east.orders(), &west.orders()).await;
+    stop(running).await;
+    put("ada", String::new()).await;
+    for _ in 0..3 {
+        put("filler", "x".repeat(100_000)).await;
+    }
+    let last = async |topic: Topic, key: &str| {
+        let mut records = all(&topic).await.into_iter().map(|(stored, _)| stored.record);
+        records.rfind(|it| it.key.as_deref() == Some(key.as_bytes())).map(|it| it.value)
+    };
+    until("compaction", async || last(east.orders(), "ada").await.is_none().then_some(())).await;
+
+    let _running = run(west.mirror_of(&east, &orders()));
+    until("the end", async || (west.orders().end().await.ok()? == 6).then_some(())).await;
+    assert!(last(west.orders(), "ada").await.is_none_or(|value| value.is_empty()));
+    assert_eq!(last(west.orders(), "bob").await.unwrap(), "stays");
+}
