@@ -5,6 +5,7 @@ pub mod layout;
 mod machine;
 pub(crate) mod mirror;
 pub mod script;
+pub(crate) mod whole;
 
 pub use machine::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, redis};
 pub use zmesh_node::kv::*;

@@ -1,0 +1,14 @@
+//! Whole keys, as dumps, restores and mirrors copy them: name, type, content and expiry together.
+//!
+//! [`View`] assembles them from the [rows](super::layout) of one revision, so it can read a cluster
+//! of any release. [`Writer`] replaces them atomically, whatever their size.
+
+mod key;
+mod read;
+mod write;
+
+pub(crate) use key::{
+    Key, KeyRows, Part, Trims, Value, collection_cost, element_cost, string_cost,
+};
+pub(crate) use read::{Keys, View, concurrently};
+pub(crate) use write::{Mark, STAGE_BYTES_MAX, Staged, Writer, expire_step, string_steps};

@@ -1,0 +1,162 @@
+//! A whole key, assembled from its rows, and what it counts against the store's limit.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::kv::command::LogTime;
+use crate::kv::layout::{ELEMENTS, HEADERS, Header, element_row, score_part};
+use crate::kv::{Entry, Kind, Page};
+
+/// What the store counts for a row in addition to its name and value.
+const ROW_OVERHEAD: usize = 100;
+const HEADER_BYTES: usize = 1 + 4 * size_of::<u64>();
+
+/// An element of a collection as it is stored: its part and its value.
+pub(crate) type Part = (Bytes, Bytes);
+
+/// A key of any type.
+#[derive(Clone, Debug)]
+pub(crate) struct Key {
+    pub(crate) name: Bytes,
+    pub(crate) value: Value,
+    /// In milliseconds since the Unix epoch.
+    pub(crate) expires_at: Option<u64>,
+    pub(crate) revision: u64,
+    pub(crate) created: u64,
+    pub(crate) lease: Option<u64>,
+}
+
+/// The content of a key.
+#[derive(Clone, Debug)]
+pub(crate) enum Value {
+    String(Bytes),
+    Collection {
+        header: Header,
+        /// The first page of element rows, if it was read ahead.
+        first: Option<Page>,
+    },
+}
+
+/// The two rows that a key may have. `None` is unknown, and `Some(None)` is known to be absent.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyRows {
+    pub(crate) string: Option<Option<Entry>>,
+    pub(crate) header: Option<Option<Entry>>,
+}
+
+/// The trim rows of a revision.
+#[derive(Debug, Default)]
+pub(crate) struct Trims {
+    /// The exclusive end of each trim, by its start. Both are names of element rows.
+    ends: BTreeMap<Bytes, Bytes>,
+}
+
+impl KeyRows {
+    /// The header, if it is known and valid.
+    pub(crate) fn decoded_header(&self) -> Option<Header> {
+        Header::decode(&self.header.as_ref()?.as_ref()?.value).ok()
+    }
+
+    /// Returns the key that these rows store, or `None` if there is none or it has expired.
+    pub(super) fn into_key(self, name: Bytes, time: LogTime) -> Option<Key> {
+        let header = self.decoded_header();
+        let expiry = header.and_then(|header| header.expiry);
+        if expiry.is_some_and(|expiry| time.is_past(expiry)) {
+            return None;
+        }
+        let header_row = self.header.flatten();
+        let header_revision = header_row.as_ref().map_or(0, |row| row.revision);
+        let (row, value) = match header.filter(Header::is_collection) {
+            Some(header) => (header_row?, Value::Collection { header, first: None }),
+            None => {
+                let row = self.string.flatten()?;
+                let value = Value::String(row.value.clone());
+                (row, value)
+            }
+        };
+        Some(Key {
+            name,
+            value,
+            expires_at: expiry.map(|expiry| time.to_wall(expiry)),
+            revision: row.revision.max(header_revision),
+            created: row.created,
+            lease: row.lease,
+        })
+    }
+}
+
+impl Trims {
+    pub(crate) fn insert(&mut self, id: u64, start: &[u8], end: &[u8]) {
+        self.ends.insert(element_row(id, start), element_row(id, end));
+    }
+
+    /// Whether an element was deleted by a trim.
+    pub(crate) fn hide(&self, header: &Header, (part, value): &Part) -> bool {
+        if self.ends.is_empty() {
+            return false;
+        }
+        let scored = (header.kind == Kind::SortedSet).then(|| score_part(part, value)).flatten();
+        let row = element_row(header.id, scored.as_deref().unwrap_or(part));
+        self.ends.range(..=row.clone()).next_back().is_some_and(|(_, end)| row < *end)
+    }
+}
+
+/// The bytes that a string counts against the store's limit.
+pub(crate) fn string_cost(name_bytes: usize, value_bytes: usize, expires: bool) -> u64 {
+    let header = if expires { collection_cost(name_bytes) } else { 0 };
+    (name_bytes + value_bytes + ROW_OVERHEAD) as u64 + header
+}
+
+/// The bytes that a collection counts against the store's limit, without its elements.
+pub(crate) fn collection_cost(name_bytes: usize) -> u64 {
+    (HEADERS.len() + name_bytes + HEADER_BYTES + ROW_OVERHEAD) as u64
+}
+
+/// The bytes that an element counts against the store's limit.
+pub(crate) fn element_cost((part, value): &Part) -> u64 {
+    (ELEMENTS.len() + size_of::<u64>() + part.len() + value.len() + ROW_OVERHEAD) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::layout::member_part;
+
+    fn row(value: impl Into<Bytes>) -> Option<Option<Entry>> {
+        let (key, value) = (Bytes::new(), value.into());
+        Some(Some(Entry { key, value, revision: 1, created: 1, version: 1, lease: None }))
+    }
+
+    fn key(header: Header, string: Option<Option<Entry>>) -> Option<Key> {
+        let time = LogTime { now: 1_000, ahead: 100 };
+        KeyRows { string, header: row(header.encode()) }.into_key("k".into(), time)
+    }
+
+    #[test]
+    fn collection_takes_precedence_over_a_string_of_the_same_name() {
+        let found = key(Header { kind: Kind::Hash, ..Header::default() }, row("v")).unwrap();
+        assert!(matches!(found.value, Value::Collection { .. }));
+    }
+
+    #[test]
+    fn expiry_is_in_wall_time_and_expired_keys_are_absent() {
+        let expiring = |expiry| Header { expiry: Some(expiry), ..Header::default() };
+        assert_eq!(key(expiring(1_500), row("v")).unwrap().expires_at, Some(1_400));
+        assert!(key(expiring(999), row("v")).is_none());
+        assert!(key(expiring(1_500), Some(None)).is_none(), "a header is not a string");
+    }
+
+    #[test]
+    fn trim_of_the_score_index_hides_the_member() {
+        let mut trims = Trims::default();
+        trims.insert(7, b"s\x01", b"s\x03");
+        let member = |score: u8| (member_part(b"ann").into(), vec![score; 8].into());
+        let set = Header { kind: Kind::SortedSet, id: 7, ..Header::default() };
+        assert_eq!([0, 2, 3].map(|it| trims.hide(&set, &member(it))), [false, true, false]);
+        assert!(!trims.hide(&Header { id: 8, ..set }, &member(2)));
+        assert!(!trims.hide(&Header { kind: Kind::Hash, ..set }, &member(2)));
+    }
+}

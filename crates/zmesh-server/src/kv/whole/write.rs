@@ -1,0 +1,223 @@
+//! Shell: Writes whole keys, many per edit.
+//!
+//! A string is set together with its expiry. A collection is staged where no reader sees it, and
+//! then published, which replaces a key of any type. An edit that has only plain strings is an
+//! ordinary transaction, which clusters of earlier releases accept.
+//!
+//! Invariant: the steps of one [`push`](Writer::push) are applied in one edit.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::time::Duration;
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::key::{Key, Part, Value};
+use super::read::View;
+use crate::kv::command::edit::{Edit, Expiry, STEPS_MAX, Shape, Step};
+use crate::kv::{Condition, Error, Kv, OPERATIONS_MAX, Operation, Txn};
+
+/// The maximum size of an edit with more than one key.
+const EDIT_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of a stage with more than one element.
+pub(crate) const STAGE_BYTES_MAX: usize = 512 << 10;
+/// What an element counts in addition to its bytes, which bounds the rows per edit.
+const ELEMENT_BYTES: usize = 128;
+/// The places in each edit for the mark and its condition.
+const MARK_STEPS: usize = 2;
+/// How long to try discarding staged collections. The store discards them after an hour anyway.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Batches the steps of keys into edits.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    kv: Kv,
+    pub(crate) mark: Option<Mark>,
+    steps: Vec<Step>,
+    bytes: usize,
+    /// The pushes in `steps`, and those that were applied.
+    pending: u64,
+    written: u64,
+    /// The collections that were staged in edits of their own, and are not published yet.
+    staged: BTreeSet<u64>,
+}
+
+/// A key that every edit sets, provided that nobody else has. Otherwise the edit fails with
+/// [`Error::Conflict`].
+#[derive(Debug)]
+pub(crate) struct Mark {
+    pub(crate) key: Bytes,
+    pub(crate) revision: u64,
+    pub(crate) value: Bytes,
+}
+
+/// A collection that is being written.
+#[derive(Debug)]
+pub(crate) struct Staged {
+    id: u64,
+    is_first: bool,
+    /// The elements that are not sent yet.
+    elements: Vec<Part>,
+    bytes: usize,
+}
+
+impl Writer {
+    pub(crate) fn new(kv: &Kv, mark: Option<Mark>) -> Self {
+        let (steps, staged) = Default::default();
+        Self { kv: kv.clone(), mark, steps, bytes: 0, pending: 0, written: 0, staged }
+    }
+
+    /// Adds the steps of one key. Applies the earlier ones first if the edit is full.
+    pub(crate) async fn push(&mut self, steps: Vec<Step>) -> Result<(), Error> {
+        self.amend(steps).await?;
+        self.pending += 1;
+        Ok(())
+    }
+
+    /// Like [`push`](Self::push), for a key that is already counted.
+    pub(crate) async fn amend(&mut self, steps: Vec<Step>) -> Result<(), Error> {
+        let bytes: usize = steps.iter().map(size).sum();
+        let is_plain = self.steps.iter().chain(&steps).all(|it| matches!(it, Step::Operation(_)));
+        let steps_max = if is_plain { OPERATIONS_MAX } else { STEPS_MAX } - MARK_STEPS;
+        if self.steps.len() + steps.len() > steps_max || self.bytes + bytes > EDIT_BYTES_MAX {
+            self.flush().await?;
+        }
+        self.steps.extend(steps);
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    /// Applies the steps that were pushed, if there are any.
+    pub(crate) async fn flush(&mut self) -> Result<(), Error> {
+        if self.steps.is_empty() {
+            self.written += take(&mut self.pending);
+            return Ok(());
+        }
+        self.commit().await
+    }
+
+    /// Applies the steps that were pushed, and the mark even if there are none.
+    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
+        let (mut edit, pending) = (Edit::default(), take(&mut self.pending));
+        self.bytes = 0;
+        if let Some(Mark { key, revision, value }) = &self.mark {
+            edit.conditions.push(Condition::revision(key.clone(), *revision));
+            edit.then.push(Step::Operation(Operation::set(key.clone(), value.clone())));
+        }
+        let id = |step: &Step| if let Step::Publish { id, .. } = step { Some(*id) } else { None };
+        let published: Vec<_> = self.steps.iter().filter_map(id).collect();
+        edit.then.append(&mut self.steps);
+        let settled = Txn::of_edit(&self.kv, edit).await?;
+        if let Some(unmet) = settled.unmet {
+            return Err(Error::Conflict { current: unmet.current });
+        }
+        if let Some(mark) = &mut self.mark {
+            mark.revision = settled.revision;
+        }
+        self.staged.retain(|id| !published.contains(id));
+        self.written += pending;
+        Ok(())
+    }
+
+    /// Returns the steps that make `name` a copy of `key`, which is read from `view`.
+    pub(crate) async fn copy(
+        &mut self,
+        view: &View,
+        key: &Key,
+        name: Bytes,
+        expires_at: Option<u64>,
+    ) -> Result<Vec<Step>, Error> {
+        let shape = match &key.value {
+            Value::String(value) => return Ok(string_steps(name, value.clone(), expires_at)),
+            Value::Collection { header, .. } => header.shape(),
+        };
+        let (mut elements, mut staged) = (view.elements(key), Staged::new());
+        while let Some(element) = elements.next().await? {
+            self.stage(&mut staged, element).await?;
+        }
+        Ok(staged.publish(name, shape, expires_at))
+    }
+
+    /// Adds an element to a collection. Sends the earlier ones first if the stage is full.
+    pub(crate) async fn stage(&mut self, staged: &mut Staged, element: Part) -> Result<(), Error> {
+        let bytes = element_size(&element.0, Some(&element.1));
+        if staged.bytes > 0 && staged.bytes + bytes > STAGE_BYTES_MAX {
+            self.staged.insert(staged.id);
+            self.kv.txn().then_step(staged.take()).await?;
+        }
+        staged.elements.push(element);
+        staged.bytes += bytes;
+        Ok(())
+    }
+
+    /// After an error, drops the steps that were not applied and frees what was staged.
+    pub(crate) async fn abandon(&mut self) {
+        (self.steps, self.bytes, self.pending) = (Vec::new(), 0, 0);
+        let kv = self.kv.clone().with_timeout(DISCARD_TIMEOUT);
+        for id in take(&mut self.staged) {
+            if kv.txn().then_step(Step::Discard { id }).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// The number of pushes that are known to be applied.
+    pub(crate) fn written(&self) -> u64 {
+        self.written
+    }
+}
+
+impl Staged {
+    pub(crate) fn new() -> Self {
+        // Each half of a random UUID has fixed bits, in different places.
+        let (high, low) = Uuid::new_v4().as_u64_pair();
+        Self { id: (high ^ low).max(1), is_first: true, elements: Vec::new(), bytes: 0 }
+    }
+
+    /// Returns the steps that stage the last elements and give the collection its name.
+    pub(crate) fn publish(
+        mut self,
+        key: Bytes,
+        shape: Shape,
+        expires_at: Option<u64>,
+    ) -> Vec<Step> {
+        let expire = expires_at.map(|_| expire_step(key.clone(), expires_at));
+        [self.take(), Step::Publish { key, shape, id: self.id }].into_iter().chain(expire).collect()
+    }
+
+    fn take(&mut self) -> Step {
+        self.bytes = 0;
+        let (is_first, elements) = (take(&mut self.is_first), take(&mut self.elements));
+        Step::Stage { id: self.id, is_first, elements }
+    }
+}
+
+/// The steps that replace a key with a string.
+pub(crate) fn string_steps(key: Bytes, value: Bytes, expires_at: Option<u64>) -> Vec<Step> {
+    let expire = expires_at.map(|_| expire_step(key.clone(), expires_at));
+    [Step::Operation(Operation::set(key, value))].into_iter().chain(expire).collect()
+}
+
+/// The step that sets or removes the expiry of a key.
+pub(crate) fn expire_step(key: Bytes, expires_at: Option<u64>) -> Step {
+    Step::Expire { key, expiry: expires_at.map_or(Expiry::Never, Expiry::At) }
+}
+
+fn size(step: &Step) -> usize {
+    let content = match step {
+        Step::Operation(Operation::Set { value, .. }) => value.len(),
+        Step::Stage { elements, .. } => {
+            elements.iter().map(|(part, value)| element_size(part, Some(value))).sum()
+        }
+        Step::Patch { elements, .. } => {
+            elements.iter().map(|(part, value)| element_size(part, value.as_ref())).sum()
+        }
+        Step::Discard { .. } | Step::Expire { .. } | Step::Operation(_) | Step::Publish { .. } => 0,
+    };
+    step.key().map_or(0, Bytes::len) + content
+}
+
+fn element_size(part: &Bytes, value: Option<&Bytes>) -> usize {
+    ELEMENT_BYTES + part.len() + value.map_or(0, Bytes::len)
+}
