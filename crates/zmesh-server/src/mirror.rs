@@ -23,7 +23,9 @@ use crate::replica::Replica;
 
 mod checkpoint;
 mod checks;
+mod compare;
 mod keys;
+mod replaced;
 mod revisions;
 mod steps;
 mod target;
@@ -97,6 +99,21 @@ pub enum MirrorError {
     /// A log operation failed.
     #[error(transparent)]
     Log(#[from] log::Error),
+    /// The target cannot keep the keys that replacing would discard. Nothing was changed.
+    #[error(
+        "keeping the {keys} replaced keys of {what} needs {bytes} bytes, and the target has {free} \
+         free: raise its limit, or dump those keys and delete them"
+    )]
+    NoSpace {
+        /// The mirrored data.
+        what: What,
+        /// The number of keys that differ from the source.
+        keys: u64,
+        /// The space that they need.
+        bytes: u64,
+        /// The space that the target has.
+        free: u64,
+    },
     /// The source is a different cluster than before, or its topic was deleted and recreated.
     #[error("{what} was copied from a different source: {reason}")]
     OtherSource {
@@ -133,6 +150,7 @@ impl MirrorError {
         match self {
             Self::Ended(_)
             | Self::InUse(_)
+            | Self::NoSpace { .. }
             | Self::OtherSource { .. }
             | Self::Overlaps(_)
             | Self::Reversed(_)
@@ -303,7 +321,7 @@ pub async fn end(target: &Node, what: &What) -> Result<bool, MirrorError> {
     }
     let cleared = Kv::new(target).clear(checkpoint::key(what)).with_previous().await?;
     if let (What::Keys(prefix), Some(_)) = (what, &cleared.previous) {
-        revisions::forget(&Kv::new(target), prefix).await?;
+        keys::promote(&Kv::new(target), prefix).await?;
     }
     Ok(cleared.previous.is_some())
 }

@@ -31,6 +31,9 @@ pub(super) struct Checkpoint {
     pub(super) end: u64,
     /// When `end` was read, in milliseconds since the Unix epoch.
     pub(super) told: u64,
+    /// Whether the target has whole keys as of `position`. Earlier releases omit the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_whole: bool,
 }
 
 /// Returns the key of a mirror's checkpoint.
@@ -67,7 +70,7 @@ impl Checkpoint {
             (None, Some(name)) => What::Topic(text(name)),
             (None, None) => return None,
         };
-        let Self { position, end, told } = Self::of(value);
+        let Self { position, end, told, .. } = Self::of(value);
         let number = |position: &String| position.split('@').next()?.parse().ok();
         let copied: u64 = position.as_ref().and_then(number).unwrap_or(0);
         let silent = Duration::from_millis(now.saturating_sub(told));
@@ -83,7 +86,8 @@ mod tests {
     fn status_reflects_the_checkpoint() {
         let topic = What::Topic("orders".to_owned());
         let position = Some("42@7.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c".to_owned());
-        let checkpoint = Checkpoint { position: position.clone(), end: 45, told: 9 };
+        let checkpoint =
+            Checkpoint { position: position.clone(), end: 45, told: 9, is_whole: false };
         let silent = Duration::from_millis(3);
         let status = Status { what: topic.clone(), position, lag: 3, silent };
         assert_eq!(Checkpoint::status(&key(&topic), &checkpoint.to_bytes(), 12), Some(status));

@@ -1,35 +1,51 @@
-//! Shell: Mirrors keys: an initial full copy, then every change.
+//! Shell: Mirrors whole keys: a full comparison, then every change.
 //!
-//! If the mirror was down for so long that the source has compacted the next changes, comparing all
-//! keys again and those that differ are copied.
+//! All keys are compared again if the source has compacted the changes that are needed next, or if
+//! the checkpoint does not vouch for the target's keys.
+//!
+//! Invariant: every edit leaves each key as the source had it at some revision, with its type,
+//! elements and expiry.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use uuid::Uuid;
 
 use super::checkpoint::{self, Checkpoint};
-use super::checks::{Clusters, check_overlap, first_contact};
-use super::steps::{Step, steps};
+use super::checks::{Clusters, check_start, first_contact};
+use super::compare::{Comparison, Pair, next_mirrored};
+use super::replaced::Replacement;
+use super::revisions::{self, Leases};
+use super::steps::{Tracker, Window};
 use super::{
-    Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, is_compacted, is_source_replaced,
+    Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, RETRY_DELAY, is_compacted,
+    is_source_replaced,
 };
+use crate::kv::command::edit::Step;
+use crate::kv::command::{LogTime, RESERVED};
 use crate::kv::mirror::is_of_system;
-use crate::kv::{self, Condition, Entry, KeyRange, Kv, Operation, Pages, Revision, Txn};
+use crate::kv::whole::{Key, Mark, Value, View, Writer, expire_step};
+use crate::kv::{
+    self, EventQuery, Failure, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
+};
 use crate::log::copy::LEVEL;
+
+/// The longest collection that is copied from the source's history, without pinning it first.
+const UNPINNED_LENGTH_MAX: usize = 10_000;
+/// How many keys of a window have their elements read ahead together.
+const AHEAD_KEYS_MAX: usize = 256;
 
 /// The state of a running key mirror.
 struct Keys<'a> {
     mirror: &'a Mirror,
+    /// Pinned to one cluster.
     source: Kv,
-    /// The id of the source cluster.
-    cluster: Option<Uuid>,
+    leases: Leases,
     target: &'a Kv,
+    prefix: &'a str,
     range: KeyRange,
-    /// The key of the checkpoint, and below its revision, which changes with every step.
-    checkpoint_key: Bytes,
-    checkpoint_revision: u64,
+    /// Writes the checkpoint, as its mark, with every edit.
+    writer: Writer,
     checkpoint: Checkpoint,
 }
 
@@ -43,212 +59,306 @@ pub(super) async fn copy(
     let contact = first_contact(mirror, Clusters::of(source.client(), target.client()));
     let clusters = contact.await.map_err(kv::Error::from)?;
     clusters.check_distinct(mirror)?;
-    let checkpoint_key = checkpoint::key(&mirror.what);
-    let found = target.get(checkpoint_key.clone()).await?;
+    let source = clusters.source.map_or_else(|| source.clone(), |id| source.of_cluster(id));
+    let key = checkpoint::key(&mirror.what);
+    let found = target.get(key.clone()).await?;
+    let is_new = found.is_none();
+    let (revision, value) = found.map(|entry| (entry.revision, entry.value)).unwrap_or_default();
     let mut keys = Keys {
         mirror,
+        leases: Leases::new(&source),
         source,
-        cluster: None,
         target,
+        prefix,
         range: KeyRange::prefix(prefix.to_owned()),
-        checkpoint_key,
-        checkpoint_revision: found.as_ref().map_or(0, |entry| entry.revision),
-        checkpoint: found.map(|entry| Checkpoint::of(&entry.value)).unwrap_or_default(),
+        checkpoint: Checkpoint::of(&value),
+        writer: Writer::new(target, Some(Mark { key, revision, value })),
     };
-    if keys.checkpoint_revision == 0 {
-        clusters.check_direction(mirror).await?;
-        check_overlap(mirror).await?;
-        keys.begin().await?;
+    let Err(error) = keys.run(&clusters, is_new).await;
+    keys.writer.abandon().await;
+    let MirrorError::Kv(error) = error else { return Err(error) };
+    let what = mirror.what.clone();
+    Err(if let kv::Error::Conflict { current } = error {
+        if current == 0 { MirrorError::Ended(what) } else { MirrorError::Overtaken }
+    } else if error == kv::Error::Failed(Failure::Outdated) {
+        MirrorError::Outdated
+    } else if is_source_replaced(error.code()) {
+        MirrorError::OtherSource { what, reason: error.to_string() }
+    } else {
+        error.into()
+    })
+}
+
+/// Gives the keys that had a lease in the source its TTL, and deletes the source revisions. Returns
+/// the number of such keys. The mark must have been removed. Repeating the call is safe.
+pub(super) async fn promote(target: &Kv, prefix: &str) -> Result<u64, MirrorError> {
+    let leased = revisions::expire_leased(target, prefix).await?;
+    revisions::forget(target, prefix.as_bytes()).await?;
+    if let Some(replacement) = Replacement::load(target, prefix).await? {
+        replacement.close(target).await?;
     }
-    let mut from = match keys.position() {
-        Some(position) => position,
-        None => keys.copy_all().await?,
-    };
-    if from.cluster == clusters.source {
-        mirror.stop_replacing();
-    }
-    loop {
-        let Err(error) = keys.follow(from).await;
-        let MirrorError::Kv(missing) = &error else { return Err(error) };
-        let is_replaced = is_source_replaced(missing.code());
-        if is_replaced && !mirror.may_replace() {
-            let (what, reason) = (mirror.what.clone(), missing.to_string());
-            return Err(MirrorError::OtherSource { what, reason });
-        }
-        if !is_replaced && !is_compacted(missing) {
-            return Err(error);
-        }
-        if is_replaced {
-            clusters.check_direction(mirror).await?;
-            keys.check_source_has_keys().await?;
-        }
-        // The source has compacted the changes that the mirror needs, or is a different cluster.
-        let reason = missing.to_string();
-        tracing::warn!(what = %mirror.what, after = %from, reason, "comparing all keys again");
-        from = keys.copy_all().await?;
-        mirror.stop_replacing();
-    }
+    Ok(leased)
+}
+
+/// Restores the keys that the last replacement discarded, and deletes those that it added. Returns
+/// the number of restored keys. The mark must have been removed. Repeating the call is safe.
+pub(super) async fn undo(target: &Kv, prefix: &str) -> Result<u64, MirrorError> {
+    let Some(replacement) = Replacement::load(target, prefix).await? else { return Ok(0) };
+    let Some(replacement) = replacement.close(target).await? else { return Ok(0) };
+    revisions::forget(target, prefix.as_bytes()).await?;
+    Ok(replacement.undo(target, &KeyRange::prefix(prefix.to_owned())).await?)
 }
 
 impl Keys<'_> {
+    async fn run(&mut self, clusters: &Clusters, is_new: bool) -> Result<Infallible, MirrorError> {
+        let other = self.position().filter(|it| it.cluster != clusters.source);
+        if let Some(position) = other.filter(|_| !self.mirror.may_replace()) {
+            let reason = format!("its position {position} belongs to another cluster");
+            return Err(MirrorError::OtherSource { what: self.mirror.what.clone(), reason });
+        }
+        if is_new || other.is_some() {
+            check_start(self.mirror, clusters).await?;
+            self.begin().await?;
+        }
+        // The rest of a replacement needs no consent, because the manifest records it.
+        self.mirror.stop_replacing();
+        let mut from = self.position().filter(|_| self.checkpoint.is_whole);
+        loop {
+            let Err(error) = self.resume(from.take()).await;
+            if !matches!(&error, MirrorError::Kv(error) if is_compacted(error)) {
+                return Err(error);
+            }
+            let reason = error.to_string();
+            tracing::warn!(what = %self.mirror.what, reason, "comparing all keys again");
+            self.writer.abandon().await;
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Follows the source from a revision, or compares all keys first.
+    async fn resume(&mut self, from: Option<Revision>) -> Result<Infallible, MirrorError> {
+        let from = match from {
+            Some(from) => from,
+            None => self.copy_all().await?,
+        };
+        if let Some(replacement) = Replacement::load(self.target, self.prefix).await? {
+            replacement.retire(self.target).await?;
+        }
+        self.follow(from).await
+    }
+
     /// Returns the source revision up to which changes were copied.
     fn position(&self) -> Option<Revision> {
         self.checkpoint.position.as_ref()?.parse().ok()
     }
 
-    /// Marks the prefix as a mirror, unless the target already uses it.
+    /// Marks the prefix as a mirror, unless the target has keys there that it may not replace.
     async fn begin(&mut self) -> Result<(), MirrorError> {
+        let what = self.mirror.what.clone();
         if self.target.client().agreed_level() < LEVEL {
             return Err(MirrorError::Outdated);
         }
-        let mut existing = Rows::new(self.target, &self.range);
-        if existing.next().await?.is_some() {
+        let (source, _source_pin) = View::pinned(&self.source).await?;
+        let (target, _target_pin) = View::pinned(self.target).await?;
+        self.check_level(&source).await?;
+        if self.has_keys(&target).await? {
             if !self.mirror.may_replace() {
-                return Err(MirrorError::InUse(self.mirror.what.clone()));
+                return Err(MirrorError::InUse(what));
             }
-            self.check_source_has_keys().await?;
-            tracing::warn!(what = %self.mirror.what, "replacing the target's keys");
+            // The target may hold the only copy, so an empty source never replaces it.
+            if !self.has_keys(&source).await? {
+                return Err(MirrorError::SourceEmpty(what));
+            }
+            let start = Replacement::plan(self.target, self.prefix, [&source, &target]).await?;
+            self.writer.push(vec![start]).await?;
         }
-        self.checkpoint.told = self.mirror.now();
-        self.write(Step::default()).await
+        self.checkpoint = Checkpoint { told: self.mirror.now(), ..Checkpoint::default() };
+        Ok(self.commit().await?)
     }
 
-    /// The target may hold the only copy, so an empty source never replaces it.
-    async fn check_source_has_keys(&self) -> Result<(), MirrorError> {
-        match Rows::new(&self.source, &self.range).next().await? {
-            Some(_) => Ok(()),
-            None => Err(MirrorError::SourceEmpty(self.mirror.what.clone())),
+    async fn has_keys(&self, view: &View) -> Result<bool, kv::Error> {
+        Ok(next_mirrored(&mut view.keys(&self.range).without_elements()).await?.is_some())
+    }
+
+    /// Fails if the source has collections or expiry times that the target cannot store.
+    async fn check_level(&self, source: &View) -> Result<(), kv::Error> {
+        if source.has_attributes(&self.range, |key| !is_of_system(key)).await? {
+            self.target.require_level().await?;
         }
+        Ok(())
     }
 
     /// Makes the target's keys equal to the source's, and returns the source revision that was
     /// copied.
-    async fn copy_all(&mut self) -> Result<Revision, MirrorError> {
-        let source = self.source.pinned().await?;
-        self.cluster = source.client().cluster();
-        let known =
-            self.position().filter(|it| it.cluster == self.cluster).map_or(0, |it| it.number);
-        let mut source_rows = Rows::new(&source, &self.range);
-        let mut target_rows = Rows::new(self.target, &self.range);
-        let (mut wanted, mut present) = (source_rows.next().await?, target_rows.next().await?);
-        let mut step = Step::default();
-        let mut copied = 0_u64;
-        loop {
-            let order = match (&wanted, &present) {
-                (None, None) => break,
-                (Some(_), None) => std::cmp::Ordering::Less,
-                (None, Some(_)) => std::cmp::Ordering::Greater,
-                (Some(wanted), Some(present)) => wanted.key.cmp(&present.key),
-            };
-            let mut change = None;
-            if order.is_le()
-                && let Some(entry) = wanted.take()
-            {
-                let is_same =
-                    |existing: &Entry| existing.value == entry.value && existing.lease.is_none();
-                if order.is_lt() || entry.revision > known || !present.as_ref().is_some_and(is_same)
-                {
-                    change = Some((entry.key.clone(), Some(entry)));
+    async fn copy_all(&mut self) -> Result<Revision, kv::Error> {
+        let (source, _source_pin) = View::pinned(&self.source).await?;
+        let (target, _target_pin) = View::pinned(self.target).await?;
+        self.check_level(&source).await?;
+        self.checkpoint.is_whole = false;
+        self.set_mark();
+        if let Some(replacement) = Replacement::load(self.target, self.prefix).await? {
+            let views = [&source, &target];
+            replacement.keep(self.target, &mut self.writer, &self.range, views).await?;
+        }
+        let (known, before) = (self.position().map_or(0, |it| it.number), self.writer.written());
+        let mut comparison = Comparison::new(&source, &target, &self.range);
+        while let Some(pair) = comparison.next().await? {
+            match pair {
+                // A string is rewritten if its note may be missing or outdated.
+                Pair::Same(key) => {
+                    let is_noted = key.revision <= known && key.lease.is_none();
+                    if !is_noted && matches!(key.value, Value::String(_)) {
+                        self.put(&source, &key, None).await?;
+                    }
                 }
-                wanted = source_rows.next().await?;
-            }
-            if order.is_ge()
-                && let Some(entry) = present.take()
-            {
-                change = change.or_else(|| order.is_gt().then_some((entry.key, None)));
-                present = target_rows.next().await?;
-            }
-            if let Some((key, value)) = change {
-                copied += 1;
-                if let Some(full) = step.add(key, value) {
-                    self.write(full).await?;
+                Pair::Different { source: Some(key), .. } => self.put(&source, &key, None).await?,
+                Pair::Different { source: None, target } => {
+                    let steps = target.map(|key| revisions::clear(&key.name));
+                    self.writer.push(steps.unwrap_or_default()).await?;
                 }
             }
         }
-        let revision = Revision { cluster: self.cluster, number: source_rows.revision };
-        let position = Some(revision.to_string());
-        self.checkpoint = Checkpoint { position, end: revision.number, told: self.mirror.now() };
-        self.write(step).await?;
-        tracing::info!(what = %self.mirror.what, changed = copied, %revision, "copied all keys");
+        if self.prefix.is_empty() {
+            // Earlier releases copied the rows of collections as if they were keys.
+            revisions::forget(self.target, RESERVED).await?;
+        }
+        let revision = source.revision;
+        self.checkpoint.is_whole = true;
+        self.report(revision, revision.number).await?;
+        let changed = self.writer.written() - before;
+        tracing::info!(what = %self.mirror.what, changed, %revision, "copied all keys");
         Ok(revision)
     }
 
     /// Copies every change after `from`.
-    async fn follow(&mut self, mut from: Revision) -> Result<Infallible, MirrorError> {
-        self.cluster = from.cluster;
-        let mut watch = self.source.watch(self.range.clone()).after(from).await?;
+    async fn follow(&mut self, from: Revision) -> Result<Infallible, MirrorError> {
+        // Expired keys are copied like any other: the target decides that they have expired.
+        let mut time = LogTime { now: 0, ..self.source.usage().await?.time };
+        let mut tracker = Tracker::new(self.range.clone());
+        let mut headers = View::of_history(&self.source, from, time).headers(&self.range);
+        while let Some(row) = headers.next().await? {
+            tracker.add_header(&row);
+        }
+        let polled = self.source.clone().with_timeout(REPORT_INTERVAL);
+        let mut query = EventQuery {
+            range: self.range.clone(),
+            from: Position::after(from.number),
+            limit: PAGE_LIMIT_MAX,
+            bytes_max: PAGE_BYTES_MAX,
+            wants_previous: true,
+        };
         let mut events = Vec::new();
         loop {
-            let is_idle = tokio::select! {
-                more = watch.next_batch() => {
-                    events.extend(more?);
-                    false
-                }
-                () = tokio::time::sleep(REPORT_INTERVAL) => true,
-            };
-            let position = watch.revision();
+            let page = polled.next_row_changes(query.clone()).await?;
+            let is_idle = page.events.is_empty();
+            events.extend(page.events);
+            query.from = page.next;
             // Some changes of the last revision may not have arrived yet.
+            let position = Revision { number: page.next.revision.saturating_sub(1), ..from };
             let whole = events.partition_point(|event| event.revision <= position.number);
             let rest = events.split_off(whole);
-            events.retain(|event| !is_of_system(&event.key));
-            for step in steps(from.number, &events) {
-                let up_to = Revision { number: step.up_to, ..position };
-                self.checkpoint.position = Some(up_to.to_string());
-                self.write(step).await?;
+            for window in tracker.windows(&std::mem::replace(&mut events, rest)) {
+                let up_to = Revision { number: window.up_to, ..from };
+                self.apply(window, &View::of_history(&self.source, up_to, time)).await?;
             }
-            (events, from) = (rest, position);
-            let now = self.mirror.now();
-            if is_idle
-                || now.saturating_sub(self.checkpoint.told) > REPORT_INTERVAL.as_secs() * 1_000
-            {
-                let end = self.source.state().await?.revision;
-                self.checkpoint =
-                    Checkpoint { position: Some(position.to_string()), end, told: now };
-                self.write(Step::default()).await?;
+            let silence = self.mirror.now().saturating_sub(self.checkpoint.told);
+            if is_idle || u128::from(silence) > REPORT_INTERVAL.as_millis() {
+                let usage = self.source.usage().await?;
+                time.ahead = usage.time.ahead;
+                self.report(position, usage.state.revision).await?;
             }
         }
     }
 
-    /// Applies a step and updates the checkpoint in one transaction.
-    async fn write(&mut self, step: Step) -> Result<(), MirrorError> {
-        let is_next = Condition::revision(self.checkpoint_key.clone(), self.checkpoint_revision);
-        let checkpoint = Operation::set(self.checkpoint_key.clone(), self.checkpoint.to_bytes());
-        let txn = self.target.txn().when(is_next).then(checkpoint);
-        let settled = step.operations(self.cluster).fold(txn, Txn::then).await?;
-        match settled.unmet {
-            None => {
-                self.checkpoint_revision = settled.revision;
-                Ok(())
+    /// Brings the keys of a window to the state that they have in `view`.
+    async fn apply(&mut self, mut window: Window, view: &View) -> Result<(), kv::Error> {
+        match self.write(&window, view).await {
+            // The target has expired a collection that the source has kept.
+            Err(kv::Error::Failed(Failure::NoCollection { .. })) => {
+                self.writer.abandon().await;
+                window.changes.values_mut().for_each(|change| change.patch = None);
+                self.write(&window, view).await
             }
-            Some(unmet) if unmet.current == 0 => Err(MirrorError::Ended(self.mirror.what.clone())),
-            Some(_) => Err(MirrorError::Overtaken),
+            written => written,
         }
     }
-}
 
-/// Iterates over a cluster's keys at one revision, skipping system keys.
-struct Rows {
-    pages: Pages,
-    revision: u64,
-    page: VecDeque<Entry>,
-}
-
-impl Rows {
-    fn new(kv: &Kv, range: &KeyRange) -> Self {
-        Self { pages: kv.list(range.clone()).pages(), revision: 0, page: VecDeque::new() }
-    }
-
-    async fn next(&mut self) -> Result<Option<Entry>, MirrorError> {
-        loop {
-            if let Some(entry) = self.page.pop_front() {
-                if is_of_system(&entry.key) {
-                    continue;
+    async fn write(&mut self, window: &Window, view: &View) -> Result<(), kv::Error> {
+        // A window may need several edits. Replaying all of it after a crash is harmless, but
+        // replaying only its first revisions would patch collections that are ahead of them.
+        self.checkpoint.is_whole = !window.is_merged;
+        self.set_mark();
+        let rows = window.changes.iter().map(|(name, change)| (name.clone(), change.rows.clone()));
+        let rows: BTreeMap<Bytes, _> = rows.collect();
+        let mut copies = Vec::new();
+        for (name, key) in view.find(rows).await? {
+            let patch = window.changes[&name].patch.as_ref().filter(|patch| patch.fits());
+            let Some(key) = key else {
+                self.writer.push(revisions::clear(&name)).await?;
+                continue;
+            };
+            match (&key.value, patch) {
+                (Value::Collection { header, .. }, Some(patch)) => {
+                    let patch = patch.step(name.clone(), header.shape());
+                    self.put(view, &key, Some(vec![patch, expire_step(name, key.expires_at)]))
+                        .await?;
                 }
-                return Ok(Some(entry));
+                (Value::Collection { .. } | Value::String(_), _) => copies.push(key),
             }
-            let Some(page) = self.pages.next().await? else { return Ok(None) };
-            self.revision = page.revision;
-            self.page = page.entries.into();
+        }
+        let _pin = match copies.iter().any(is_large) {
+            true => Some(View::pinned(&self.source).await?),
+            false => None,
+        };
+        while !copies.is_empty() {
+            let mut some = copies.split_off(copies.len().saturating_sub(AHEAD_KEYS_MAX));
+            view.read_ahead(some.iter_mut().collect()).await?;
+            for key in some {
+                self.put(view, &key, None).await?;
+            }
+        }
+        (self.checkpoint.position, self.checkpoint.is_whole) =
+            (Some(view.revision.to_string()), true);
+        self.commit().await
+    }
+
+    /// Writes a key of `view` with its note, by the steps of a patch or else as a whole.
+    async fn put(
+        &mut self,
+        view: &View,
+        key: &Key,
+        patch: Option<Vec<Step>>,
+    ) -> Result<(), kv::Error> {
+        let mut steps = match patch {
+            Some(steps) => steps,
+            None => self.writer.copy(view, key, key.name.clone(), key.expires_at).await?,
+        };
+        let revision = Revision { number: key.revision, ..view.revision };
+        steps.push(revisions::note(&key.name, revision, self.leases.ttl(key.lease).await?));
+        self.writer.push(steps).await
+    }
+
+    /// Records that the target is at `position`, and that the source has just reported `end`.
+    async fn report(&mut self, position: Revision, end: u64) -> Result<(), kv::Error> {
+        self.checkpoint.position = Some(position.to_string());
+        (self.checkpoint.end, self.checkpoint.told) = (end, self.mirror.now());
+        self.commit().await
+    }
+
+    /// Applies the pending steps and the checkpoint in one edit.
+    async fn commit(&mut self) -> Result<(), kv::Error> {
+        self.set_mark();
+        self.writer.commit().await
+    }
+
+    /// Makes the following edits write the checkpoint as it is now.
+    fn set_mark(&mut self) {
+        if let Some(mark) = &mut self.writer.mark {
+            mark.value = self.checkpoint.to_bytes();
         }
     }
+}
+
+fn is_large(key: &Key) -> bool {
+    matches!(&key.value, Value::Collection { header, .. } if header.length > UNPINNED_LENGTH_MAX)
 }

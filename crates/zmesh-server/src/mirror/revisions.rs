@@ -1,14 +1,89 @@
-//! Shell: The source revisions of mirrored keys. Each is stored in a separate key that is written
-//! in the same transaction as the copy.
+//! Shell: What the target records about the origin of each mirrored key: its revision in the
+//! source, and the TTL of its lease if it has one.
+//!
+//! ```text
+//! _mirror-revision/KEY    812@CLUSTER
+//! _mirror-revision/KEY    812@CLUSTER ttl=4000      milliseconds
+//! ```
+//!
+//! Invariant: a note is written in the same edit as its key, and is valid only while both have the
+//! same revision.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::kv::command::edit::Step;
+use crate::kv::command::extension::LEVEL;
 use crate::kv::mirror::REVISIONS;
-use crate::kv::{Entry, Error, KEY_BYTES_MAX, KeyRange, Kv, Operation, Revision};
+use crate::kv::whole::concurrently;
+use crate::kv::{
+    Condition, Entry, Error, Failure, KEY_BYTES_MAX, KeyRange, Kind, Kv, LEASE_TTL_MIN, Operation,
+    Revision, StepResult,
+};
 
-/// Returns the key that stores the source revision of `key`, or `None` if it would be too long.
-pub(super) fn key_of(key: &[u8]) -> Option<Bytes> {
-    Some(Bytes::from([REVISIONS, key].concat())).filter(|key| key.len() <= KEY_BYTES_MAX)
+/// How much of a long key its note's name contains. A checksum of the key follows.
+const STEM_BYTES: usize = KEY_BYTES_MAX - REVISIONS.len() - 8;
+const TTL: &str = " ttl=";
+/// How many leases are read at a time, and how many are remembered.
+const LEASES_PER_PAGE: u32 = 256;
+const LEASES_KEPT_MAX: usize = 1 << 17;
+
+/// The TTLs of a cluster's leases, which never change.
+#[derive(Debug)]
+pub(super) struct Leases {
+    kv: Kv,
+    ttls: BTreeMap<u64, Duration>,
+}
+
+impl Leases {
+    pub(super) fn new(kv: &Kv) -> Self {
+        Self { kv: kv.clone(), ttls: BTreeMap::new() }
+    }
+
+    /// Returns the TTL of a key's lease. A lease that has ended has the shortest possible one.
+    pub(super) async fn ttl(&mut self, lease: Option<u64>) -> Result<Option<Duration>, Error> {
+        let Some(id) = lease else { return Ok(None) };
+        if !self.ttls.contains_key(&id) {
+            if self.ttls.len() > LEASES_KEPT_MAX {
+                self.ttls.clear();
+            }
+            let page = self.kv.leases(id.saturating_sub(1), LEASES_PER_PAGE).await?;
+            self.ttls.extend(page.iter().map(|lease| (lease.id, lease.ttl)));
+        }
+        Ok(Some(*self.ttls.entry(id).or_insert(LEASE_TTL_MIN)))
+    }
+}
+
+/// The step that writes the note of a key.
+pub(super) fn note(key: &[u8], revision: Revision, ttl: Option<Duration>) -> Step {
+    let ttl = ttl.map(|ttl| format!("{TTL}{}", ttl.as_millis())).unwrap_or_default();
+    Step::Operation(Operation::set(note_name(key), format!("{revision}{ttl}")))
+}
+
+/// The steps that delete a key and its note.
+pub(super) fn clear(key: &Bytes) -> Vec<Step> {
+    [note_name(key), key.clone()].map(|name| Step::Operation(Operation::clear(name))).into()
+}
+
+fn note_name(key: &[u8]) -> Bytes {
+    if REVISIONS.len() + key.len() <= KEY_BYTES_MAX {
+        return [REVISIONS, key].concat().into();
+    }
+    let checksum = format!("{:08x}", crc32c::crc32c(key));
+    [REVISIONS, &key[..STEM_BYTES], checksum.as_bytes()].concat().into()
+}
+
+/// The range of the notes of the keys with a prefix.
+fn notes(prefix: &[u8]) -> KeyRange {
+    KeyRange::prefix([REVISIONS, &prefix[..prefix.len().min(STEM_BYTES)]].concat())
+}
+
+fn parse(note: &[u8]) -> Option<(Revision, Option<Duration>)> {
+    let text = str::from_utf8(note).ok()?;
+    let (revision, ttl) = text.split_once(TTL).unwrap_or((text, ""));
+    Some((revision.parse().ok()?, ttl.parse().ok().map(Duration::from_millis)))
 }
 
 /// Reads a key from a mirror's target, with the value's revision in the source if it is a copy.
@@ -18,7 +93,8 @@ pub(super) fn key_of(key: &[u8]) -> Option<Bytes> {
 ///
 /// # Errors
 ///
-/// Returns an [`Error`] if the store cannot be read. The call has no effect.
+/// Returns an [`Error`] if the store cannot be read, with [`Failure::WrongType`] if the key holds a
+/// collection. The call has no effect.
 ///
 /// # Cancel safety
 ///
@@ -27,18 +103,91 @@ pub async fn get(
     target: &Kv,
     key: impl Into<Bytes>,
 ) -> Result<Option<(Entry, Option<Revision>)>, Error> {
-    let page = target.list(KeyRange::key(key)).await?;
+    let (page, attributes) = target.list(KeyRange::key(key)).with_attributes().await?;
     let Some(entry) = page.entries.into_iter().next() else { return Ok(None) };
-    let Some(key) = key_of(&entry.key) else { return Ok(Some((entry, None))) };
-    let kept = target.get(key).at(page.revision).await?.filter(|it| it.revision == entry.revision);
-    Ok(Some((entry, kept.and_then(|kept| str::from_utf8(&kept.value).ok()?.parse().ok()))))
+    if let Some(kind) = attributes.first().map(|it| it.kind).filter(|it| *it != Kind::String) {
+        return Err(Failure::WrongType { kind }.into());
+    }
+    let note = target.get(note_name(&entry.key)).at(page.revision).await?;
+    let note = note.filter(|note| note.revision == entry.revision);
+    Ok(Some((entry, note.and_then(|note| Some(parse(&note.value)?.0)))))
 }
 
-/// Deletes the stored source revisions of the keys with a prefix.
-pub(super) async fn forget(target: &Kv, prefix: &str) -> Result<(), Error> {
-    let Some(range) = key_of(prefix.as_bytes()).map(KeyRange::prefix) else { return Ok(()) };
-    while !target.list(range.clone()).limit(1).await?.entries.is_empty() {
-        target.txn().then(Operation::ClearRange { range: range.clone() }).await?;
+/// Makes the keys with a prefix that had a lease in the source expire after its TTL, unless they
+/// were written since they were copied. Returns their number.
+pub(super) async fn expire_leased(target: &Kv, prefix: &str) -> Result<u64, Error> {
+    let (mut range, mut count) = (notes(prefix.as_bytes()), 0);
+    loop {
+        let page = target.list(range.clone()).await?;
+        let leased = page.entries.into_iter().filter_map(|note| {
+            let ttl = parse(&note.value)?.1?;
+            Some(expire(target.clone(), note, ttl))
+        });
+        let leased: Vec<_> = leased.collect();
+        count += concurrently(leased).await?.into_iter().map(u64::from).sum::<u64>();
+        let Some(next) = page.next else { return Ok(count) };
+        range = range.starting_at(&next, false);
     }
-    Ok(())
+}
+
+/// Makes the key of a note expire, and deletes the note. Returns whether the note was valid.
+async fn expire(target: Kv, note: Entry, ttl: Duration) -> Result<bool, Error> {
+    let name = note.key.slice(REVISIONS.len()..);
+    let range = match note.key.len() == KEY_BYTES_MAX {
+        true => KeyRange::prefix(name.slice(..STEM_BYTES)),
+        false => KeyRange::key(name),
+    };
+    let mut pages = target.list(range).pages();
+    while let Some((page, attributes)) = pages.next_with_attributes().await? {
+        let is_noted = |it: &Entry| it.revision == note.revision && note_name(&it.key) == note.key;
+        let Some(at) = page.entries.iter().position(is_noted) else { continue };
+        let Entry { key, value, revision, .. } = page.entries[at].clone();
+        let txn = target.txn().when(Condition::revision(key.clone(), revision));
+        let txn = txn.then(Operation::clear(note.key.clone()));
+        let txn = match target.client().agreed_level() >= LEVEL {
+            true if attributes[at].ttl.is_some_and(|left| left < ttl) => txn,
+            true => txn.then_expire(key, Some(ttl)),
+            // Keys cannot expire by themselves yet.
+            false => {
+                let lease = Some(target.grant(ttl).await?.id);
+                txn.then(Operation::Set { key, value, lease, wants_previous: false })
+            }
+        };
+        return Ok(txn.await?.unmet.is_none());
+    }
+    Ok(false)
+}
+
+/// Deletes the notes of the keys with a prefix.
+pub(super) async fn forget(target: &Kv, prefix: &[u8]) -> Result<(), Error> {
+    clear_range(target, &notes(prefix)).await
+}
+
+/// Deletes a range of any size.
+pub(super) async fn clear_range(target: &Kv, range: &KeyRange) -> Result<(), Error> {
+    loop {
+        let settled = target.txn().then(Operation::ClearRange { range: range.clone() }).await?;
+        if !matches!(settled.results[..], [StepResult::ClearedRange { has_more: true, .. }]) {
+            return Ok(());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_has_its_own_note_within_the_range_of_its_prefix() {
+        let long = |last| [vec![b'k'; KEY_BYTES_MAX - 1], vec![last]].concat();
+        let [one, other] = [long(1), long(2)].map(|key| note_name(&key));
+        assert!(one != other && one.len() == KEY_BYTES_MAX);
+        assert!(notes(b"k").contains(&one) && notes(&long(1)).contains(&one));
+    }
+
+    #[test]
+    fn note_is_read_with_and_without_a_ttl() {
+        assert_eq!(parse(b"7"), Some((7.into(), None)));
+        assert_eq!(parse(b"7 ttl=4000"), Some((7.into(), Some(Duration::from_secs(4)))));
+    }
 }

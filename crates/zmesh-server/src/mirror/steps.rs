@@ -1,163 +1,317 @@
-//! Batches the source's changes into transactions on the target.
+//! Groups the source's row changes by key, into windows that the target applies atomically.
 //!
-//! The changes of one revision stay together if they fit in one transaction. While the mirror lags,
-//! several revisions are merged, and only the last value of each key is written.
+//! The changes of one revision always share a window. While the mirror lags, several revisions are
+//! merged, and only the last state of each key is written.
 //!
-//! Pure.
+//! Element and trim rows count only together with their header, in the same revision. Without it
+//! they are the source staging or reclaiming space, which no reader sees, or the consumer groups of
+//! a stream.
+//!
+//! Pure. Invariant: only the last revision of a window has trims, so a patch can apply them last.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use uuid::Uuid;
 
-use super::revisions::key_of;
-use crate::kv::{Entry, Event, OPERATIONS_MAX, Operation, Revision};
+use crate::kv::command::edit::{Shape, Step};
+use crate::kv::layout::{Header, Row};
+use crate::kv::mirror::is_of_system;
+use crate::kv::whole::KeyRows;
+use crate::kv::{Entry, Event, KeyRange, Kind, OPERATIONS_MAX};
 
-/// The maximum number of keys per step. The transaction also holds their revisions, the checkpoint
-/// and a condition.
+/// The maximum number of keys in a window of several revisions. Its edit also holds their
+/// revisions, the checkpoint and a condition.
 const KEYS_MAX: usize = (OPERATIONS_MAX - 8) / 2;
-/// The maximum size of a step, unless a single value is larger.
+/// The maximum size of a window of several revisions.
 const BYTES_MAX: usize = 512 << 10;
+/// The maximum size of a patch. Every node accepts an edit of this size.
+const PATCH_BYTES_MAX: usize = 3 << 20;
+/// What a changed row counts in addition to its bytes.
+const ROW_BYTES: usize = 64;
 
-/// Changes that are written in one transaction.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Step {
-    /// All changes up to this revision are in this step or an earlier one.
+/// What must be known about the source's keys to interpret their changes.
+#[derive(Debug)]
+pub(super) struct Tracker {
+    range: KeyRange,
+    /// The header row of each stream, by its id.
+    streams: BTreeMap<u64, Entry>,
+    /// Whether any key may have a header. If not, no header needs to be looked up.
+    has_headers: bool,
+}
+
+/// The changes of consecutive revisions.
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    /// All changes up to this revision are in this window or an earlier one.
     pub(super) up_to: u64,
-    changes: BTreeMap<Bytes, Option<Entry>>,
+    /// Whether the window has several revisions.
+    pub(super) is_merged: bool,
+    pub(super) changes: BTreeMap<Bytes, Change>,
     bytes: usize,
+    has_trims: bool,
 }
 
-impl Step {
-    pub(super) fn is_empty(&self) -> bool {
-        self.changes.is_empty()
-    }
-
-    /// Returns whether this many more keys and bytes fit. Callers let an empty step accept any
-    /// single change.
-    fn fits(&self, keys: usize, bytes: usize) -> bool {
-        self.changes.len() + keys <= KEYS_MAX && self.bytes + bytes <= BYTES_MAX
-    }
-
-    /// Adds a change. If the step was full, starts a new one and returns the full one.
-    pub(super) fn add(&mut self, key: Bytes, entry: Option<Entry>) -> Option<Self> {
-        let bytes = size(&key, entry.as_ref());
-        let is_full = !self.is_empty() && !self.fits(1, bytes);
-        let before = is_full.then(|| {
-            let next = Self { up_to: self.up_to, ..Self::default() };
-            std::mem::replace(self, next)
-        });
-        self.bytes += bytes;
-        self.changes.insert(key, entry);
-        before
-    }
-
-    /// Returns the target's operations for changes from the cluster `source`.
-    pub(super) fn operations(self, source: Option<Uuid>) -> impl Iterator<Item = Operation> {
-        let write = |(key, value): (Bytes, Option<Bytes>)| match value {
-            Some(value) => Operation::set(key, value),
-            None => Operation::clear(key),
-        };
-        self.changes.into_iter().flat_map(move |(key, entry)| {
-            let revision =
-                entry.as_ref().map(|it| Revision { cluster: source, number: it.revision });
-            let revision_entry =
-                key_of(&key).map(|key| (key, revision.map(|it| it.to_string().into())));
-            revision_entry.into_iter().chain([(key, entry.map(|entry| entry.value))]).map(write)
-        })
-    }
+/// How one key has changed.
+#[derive(Debug, Default)]
+pub(super) struct Change {
+    pub(super) rows: KeyRows,
+    /// `None` unless the key was the same collection throughout.
+    pub(super) patch: Option<Patch>,
 }
 
-/// Splits `events` into steps. The events must follow the revision `from` and contain only whole
-/// revisions.
-pub(super) fn steps(from: u64, events: &[Event]) -> Vec<Step> {
-    let mut step = Step { up_to: from, ..Step::default() };
-    let mut steps = Vec::new();
-    for together in events.chunk_by(|one, next| one.revision == next.revision) {
-        let bytes = together.iter().map(|event| size(&event.key, event.entry.as_ref())).sum();
-        if !step.is_empty() && !step.fits(together.len(), bytes) {
-            let next = Step { up_to: step.up_to, ..Step::default() };
-            steps.push(std::mem::replace(&mut step, next));
+/// The changed element and trim rows of a collection, by part. `None` is a deleted row.
+#[derive(Debug, Default)]
+pub(super) struct Patch {
+    elements: BTreeMap<Bytes, Option<Bytes>>,
+    trims: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+impl Tracker {
+    pub(super) fn new(range: KeyRange) -> Self {
+        Self { range, streams: BTreeMap::new(), has_headers: false }
+    }
+
+    /// Records a header row that the source has.
+    pub(super) fn add_header(&mut self, row: &Entry) {
+        self.has_headers = true;
+        if let Some(header) = collection(Some(row)).filter(|it| it.kind == Kind::Stream)
+            && self.key_of(&row.key).is_some()
+        {
+            // The copy does not keep the whole page alive.
+            let [key, value] = [&row.key, &row.value].map(|it| Bytes::copy_from_slice(it));
+            self.streams.insert(header.id, Entry { key, value, ..row.clone() });
         }
-        for event in together {
-            steps.extend(step.add(event.key.clone(), event.entry.clone()));
-        }
-        step.up_to = together[0].revision;
     }
-    steps.extend(Some(step).filter(|step| !step.is_empty()));
-    steps
+
+    /// Splits events into windows. The events must be whole revisions, with previous entries.
+    pub(super) fn windows(&mut self, events: &[Event]) -> Vec<Window> {
+        let mut windows: Vec<Window> = Vec::new();
+        for together in events.chunk_by(|one, next| one.revision == next.revision) {
+            let next = self.revision(together);
+            match windows.last_mut() {
+                _ if next.changes.is_empty() => {}
+                Some(last) if last.has_space_for(&next) => last.merge(next),
+                Some(_) | None => windows.push(next),
+            }
+        }
+        windows
+    }
+
+    /// Returns the window of one revision.
+    fn revision(&mut self, events: &[Event]) -> Window {
+        let mut window = Window { up_to: events[0].revision, ..Window::default() };
+        let owners = self.headers(events, &mut window);
+        for event in events {
+            let (id, part, is_trim) = match Row::of(&event.key) {
+                Row::Element { id, part } => (id, part, false),
+                Row::Trim { id, start } => (id, start, true),
+                Row::String { .. } => {
+                    let Some(key) = self.key_of(&event.key) else { continue };
+                    let rows = &mut window.change(key, event).rows;
+                    rows.string = Some(event.entry.clone());
+                    rows.header =
+                        rows.header.take().or_else(|| (!self.has_headers).then_some(None));
+                    continue;
+                }
+                Row::Header { .. } | Row::Other => continue,
+            };
+            let is_of_group = !is_trim && matches!(part.first(), Some(b'c' | b'g' | b'p'));
+            let stream = self.streams.get(&id).filter(|_| is_of_group);
+            let key = owners.get(&id).cloned().or_else(|| self.key_of(&stream?.key));
+            let Some(key) = key else { continue };
+            let change = window.change(key, event);
+            if change.rows.header.is_none() {
+                (change.rows.header, change.patch) =
+                    (Some(stream.cloned()), Some(Patch::default()));
+            }
+            if let Some(patch) = &mut change.patch {
+                let rows = if is_trim { &mut patch.trims } else { &mut patch.elements };
+                rows.insert(event.key.slice_ref(part), event.entry.clone().map(|it| it.value));
+            }
+            window.has_trims |= is_trim;
+        }
+        window
+    }
+
+    /// Adds the header changes of one revision, and returns the name of each changed collection.
+    fn headers(&mut self, events: &[Event], window: &mut Window) -> BTreeMap<u64, Bytes> {
+        let is_header = |event: &&Event| matches!(Row::of(&event.key), Row::Header { .. });
+        let headers = events.iter().filter(is_header);
+        let headers: Vec<_> = headers.filter_map(|it| Some((self.key_of(&it.key)?, it))).collect();
+        // A renamed stream has two changes, in the order of its names.
+        for before in headers.iter().filter_map(|(_, it)| collection(it.previous.as_ref())) {
+            self.streams.remove(&before.id);
+        }
+        let mut owners = BTreeMap::new();
+        for (key, event) in headers {
+            event.entry.iter().for_each(|row| self.add_header(row));
+            let [before, after] = [&event.previous, &event.entry]
+                .map(|row| collection(row.as_ref()).map(|header| header.id));
+            owners.extend(after.map(|id| (id, key.clone())));
+            let change = window.change(key, event);
+            change.rows.header = Some(event.entry.clone());
+            change.patch = (after.is_some() && before == after).then(Patch::default);
+        }
+        owners
+    }
+
+    /// The mirrored key whose value or header a row is.
+    fn key_of(&self, row: &Bytes) -> Option<Bytes> {
+        let is_mirrored = |key: &&[u8]| self.range.contains(key) && !is_of_system(key);
+        Row::of(row).key().filter(is_mirrored).map(|key| row.slice_ref(key))
+    }
 }
 
-fn size(key: &Bytes, entry: Option<&Entry>) -> usize {
-    2 * key.len() + entry.map_or(0, |entry| entry.value.len())
+impl Window {
+    /// Returns the change of the key that an event belongs to.
+    fn change(&mut self, key: Bytes, event: &Event) -> &mut Change {
+        let value_bytes = event.entry.as_ref().map_or(0, |entry| entry.value.len());
+        self.bytes += ROW_BYTES + 2 * event.key.len() + value_bytes;
+        self.changes.entry(key).or_default()
+    }
+
+    fn has_space_for(&self, next: &Self) -> bool {
+        let added = next.changes.keys().filter(|key| !self.changes.contains_key(*key)).count();
+        !self.has_trims
+            && self.changes.len() + added <= KEYS_MAX
+            && self.bytes + next.bytes <= BYTES_MAX
+    }
+
+    fn merge(&mut self, next: Self) {
+        (self.up_to, self.is_merged, self.has_trims) = (next.up_to, true, next.has_trims);
+        self.bytes += next.bytes;
+        for (key, mut change) in next.changes {
+            if let Some(Change { rows, patch }) = self.changes.remove(&key) {
+                change.rows.string = change.rows.string.or(rows.string);
+                change.rows.header = change.rows.header.or(rows.header);
+                change.patch = patch.zip(change.patch).map(|(mut first, second)| {
+                    first.elements.extend(second.elements);
+                    Patch { elements: first.elements, trims: second.trims }
+                });
+            }
+            self.changes.insert(key, change);
+        }
+    }
+}
+
+impl Patch {
+    /// Whether the patch fits in one edit.
+    pub(super) fn fits(&self) -> bool {
+        let rows = self.elements.iter().chain(&self.trims);
+        let sizes =
+            rows.map(|(part, it)| ROW_BYTES + part.len() + it.as_ref().map_or(0, Bytes::len));
+        sizes.sum::<usize>() <= PATCH_BYTES_MAX
+    }
+
+    pub(super) fn step(&self, key: Bytes, shape: Shape) -> Step {
+        let trims = self.trims.clone().into_iter().filter_map(|(start, end)| Some((start, end?)));
+        let elements = self.elements.clone().into_iter().collect();
+        Step::Patch { key, shape, elements, trims: trims.collect() }
+    }
+}
+
+/// The header in a row, if it is that of a collection.
+fn collection(row: Option<&Entry>) -> Option<Header> {
+    Header::decode(&row?.value).ok().filter(Header::is_collection)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::layout::{element_row, header_row, trim_row};
     use proptest::prelude::*;
 
-    fn event(revision: u64, key: u8, value: Option<usize>) -> Event {
-        let key = Bytes::from(vec![key]);
-        let entry = value.map(|bytes| Entry {
-            key: key.clone(),
-            value: vec![b'v'; bytes].into(),
-            revision,
-            created: revision,
-            version: 1,
-            lease: None,
-        });
+    fn entry(revision: u64, key: &Bytes, value: Bytes) -> Entry {
+        Entry { key: key.clone(), value, revision, created: revision, version: 1, lease: None }
+    }
+
+    fn event(revision: u64, key: Bytes, value: Option<Bytes>) -> Event {
+        let entry = value.map(|value| entry(revision, &key, value));
         Event { revision, key, entry, previous: None }
+    }
+
+    /// A change of a stream's header, between two ids. The id 0 stands for no header.
+    fn header(revision: u64, key: &str, before: u64, after: u64) -> Event {
+        let key = header_row(key.as_bytes());
+        let [previous, entry] = [before, after].map(|id| {
+            let header = Header { kind: Kind::Stream, id, ..Header::default() };
+            (id > 0).then(|| entry(revision, &key, header.encode()))
+        });
+        Event { revision, key, entry, previous }
+    }
+
+    fn element(revision: u64, id: u64, part: &str) -> Event {
+        event(revision, element_row(id, part.as_bytes()), Some("v".into()))
+    }
+
+    /// Each changed key, with the parts in its patch.
+    fn described(tracker: &mut Tracker, events: &[Event]) -> Vec<String> {
+        let change = |(key, change): (&Bytes, &Change)| {
+            let parts = change.patch.as_ref().map(|it| it.elements.keys().chain(it.trims.keys()));
+            let parts = parts.map(|parts| parts.map(|it| it.to_vec()).collect::<Vec<_>>().concat());
+            let parts = String::from_utf8(parts.unwrap_or_else(|| b"whole".into())).unwrap();
+            format!("{}:{parts}", key.escape_ascii())
+        };
+        let window = |it: &Window| it.changes.iter().map(change).collect::<Vec<_>>().join(" ");
+        tracker.windows(events).iter().map(window).collect()
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
 
-        /// After every step the target has a state that the source once had, unless a revision was
-        /// too large for one step.
+        /// After every window the target has a state that the source once had.
         #[test]
-        fn steps_lead_from_revision_to_revision(
+        fn windows_lead_from_revision_to_revision(
             changes in prop::collection::vec((0..3_u64, any::<u8>(), prop::option::of(0..40_000_usize)), 1..400),
         ) {
             let mut revision = 10;
             let events: Vec<_> = changes.into_iter().map(|(more, key, value)| {
                 revision += more;
-                event(revision, key, value)
+                event(revision, vec![key].into(), value.map(|bytes| vec![b'v'; bytes].into()))
             }).collect();
-            let mut state = BTreeMap::new();
-            let (mut seen, mut last) = (events.iter(), 9);
-            let mut source = BTreeMap::new();
-            for step in steps(9, &events) {
-                prop_assert!(step.changes.len() <= KEYS_MAX && step.up_to >= last);
-                let is_whole = step.up_to > last;
-                last = step.up_to;
-                state.extend(step.changes);
-                if is_whole {
-                    while let Some(event) = seen.as_slice().first().filter(|it| it.revision <= last) {
-                        source.insert(event.key.clone(), event.entry.clone());
-                        seen.next();
-                    }
-                    prop_assert_eq!(&state, &source);
+            let (mut source, mut target) = (BTreeMap::new(), BTreeMap::new());
+            let mut seen = events.iter().peekable();
+            for window in Tracker::new(KeyRange::all()).windows(&events) {
+                prop_assert!(!window.is_merged || window.changes.len() <= KEYS_MAX);
+                while let Some(event) = seen.next_if(|it| it.revision <= window.up_to) {
+                    source.insert(event.key.clone(), Some(event.entry.clone()));
                 }
+                target.extend(window.changes.into_iter().map(|(key, it)| (key, it.rows.string)));
+                prop_assert_eq!(&target, &source);
             }
-            prop_assert_eq!(last, revision, "changes are missing");
+            prop_assert!(seen.next().is_none(), "changes are missing");
         }
     }
 
     #[test]
-    fn transaction_stays_whole_while_it_fits() {
-        let many = |revision| (0..50).map(move |key| event(revision, key, Some(1)));
-        let two = steps(0, &many(1).chain(many(2)).collect::<Vec<_>>());
-        assert_eq!(
-            two.iter().map(|step| (step.up_to, step.changes.len())).collect::<Vec<_>>(),
-            [(1, 50), (2, 50)]
-        );
-        let large = (0..128).map(|key| event(7, key, None)).collect::<Vec<_>>();
-        let parts = steps(3, &large);
-        assert_eq!(
-            parts.iter().map(|step| step.up_to).collect::<Vec<_>>(),
-            [3, 3, 7],
-            "the position advanced too early"
-        );
+    fn only_a_collection_that_keeps_its_id_is_patched() {
+        let events = [
+            [element(1, 7, "x1"), header(1, "kept", 7, 7)],
+            [element(2, 7, "x2"), header(2, "kept", 7, 7)],
+            [element(3, 8, "x1"), header(3, "new", 0, 8)],
+            [element(4, 8, "x2"), header(4, "new", 8, 8)],
+            [header(5, "back", 9, 0), header(5, "other", 0, 9)],
+            [header(6, "back", 0, 9), header(6, "other", 9, 0)],
+        ];
+        let mut tracker = Tracker::new(KeyRange::between("a", "o"));
+        assert_eq!(described(&mut tracker, &events.concat()), ["back:whole kept:x1x2 new:whole"]);
+    }
+
+    /// An element may be written where a trim was, once the source has reclaimed it.
+    #[test]
+    fn trim_ends_its_window() {
+        let trim = event(1, trim_row(7, b"x0"), Some("x5".into()));
+        let reclaimed = event(2, trim_row(7, b"x0"), None);
+        let events =
+            [header(1, "s", 7, 7), trim, reclaimed, element(3, 7, "x1"), header(3, "s", 7, 7)];
+        assert_eq!(described(&mut Tracker::new(KeyRange::all()), &events), ["s:x0", "s:x1"]);
+    }
+
+    #[test]
+    fn consumer_groups_follow_their_stream_without_a_header() {
+        let mut tracker = Tracker::new(KeyRange::all());
+        tracker.windows(&[header(1, "z", 0, 7), header(2, "a", 0, 7), header(2, "z", 7, 0)]);
+        let events = [element(3, 7, "p1"), element(3, 7, "x1"), element(3, 8, "p2")];
+        assert_eq!(described(&mut tracker, &events), ["a:p1"]);
     }
 }

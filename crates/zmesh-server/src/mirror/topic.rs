@@ -107,8 +107,12 @@ async fn begin(
 ) -> Result<(Bookmark, TopicView), MirrorError> {
     let first = source.view().await?;
     let origin = source.bookmark(first.first).ok_or(MirrorError::Overtaken)?;
-    let checkpoint =
-        Checkpoint { position: Some(origin.to_string()), end: first.next, told: mirror.now() };
+    let checkpoint = Checkpoint {
+        position: Some(origin.to_string()),
+        end: first.next,
+        told: mirror.now(),
+        is_whole: false,
+    };
     store.set(checkpoint::key(&mirror.what), checkpoint.to_bytes()).await?;
     match target.create(first.options).await {
         // Keep an existing empty topic: its options may be deliberate.
@@ -191,7 +195,7 @@ impl Records<'_> {
     async fn report(&self, now: u64) -> Result<(), MirrorError> {
         let end = self.source.view().await?.next;
         let position = Some(self.origin.at(self.next).to_string());
-        let checkpoint = Checkpoint { position, end, told: now };
+        let checkpoint = Checkpoint { position, end, told: now, is_whole: false };
         match self
             .store
             .set(checkpoint::key(&self.mirror.what), checkpoint.to_bytes())
