@@ -1,17 +1,18 @@
 //! `zmesh dump`: exports a cluster's data as text.
 //!
 //! The file is written under a temporary name until it is complete and synced, and never overwrites
-//! an existing file. A failed dump leaves nothing behind.
+//! an existing file. A failed dump leaves nothing behind. Only its owner may read the file.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::json;
 use tempfile::NamedTempFile;
-use zmesh::dump::{Counts, Export, ExportError};
-use zmesh::kv::{self, KeyRange};
+use zmesh::dump::{Counts, Export, ExportError, Report};
+use zmesh::kv::{self, KeyRange, Kv};
 use zmesh::{Effect, log};
 
 use super::client::Client;
@@ -20,7 +21,10 @@ use super::progress::Progress;
 use super::{Connect, Context, interrupted};
 
 /// The suggested next step when there is no quorum.
-const QUORUM: &str = "see `zmesh status --all`: more than half of the members must be up";
+pub(super) const QUORUM: &str =
+    "see `zmesh status --all`: more than half of the members must be up";
+/// How long to wait for a quorum before the work starts.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of the write buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -51,16 +55,52 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let dumped = dump(&client, args, &mut target, context).await;
     client.close().await;
-    let counts = dumped?;
+    let report = dumped?;
     target.persist()?;
+    let Report { counts, cursors, consumer_groups, renumbered_topics, .. } = report;
     match (file, context.out.is_json()) {
         // Standard output carries the dump itself.
-        (None, _) => Ok(()),
-        (Some(file), true) => context.out.json(&json!({ "file": file, "counts": counts })),
+        (None, _) => {
+            if let Some(omitted) = omitted(&report) {
+                drop(writeln!(io::stderr(), "warning: {omitted}"));
+            }
+            Ok(())
+        }
+        (Some(file), true) => context.out.json(&json!({
+            "file": file,
+            "counts": counts,
+            "omitted": {
+                "leased_keys": counts.leased,
+                "cursors": cursors,
+                "consumer_groups": consumer_groups,
+                "renumbered_topics": renumbered_topics,
+            },
+        })),
         (Some(file), false) => {
-            context.out.text(&format!("{}: {}", file.display(), summarize(&counts)))
+            let omitted = omitted(&report).map(|it| format!("\n{it}")).unwrap_or_default();
+            context.out.text(&format!("{}: {}{omitted}", file.display(), summarize(&counts)))
         }
     }
+}
+
+/// Describes what the cluster has that the dump does not, if there is anything.
+fn omitted(report: &Report) -> Option<String> {
+    let all = [
+        (report.counts.leased, "leased keys or locks"),
+        (report.cursors, "cursors"),
+        (report.consumer_groups, "consumer groups"),
+        (report.renumbered_topics, "topics' offsets, which a restore renumbers from 0"),
+    ];
+    let some = all.iter().filter(|(count, _)| *count > 0);
+    let some: Vec<_> = some.map(|(count, what)| format!("{count} {what}")).collect();
+    (!some.is_empty()).then(|| format!("not in the dump: {}", some.join(", ")))
+}
+
+/// Fails if the store has no quorum, which the command's timeout would report only as slowness.
+pub(super) async fn require_quorum(client: &Client) -> Result<(), Failure> {
+    let timeout = client.time_left().mul_f32(0.8).min(QUORUM_TIMEOUT);
+    let state = with_deadline(client, Kv::new(&client.node).with_timeout(timeout).state()).await?;
+    state.map(drop).map_err(|it| Failure::from_code(it.code(), Effect::None, &it).next(QUORUM))
 }
 
 async fn dump(
@@ -68,7 +108,8 @@ async fn dump(
     args: &Args,
     target: &mut Target,
     context: &Context,
-) -> Result<Counts, Failure> {
+) -> Result<Report, Failure> {
+    require_quorum(client).await?;
     let mut export = Export::new(&client.node, args.connect.cluster.clone());
     if args.keys_only || !has_log(client).await {
         export = export.keys_only();
@@ -82,7 +123,7 @@ async fn dump(
     let mut progress = Progress::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let out = BufWriter::with_capacity(BUFFER_BYTES, &mut *target);
-    with_deadline(client, export.write(out, &mut on_progress))
+    with_deadline(client, export.write_with_report(out, &mut on_progress))
         .await?
         .map_err(|error| failed(&error, args))
 }
@@ -128,7 +169,8 @@ fn failed(error: &ExportError, args: &Args) -> Failure {
                 format!("use the oldest available revision: --revision {first}")
             }
             (kv::Error::Failed(kv::Failure::Compacted { .. }), None) => {
-                "retry under a lighter write load, or keep more history: `zmesh kv limits`"
+                "run the command again; if members run an earlier release, keep more history: \
+                 `zmesh kv limits`"
                     .to_owned()
             }
             (kv::Error::Failed(kv::Failure::Behind { .. }), _) => {
@@ -178,8 +220,8 @@ impl Target {
         let mut name = file.file_name().unwrap_or_default().to_owned();
         name.push(".");
         let mut draft = tempfile::Builder::new();
-        // The user's umask is applied to this mode.
-        draft.prefix(&name).suffix(".part").permissions(Permissions::from_mode(0o666));
+        // A dump has every secret that the store has.
+        draft.prefix(&name).suffix(".part").permissions(Permissions::from_mode(0o600));
         let draft = draft.tempfile_in(folder(file)).map_err(refused)?;
         Ok(Self::Draft(draft, file.to_owned()))
     }

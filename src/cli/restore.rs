@@ -1,9 +1,8 @@
 //! `zmesh restore`: imports a dump into a cluster.
 //!
-//! The whole dump is validated before anything is written. A pipe can be read only once, so its
-//! contents are spooled to an unnamed temporary file.
+//! The whole dump is validated, and checked against the cluster, before anything is written. A pipe
+//! can be read only once, so its contents are spooled to an unnamed temporary file.
 
-use std::collections::BTreeSet;
 use std::env;
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -11,13 +10,11 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use zmesh::dump::{Counts, DumpError, Import, ImportError, Item, Reader};
-use zmesh::kv::Kv;
-use zmesh::log::{Log, PAGE_ROWS_MAX};
-use zmesh::{Effect, ErrorCode};
+use zmesh::dump::{Counts, DumpError, Import, ImportError, Reader};
+use zmesh::{Effect, ErrorCode, kv};
 
 use super::client::Client;
-use super::dump::{has_log, summarize, with_deadline};
+use super::dump::{QUORUM, has_log, require_quorum, summarize, with_deadline};
 use super::failure::{Exit, Failure};
 use super::progress::Progress;
 use super::{Connect, Context};
@@ -36,9 +33,9 @@ pub(super) struct Args {
     /// Dump file, or `-` for standard input. It is fully validated before anything is written;
     /// piped input is spooled to TMPDIR, or /var/tmp by default.
     file: PathBuf,
-    /// Restore into a non-empty cluster. Keys in the dump overwrite existing keys. A non-empty
-    /// topic must match the start of the dump's topic, as after an interrupted restore, and
-    /// receives the remaining records.
+    /// Restore into a non-empty cluster. Each key in the dump replaces the whole key of that name.
+    /// A non-empty topic must match the start of the dump's topic, as after an interrupted restore,
+    /// and receives the remaining records.
     #[arg(long)]
     merge: bool,
     #[command(flatten)]
@@ -73,14 +70,13 @@ async fn restore(
     let mut import = Import::new(&client.node);
     if args.merge {
         import = import.merge();
-    } else if counts.topics > 0
-        && (counts.keys == 0 || is_empty(client).await?)
-        && let Some(topic) = topic_in_use(client, source).await?
-    {
-        // Fail before any key is written.
-        return Err(failed(&ImportError::TopicInUse { topic }).adding("nothing was written"));
     }
-    let reader = source.rewind()?;
+    let checked = async {
+        require_quorum(client).await?;
+        with_deadline(client, import.check(|| source.rewind())).await?.map_err(|it| unchecked(&it))
+    };
+    checked.await.map_err(|failure| failure.adding("nothing was written"))?;
+    let reader = source.rewind().map_err(|error| refused(&source.name, 1, &error))?;
     let mut progress = Progress::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let restored = with_deadline(client, import.run(reader, counts, &mut on_progress)).await;
@@ -97,39 +93,19 @@ async fn restore(
     })
 }
 
-/// Whether the store has no keys. Importing keys into a non-empty store fails before anything is
-/// written.
-async fn is_empty(client: &Client) -> Result<bool, Failure> {
-    let state = Kv::new(&client.node).state().await;
-    Ok(state.map_err(|error| failed(&ImportError::Kv(error)))?.keys == 0)
-}
-
-/// Returns a topic of the dump to which records have already been appended in this cluster.
-async fn topic_in_use(client: &Client, source: &Source) -> Result<Option<String>, Failure> {
-    let (log, mut used) = (Log::new(&client.node), BTreeSet::new());
-    let mut after = String::new();
-    loop {
-        let page = log.topics("", &after, PAGE_ROWS_MAX).await;
-        let page = page.map_err(|error| failed(&ImportError::Log(error)))?;
-        let Some((last, _)) = page.last() else { break };
-        after.clone_from(last);
-        used.extend(page.into_iter().filter(|(_, view)| view.next > 0).map(|(topic, _)| topic));
-    }
-    let mut reader = source.rewind()?;
-    while !used.is_empty() {
-        let item = reader.next().map_err(|error| refused(&source.name, reader.lines(), &error))?;
-        match item {
-            Some(Item::Topic { name, .. }) if used.contains(&name) => return Ok(Some(name)),
-            Some(_) => {}
-            None => break,
-        }
-    }
-    Ok(None)
+/// Converts an error of the check that precedes the restore.
+fn unchecked(error: &ImportError) -> Failure {
+    let is_unreachable =
+        matches!(error, ImportError::Kv(kv::Error::Client(_)) | ImportError::Log(_));
+    if is_unreachable { failed(error).next(QUORUM) } else { failed(error) }
 }
 
 fn failed(error: &ImportError) -> Failure {
     if let ImportError::Kv(error) = error {
         let failure = Failure::from_code(error.code(), error.effect(), error);
+        if error.code() == ErrorCode::Outdated {
+            return failure.next("upgrade every member: this dump needs feature level 4");
+        }
         return match error.code() == ErrorCode::QuotaExceeded {
             true => failure
                 .next("raise the limit with `zmesh kv limits`, and run the command with --merge"),
@@ -139,7 +115,14 @@ fn failed(error: &ImportError) -> Failure {
     if let ImportError::Log(error) = error {
         return Failure::from_code(error.code(), error.effect(), error).next(AGAIN);
     }
+    if let ImportError::NoSpace { .. } = error {
+        let failure = Failure::from_code(ErrorCode::QuotaExceeded, Effect::None, error);
+        return failure.next("raise the limit with `zmesh kv limits`");
+    }
     let failure = Failure::from_error(Exit::Refused, error);
+    if let ImportError::Mirrored { .. } = error {
+        return failure.next("restore into the mirror's source, or see `zmesh mirror status`");
+    }
     if let ImportError::StoreInUse { .. } = error {
         let next = "restore into an empty cluster, or use --merge to overwrite existing keys";
         return failure.next(next);
@@ -192,11 +175,10 @@ impl Source {
     }
 
     /// Returns a reader positioned at the start of the dump.
-    fn rewind(&self) -> Result<Reader<BufReader<&File>>, Failure> {
+    fn rewind(&self) -> Result<Reader<BufReader<&File>>, DumpError> {
         let mut file = &self.file;
-        let found = file.seek(SeekFrom::Start(self.start)).map_err(DumpError::Io);
-        let reader = found.and_then(|_| Reader::new(BufReader::with_capacity(BUFFER_BYTES, file)));
-        reader.map_err(|error| refused(&self.name, 1, &error))
+        file.seek(SeekFrom::Start(self.start))?;
+        Reader::new(BufReader::with_capacity(BUFFER_BYTES, file))
     }
 }
 

@@ -33,4 +33,5 @@ mod sync_modes;
 mod tcp;
 mod tidy;
 mod transports;
+mod whole_keys;
 mod wire;

@@ -1,20 +1,26 @@
 //! Shell: Exports everything that a cluster stores to a dump.
 //!
-//! All keys are read at one revision, however long the export takes. Each topic is written from its
+//! All keys are read from a snapshot, however long the export takes. Each topic is written from its
 //! oldest record to the end offset that it has when its export starts.
 
 use std::io::{self, Write};
 use std::time::Duration;
 
-use super::{Counts, Header, Item, VERSION, Writer};
+use super::elements::line_of;
+use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
 use crate::kv::mirror::is_note;
-use crate::kv::{self, KeyRange, Kv, Page, Pages};
+use crate::kv::whole::{Key, Value, View};
+use crate::kv::{self, KeyRange, Kind, Kv};
+use crate::log::copy::MARK;
+use crate::log::groups::GroupError;
 use crate::log::{self, Log, PAGE_ROWS_MAX, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
 use crate::node::Node;
 use crate::service::Service;
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
+/// The number of keys between two progress reports.
+const PROGRESS_KEYS: u64 = 1_024;
 
 /// A progress callback for exports and imports. It receives the current step, the amount done and
 /// the total.
@@ -40,6 +46,21 @@ pub struct Export {
     cluster: String,
     range: KeyRange,
     revision: u64,
+}
+
+/// What a dump contains, and what the cluster has besides.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The items in the dump, and the omitted leased keys, which include locks.
+    pub counts: Counts,
+    /// The omitted cursors of the dumped topics.
+    pub cursors: u64,
+    /// The omitted consumer groups of the dumped topics.
+    pub consumer_groups: u64,
+    /// The topics whose records get other offsets when they are restored, because retention or
+    /// compaction has removed some.
+    pub renumbered_topics: u64,
 }
 
 /// An error exporting a dump. The partial output is not a valid dump.
@@ -86,13 +107,12 @@ impl Export {
         Self { revision, ..self.keys_only() }
     }
 
-    /// Writes the dump and returns its counts.
+    /// Writes the dump and returns its counts. Logs a warning if it omits cursors or consumer groups,
+    /// or does not preserve offsets.
     ///
     /// # Errors
     ///
-    /// Returns an [`ExportError`], with [`Failure::Compacted`](kv::Failure::Compacted) if the
-    /// revision was compacted before or during the export. The partial output has no last line, so
-    /// it is not a valid dump.
+    /// As [`write_with_report`](Self::write_with_report).
     ///
     /// # Cancel safety
     ///
@@ -102,49 +122,109 @@ impl Export {
         out: W,
         progress: Progress<'_>,
     ) -> Result<Counts, ExportError> {
-        let total = self.kv.state().await?.keys;
-        let mut pages = self.kv.list(self.range.clone()).at(self.revision).pages();
-        let mut page = pages.next().await?;
-        let revision = page.as_ref().map_or(0, |page| page.revision);
-        let header = Header { version: VERSION, cluster: self.cluster.clone(), revision };
-        let mut writer = Writer::new(out, &header)?;
+        let Report { counts, cursors, consumer_groups, renumbered_topics } =
+            self.write_with_report(out, progress).await?;
+        if cursors + consumer_groups + renumbered_topics > 0 {
+            tracing::warn!(
+                cursors,
+                consumer_groups,
+                renumbered_topics,
+                "the dump has no cursors, consumer groups or offsets"
+            );
+        }
+        Ok(counts)
+    }
+
+    /// Writes the dump, and returns what it contains and what it omits.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`ExportError`], with [`Failure::Compacted`](kv::Failure::Compacted) if the
+    /// revision given to [`at`](Self::at) was compacted. In a cluster with members of an earlier
+    /// release, that can also happen during the export. The partial output has no last line, so it
+    /// is not a valid dump.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the same partial output as an error.
+    pub async fn write_with_report<W: Write>(
+        &self,
+        out: W,
+        progress: Progress<'_>,
+    ) -> Result<Report, ExportError> {
+        let (view, pin) = View::pinned(&self.kv).await?;
+        let writer = self.keys(view, out, progress).await;
+        pin.release().await;
+        let (mut writer, mut report) = (writer?, Report::default());
         // One pass exports the topics of all Raft groups, so list the log service only once.
         for service in Service::all(1) {
             match (service, &self.log) {
-                (Service::Store, _) => {
-                    keys(page.take(), &mut pages, total, &mut writer, progress).await?
+                (Service::Log(_), Some(log)) => {
+                    topics(log, &mut writer, &mut report, progress).await?;
                 }
-                (Service::Log(_), Some(log)) => topics(log, &mut writer, progress).await?,
-                (Service::Log(_), None) => {}
+                (Service::Log(_), None) | (Service::Store, _) => {}
             }
         }
-        Ok(writer.end()?.1)
+        Ok(Report { counts: writer.end()?.1, ..report })
     }
-}
 
-/// Writes the keys of `page` and of all following pages.
-async fn keys<W: Write>(
-    mut page: Option<Page>,
-    pages: &mut Pages,
-    total: u64,
-    writer: &mut Writer<W>,
-    progress: Progress<'_>,
-) -> Result<(), ExportError> {
-    while let Some(entries) = page.take().map(|page| page.entries) {
-        for entry in entries {
-            if entry.lease.is_some() {
+    /// Writes the first line and the keys.
+    async fn keys<W: Write>(
+        &self,
+        mut view: View,
+        out: W,
+        progress: Progress<'_>,
+    ) -> Result<Writer<W>, ExportError> {
+        if self.revision > 0 {
+            view.revision.number = self.revision;
+        }
+        // Restored data is not a mirror, so the mirror metadata is omitted.
+        let has_attributes = view.has_attributes(&self.range, |key| !is_note(key)).await?;
+        let version = if has_attributes { VERSION_MAX } else { VERSION };
+        let (cluster, revision) = (self.cluster.clone(), view.revision.number);
+        let total = self.kv.state().await?.keys;
+        let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
+        let mut keys = view.keys(&self.range);
+        while let Some(key) = keys.next().await? {
+            if key.lease.is_some() {
                 // Leases are not restored, so the key would never expire.
                 writer.leave_out();
-                continue;
+            } else if !is_note(&key.name) {
+                write_key(&view, &key, &mut writer).await?;
             }
-            // Restored data is not a mirror, so omit the mirror metadata.
-            if !is_note(&entry.key) {
-                writer.write(&Item::Key { key: entry.key, value: entry.value })?;
+            let done = writer.counts().keys;
+            if done.is_multiple_of(PROGRESS_KEYS) {
+                progress("keys", done, total.max(done));
             }
         }
         let done = writer.counts().keys;
         progress("keys", done, total.max(done));
-        page = pages.next().await?;
+        Ok(writer)
+    }
+}
+
+async fn write_key<W: Write>(
+    view: &View,
+    key: &Key,
+    writer: &mut Writer<W>,
+) -> Result<(), ExportError> {
+    let header = match &key.value {
+        Value::String(value) => {
+            return Ok(writer.write_string(&key.name, value, key.expires_at)?);
+        }
+        Value::Collection { header, .. } => header,
+    };
+    // Only a stream exists without elements.
+    let (mut elements, mut is_started) = (view.elements(key), header.kind == Kind::Stream);
+    if is_started {
+        writer.start_collection(&key.name, header.kind, key.expires_at)?;
+    }
+    while let Some(element) = elements.next().await? {
+        let Some(line) = line_of(header, &element) else { continue };
+        if !std::mem::replace(&mut is_started, true) {
+            writer.start_collection(&key.name, header.kind, key.expires_at)?;
+        }
+        writer.line(&line)?;
     }
     Ok(())
 }
@@ -152,6 +232,7 @@ async fn keys<W: Write>(
 async fn topics<W: Write>(
     log: &Log,
     writer: &mut Writer<W>,
+    report: &mut Report,
     progress: Progress<'_>,
 ) -> Result<(), ExportError> {
     let mut after = String::new();
@@ -161,9 +242,34 @@ async fn topics<W: Write>(
         after.clone_from(last);
         for (name, view) in topics {
             writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
-            records(&log.topic(name), &view, writer, progress).await?;
+            let (topic, before) = (log.topic(name), writer.counts().records);
+            records(&topic, &view, writer, progress).await?;
+            report.renumbered_topics += u64::from(writer.counts().records - before != view.next);
+            match count_positions(&topic, &view, report).await {
+                Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
     }
+}
+
+/// Adds a topic's cursors and consumer groups to the report.
+async fn count_positions(
+    topic: &Topic,
+    view: &TopicView,
+    report: &mut Report,
+) -> Result<(), log::Error> {
+    if view.cursors > 0 {
+        let mark = topic.cursor(String::from_utf8_lossy(MARK)).load().await?;
+        report.cursors += u64::from(view.cursors) - u64::from(mark.is_some());
+    }
+    match topic.groups().await {
+        Ok(groups) => report.consumer_groups += groups.len() as u64,
+        Err(GroupError::Log(error)) => return Err(error),
+        // The topic was deleted in the meantime.
+        Err(_) => {}
+    }
+    Ok(())
 }
 
 /// Writes the records that the topic had when the view `seen` was taken.

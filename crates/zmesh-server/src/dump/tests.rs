@@ -1,8 +1,14 @@
 //! Dumps round-trip, and invalid input is rejected.
 
+use std::time::Duration;
+
 use proptest::prelude::*;
 
+use super::line::{Blob, Line, Pair};
 use super::*;
+use crate::protocol::headers::Headers;
+
+mod typed;
 
 fn header() -> Header {
     Header { version: VERSION, cluster: "zmesh".to_owned(), revision: 7 }
@@ -140,9 +146,13 @@ fn line_has_room_for_any_value() {
         assert!(longest.unwrap() < FIRST_LINE_BYTES_MAX, "{byte:?}");
         assert!(read(&text).unwrap() == items, "{byte:?}");
     }
-    let pair = |text: &str| Pair { key: Blob::Text("k".into()), value: Blob::Text(text.into()) };
+    let pair = |text: &str| Pair {
+        key: Blob::Text("k".into()),
+        value: Blob::Text(text.into()),
+        expires_at: None,
+    };
     let mut writer = Writer::new(Vec::new(), &header()).unwrap();
-    writer.counts.keys += 1;
+    writer.tally.counts.keys += 1;
     writer.line(&Line::Key(pair(&"\0".repeat(VALUE_BYTES_MAX)))).unwrap();
     let (text, _) = writer.end().unwrap();
     assert!(read(&text).unwrap() == [Item::Key { key: "k".into(), value: value(b"\0") }]);
@@ -168,9 +178,9 @@ fn what_no_cluster_takes_is_refused_by_line() {
 /// memory.
 #[test]
 fn newer_and_endless_dumps_are_refused() {
-    let newer = br#"{"zmesh":{"version":2,"cluster":"zmesh","revision":7}}"#;
+    let newer = br#"{"zmesh":{"version":3,"cluster":"zmesh","revision":7}}"#;
     let newer = [&newer[..], b"\n"].concat();
-    assert!(matches!(read(&newer), Err(DumpError::Newer { version: 2 })));
+    assert!(matches!(read(&newer), Err(DumpError::Newer { version: 3 })));
     let mut endless = io::BufReader::new(io::repeat(b'x'));
     let error = Reader::new(&mut endless).unwrap_err();
     assert!(matches!(error, DumpError::Line { line: 1, .. }), "{error}");

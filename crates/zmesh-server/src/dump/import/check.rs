@@ -1,0 +1,152 @@
+//! Shell: Finds out whether a cluster can accept a dump, before anything is written.
+
+use std::collections::BTreeMap;
+use std::io::BufRead;
+
+use bytes::Bytes;
+
+use super::error::ImportError;
+use super::topic::Restored;
+use crate::dump::piece::Piece;
+use crate::dump::rows::WholeKeys;
+use crate::dump::{DumpError, Reader};
+use crate::kv::command::LogTime;
+use crate::kv::command::extension::LEVEL;
+use crate::kv::mirror::{MARKS, is_of_system};
+use crate::kv::whole::{
+    KeyRows, STAGE_BYTES_MAX, Value, View, collection_cost, element_cost, string_cost,
+};
+use crate::kv::{self, KeyRange, Kv};
+use crate::log::Log;
+use crate::log::copy::MARK;
+
+/// How many of the store's keys are looked up together.
+const NAMES_MAX: usize = 256;
+
+/// What the keys of a dump need.
+#[derive(Debug, Default)]
+struct Needs {
+    keys: u64,
+    bytes: u64,
+    /// The bytes of the elements since the last key.
+    element_bytes: u64,
+    has_attributes: bool,
+    expiries: BTreeMap<Bytes, u64>,
+}
+
+/// The keys of the store that a merge replaces.
+#[derive(Debug, Default)]
+struct Replaced {
+    bytes: u64,
+    /// The size of the largest collection.
+    largest: u64,
+}
+
+/// Checks a dump, and returns the expiry times that follow their strings in it.
+pub(super) async fn check<R: BufRead>(
+    kv: &Kv,
+    log: &Log,
+    is_merge: bool,
+    mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
+) -> Result<BTreeMap<Bytes, u64>, ImportError> {
+    let usage = kv.usage().await?;
+    let (state, mirrored) = (usage.state, mirrored_prefixes(kv).await?);
+    let (mut pieces, mut needs, mut topic) = (WholeKeys::new(open()?), Needs::default(), None);
+    while let Some(piece) = pieces.next()? {
+        needs.add(&piece, usage.time);
+        if needs.keys > 0 && state.keys > 0 && !is_merge {
+            return Err(ImportError::StoreInUse { keys: state.keys });
+        }
+        let key = piece.key().filter(|key| !is_of_system(key));
+        if let Some(prefix) = key.and_then(|key| mirrored.iter().find(|it| key.starts_with(it))) {
+            return Err(ImportError::Mirrored { what: format!("keys {}*", prefix.escape_ascii()) });
+        }
+        if let Piece::Topic { name, options } = piece {
+            topic = Restored::existing(log, name.clone(), options, is_merge).await?;
+            let mark = log.topic(name.clone()).cursor(String::from_utf8_lossy(MARK));
+            if topic.is_some() && mark.load().await?.is_some() {
+                return Err(ImportError::Mirrored { what: format!("topic {name}") });
+            }
+        } else if let (Piece::Record(record), Some(topic)) = (piece, &mut topic) {
+            topic.has(&record.with_headers(pieces.reader().headers().clone())).await?;
+        }
+    }
+    drop(pieces);
+    if needs.has_attributes {
+        kv.require_level().await?;
+    }
+    let (free, mut bytes) = (state.limits.bytes_max.saturating_sub(state.bytes), needs.bytes);
+    if state.keys > 0 && (bytes > free || kv.client().agreed_level() < LEVEL) {
+        let replaced = replaced(kv, WholeKeys::new(open()?)).await?;
+        if replaced.largest > 0 {
+            // Below this level, a string does not replace a collection.
+            kv.require_level().await?;
+        }
+        // A large collection exists twice while it is staged.
+        let twice = Some(replaced.largest).filter(|it| *it > STAGE_BYTES_MAX as u64).unwrap_or(0);
+        bytes = bytes.saturating_sub(replaced.bytes - twice);
+    }
+    if bytes > free { Err(ImportError::NoSpace { bytes, free }) } else { Ok(needs.expiries) }
+}
+
+impl Needs {
+    fn add(&mut self, piece: &Piece, time: LogTime) {
+        let (bytes, expires_at) = match piece {
+            Piece::Collection { key, expires_at, .. } => {
+                self.has_attributes = true;
+                (collection_cost(key.len()) + std::mem::take(&mut self.element_bytes), *expires_at)
+            }
+            Piece::Element(element) => return self.element_bytes += element_cost(element),
+            Piece::Expiry { key, expires_at } => {
+                self.expiries.insert(key.clone(), *expires_at);
+                (collection_cost(key.len()), Some(*expires_at))
+            }
+            Piece::Record(_) | Piece::Topic { .. } => return,
+            Piece::String { key, value, expires_at } => {
+                (string_cost(key.len(), value.len(), expires_at.is_some()), *expires_at)
+            }
+        };
+        self.keys += u64::from(piece.key().is_some());
+        self.has_attributes |= expires_at.is_some();
+        if expires_at.is_none_or(|at| !time.is_past(time.to_log(at))) {
+            self.bytes += bytes;
+        }
+    }
+}
+
+async fn mirrored_prefixes(kv: &Kv) -> Result<Vec<Bytes>, kv::Error> {
+    let (mut pages, mut all) = (kv.list(KeyRange::prefix(MARKS)).keys_only().pages(), Vec::new());
+    while let Some(page) = pages.next().await? {
+        all.extend(page.entries.iter().map(|mark| mark.key.slice(MARKS.len()..)));
+    }
+    Ok(all)
+}
+
+async fn replaced<R: BufRead>(kv: &Kv, mut pieces: WholeKeys<R>) -> Result<Replaced, ImportError> {
+    let (view, pin) = View::pinned(kv).await?;
+    let (mut replaced, mut names) = (Replaced::default(), BTreeMap::new());
+    while let Some(piece) = pieces.next()? {
+        names.extend(piece.key().map(|key| (key.clone(), KeyRows::default())));
+        if names.len() == NAMES_MAX {
+            replaced.add(&view, std::mem::take(&mut names)).await?;
+        }
+    }
+    replaced.add(&view, names).await?;
+    pin.release().await;
+    Ok(replaced)
+}
+
+impl Replaced {
+    async fn add(&mut self, view: &View, names: BTreeMap<Bytes, KeyRows>) -> Result<(), kv::Error> {
+        let mut keys: Vec<_> = view.find(names).await?.into_iter().filter_map(|it| it.1).collect();
+        view.read_ahead(keys.iter_mut().collect()).await?;
+        for key in keys {
+            let bytes = view.cost(&key).await?;
+            self.bytes += bytes;
+            if matches!(key.value, Value::Collection { .. }) {
+                self.largest = self.largest.max(bytes);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! Why a dump cannot be restored.
+//!
+//! Pure.
+
+use crate::dump::DumpError;
+use crate::error::Effect;
+use crate::{kv, log};
+
+/// An error importing a dump. [`Import::written`](super::Import::written) returns how much was restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ImportError {
+    /// The dump cannot be read.
+    #[error(transparent)]
+    Dump(#[from] DumpError),
+    /// Writing keys to the store failed.
+    #[error(transparent)]
+    Kv(#[from] kv::Error),
+    /// Writing records to the log failed.
+    #[error(transparent)]
+    Log(#[from] log::Error),
+    /// The dump has keys or a topic that the cluster mirrors from another one. Nothing was written.
+    #[error("the dump would change the mirror of {what}")]
+    Mirrored {
+        /// The mirrored keys or topic.
+        what: String,
+    },
+    /// The keys do not fit in the store. Nothing was written.
+    #[error("the keys need {bytes} bytes, and the store has {free} free")]
+    NoSpace {
+        /// The additional space that the keys need.
+        bytes: u64,
+        /// The space that the store has.
+        free: u64,
+    },
+    /// The store is not empty, and merging was not requested. Nothing was written.
+    #[error("the store has {keys} keys")]
+    StoreInUse {
+        /// The number of keys in the store.
+        keys: u64,
+    },
+    /// A topic's records differ from those in the dump.
+    #[error("topic {topic} differs from the dump at offset {offset}")]
+    TopicDiffers {
+        /// Its name.
+        topic: String,
+        /// The offset of the first record that differs.
+        offset: u64,
+    },
+    /// A topic is not empty, and merging was not requested.
+    #[error("the topic {topic} has records")]
+    TopicInUse {
+        /// Its name.
+        topic: String,
+    },
+}
+
+impl ImportError {
+    /// Returns whether more may have been written than [`Import::written`](super::Import::written) reports.
+    pub const fn effect(&self) -> Effect {
+        match self {
+            Self::Kv(error) => error.effect(),
+            Self::Log(error) => error.effect(),
+            Self::Dump(_)
+            | Self::Mirrored { .. }
+            | Self::NoSpace { .. }
+            | Self::StoreInUse { .. }
+            | Self::TopicDiffers { .. }
+            | Self::TopicInUse { .. } => Effect::None,
+        }
+    }
+}

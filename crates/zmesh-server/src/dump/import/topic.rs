@@ -1,0 +1,199 @@
+//! Shell: Restores one topic.
+//!
+//! A topic's existing records are compared with the dump and the rest are appended, each at the
+//! offset given by its position in the dump.
+//!
+//! Invariant: until a topic has all of the dump's records, its options accept any record and drop
+//! none. The options from the dump are applied last, because they might reject some of the records.
+
+use std::collections::VecDeque;
+
+use super::error::ImportError;
+use crate::log::{
+    self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders,
+};
+use crate::protocol::headers::Headers;
+
+/// The maximum size of a batch with more than one record.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+/// The maximum number of records per batch.
+const BATCH_RECORDS_MAX: usize = 1_000;
+
+/// Returns topic options that accept every record and drop none.
+fn any_record() -> TopicOptions {
+    let record_bytes_max = u32::try_from(log::RECORD_BYTES_MAX).unwrap_or(u32::MAX);
+    TopicOptions { record_bytes_max, ..TopicOptions::default() }
+}
+
+/// The records written in one operation.
+#[derive(Debug, Default)]
+struct Batch {
+    items: Vec<WithHeaders>,
+    bytes: usize,
+}
+
+impl Batch {
+    /// Returns whether `bytes` more fit. An empty batch accepts any item.
+    fn has_room(&self, bytes: usize) -> bool {
+        let fits = self.bytes + bytes <= BATCH_BYTES_MAX && self.items.len() < BATCH_RECORDS_MAX;
+        fits || self.items.is_empty()
+    }
+
+    fn push(&mut self, item: WithHeaders, bytes: usize) {
+        self.items.push(item);
+        self.bytes += bytes;
+    }
+
+    fn take(&mut self) -> Vec<WithHeaders> {
+        self.bytes = 0;
+        std::mem::take(&mut self.items)
+    }
+}
+
+/// A topic that is being restored.
+#[derive(Debug)]
+pub(super) struct Restored {
+    topic: Topic,
+    /// The options from the dump. `present` holds the topic's current options.
+    options: TopicOptions,
+    present: TopicOptions,
+    /// The next record's position in the dump, which is also its offset. `end` is the topic's end
+    /// offset before the import.
+    place: u64,
+    end: u64,
+    /// Existing records that were read ahead, from offset `place` up to `found_to`.
+    found: VecDeque<(Stored, Headers)>,
+    found_to: u64,
+    /// The records waiting to be appended.
+    batch: Batch,
+}
+
+impl Restored {
+    /// Continues the topic, or creates it.
+    pub(super) async fn begin(
+        log: &Log,
+        name: String,
+        options: TopicOptions,
+        is_merge: bool,
+    ) -> Result<Self, ImportError> {
+        if let Some(existing) = Self::existing(log, name.clone(), options, is_merge).await? {
+            return Ok(existing);
+        }
+        let topic = log.topic(name);
+        let view = topic.create(any_record()).await?;
+        Self::new(topic, &view, options, is_merge)
+    }
+
+    /// Continues the topic if it exists. Writes nothing.
+    pub(super) async fn existing(
+        log: &Log,
+        name: String,
+        options: TopicOptions,
+        is_merge: bool,
+    ) -> Result<Option<Self>, ImportError> {
+        let topic = log.topic(name);
+        match topic.view().await {
+            Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(None),
+            view => Self::new(topic, &view?, options, is_merge).map(Some),
+        }
+    }
+
+    fn new(
+        topic: Topic,
+        view: &TopicView,
+        options: TopicOptions,
+        is_merge: bool,
+    ) -> Result<Self, ImportError> {
+        if view.next > 0 && !is_merge {
+            return Err(ImportError::TopicInUse { topic: topic.name().to_owned() });
+        }
+        Ok(Self {
+            topic,
+            options,
+            present: view.options,
+            place: 0,
+            end: view.next,
+            found: VecDeque::new(),
+            found_to: view.first,
+            batch: Batch::default(),
+        })
+    }
+
+    /// Compares the next record with the topic's, and returns whether the topic reaches that far.
+    /// Writes nothing.
+    pub(super) async fn has(&mut self, record: &WithHeaders) -> Result<bool, ImportError> {
+        if self.place >= self.end {
+            return Ok(false);
+        }
+        self.compare(record).await?;
+        self.place += 1;
+        Ok(true)
+    }
+
+    /// Compares a record with the topic's existing record at the same offset, or adds it to the
+    /// batch if it lies beyond the existing records. Returns how many more records are now known to
+    /// be in the topic.
+    pub(super) async fn add(&mut self, record: WithHeaders) -> Result<u64, ImportError> {
+        if self.has(&record).await? {
+            return Ok(1);
+        }
+        let bytes = record.bytes();
+        let appended = if self.batch.has_room(bytes) { 0 } else { self.flush().await? };
+        self.batch.push(record, bytes);
+        Ok(appended)
+    }
+
+    /// Fails if the topic has a different record at this offset. A missing record is not a
+    /// mismatch: retention or compaction removed it.
+    async fn compare(&mut self, record: &WithHeaders) -> Result<(), ImportError> {
+        while self.found_to <= self.place {
+            let limits = ReadLimits::default();
+            let (read, headers) = match self.topic.read_with_headers(self.place, limits).await {
+                Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
+                    self.found_to = first;
+                    continue;
+                }
+                read => read?,
+            };
+            self.found_to = read.records.last().map_or(self.end, |last| last.offset + 1);
+            self.found = read.records.into_iter().zip(headers).collect();
+        }
+        let is_next = |(stored, _): &(Stored, _)| stored.offset == self.place;
+        let found =
+            if self.found.front().is_some_and(is_next) { self.found.pop_front() } else { None };
+        match found {
+            Some((stored, headers))
+                if (&stored.record, &headers) != (&record.record, &record.headers) =>
+            {
+                let topic = self.topic.name().to_owned();
+                Err(ImportError::TopicDiffers { topic, offset: self.place })
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    async fn flush(&mut self) -> Result<u64, ImportError> {
+        let records = self.batch.take();
+        if records.is_empty() {
+            return Ok(0);
+        }
+        if self.present != any_record() {
+            self.present = self.topic.configure(any_record()).await?.options;
+        }
+        // The expected offset ensures that a retry after a lost response does not append the
+        // records twice.
+        let count = self.topic.append_at(self.place, &records).await?.count;
+        self.place += count;
+        Ok(count)
+    }
+
+    /// Writes the remaining records and applies the options from the dump. The options are left
+    /// unchanged if the topic already had more records than the dump.
+    pub(super) async fn finish(mut self) -> Result<u64, ImportError> {
+        let appended = self.flush().await?;
+        if self.place >= self.end && self.present != self.options {
+            self.topic.configure(self.options).await?;
+        }
+        Ok(appended)
+    }
+}

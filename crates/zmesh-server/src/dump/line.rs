@@ -1,0 +1,271 @@
+//! The lines of a dump as JSON, and the checksum in the last one.
+//!
+//! Pure.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Counts, Header};
+use crate::kv::layout::{self, Row};
+use crate::log::Compaction;
+use crate::protocol::headers::Headers;
+
+/// The maximum size of a string after JSON escaping. A larger string is written as base64, which is
+/// more compact, because other readers of version 1 accept lines of only up to 16 MiB.
+const TEXT_BYTES_MAX: usize = 12 << 20;
+
+/// One line of a dump.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "lowercase")]
+pub(super) enum Line {
+    Zmesh(Header),
+    Key(Pair),
+    Collection(CollectionLine),
+    Field {
+        name: Blob,
+        value: Blob,
+    },
+    Item {
+        value: Blob,
+    },
+    Member {
+        name: Blob,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        score: Option<Score>,
+    },
+    Entry {
+        id: StreamId,
+        fields: Vec<Blob>,
+    },
+    Ids {
+        last: StreamId,
+        max_deleted: StreamId,
+        added: u64,
+    },
+    Group {
+        name: Blob,
+        last_delivered: StreamId,
+    },
+    Consumer {
+        group: Blob,
+        name: Blob,
+        seen_at: u64,
+        active_at: u64,
+    },
+    Pending {
+        group: Blob,
+        id: StreamId,
+        consumer: Blob,
+        delivered_at: u64,
+        deliveries: u64,
+    },
+    Topic(TopicLine),
+    Record(RecordLine),
+    End(End),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Pair {
+    pub(super) key: Blob,
+    pub(super) value: Blob,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) expires_at: Option<u64>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CollectionLine {
+    pub(super) key: Blob,
+    pub(super) r#type: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) expires_at: Option<u64>,
+}
+
+/// The score of a member. JSON has no number for the infinities.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(untagged)]
+pub(super) enum Score {
+    Finite(f64),
+    Infinite(Infinity),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) enum Infinity {
+    #[serde(rename = "-inf")]
+    Negative,
+    #[serde(rename = "inf")]
+    Positive,
+}
+
+/// The id of a stream entry, written as `TIME-SEQUENCE`. The time is in the high half.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(into = "String", try_from = "String")]
+pub(super) struct StreamId(pub(super) u128);
+
+impl From<f64> for Score {
+    fn from(score: f64) -> Self {
+        match (score.is_finite(), score < 0.0) {
+            (true, _) => Self::Finite(score),
+            (false, true) => Self::Infinite(Infinity::Negative),
+            (false, false) => Self::Infinite(Infinity::Positive),
+        }
+    }
+}
+
+impl From<Score> for f64 {
+    fn from(score: Score) -> Self {
+        match score {
+            Score::Finite(score) => score,
+            Score::Infinite(Infinity::Negative) => Self::NEG_INFINITY,
+            Score::Infinite(Infinity::Positive) => Self::INFINITY,
+        }
+    }
+}
+
+impl From<StreamId> for String {
+    fn from(StreamId(id): StreamId) -> Self {
+        format!("{}-{}", id >> 64, id & u128::from(u64::MAX))
+    }
+}
+
+impl TryFrom<String> for StreamId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let number = |text: &str| text.parse::<u64>().ok().map(u128::from);
+        let halves = text.split_once('-').and_then(|(one, other)| number(one).zip(number(other)));
+        let (time, sequence) = halves.ok_or("a stream id must be TIME-SEQUENCE")?;
+        Ok(Self(time << 64 | sequence))
+    }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TopicLine {
+    pub(super) name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) age_seconds: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) records: Option<u64>,
+    pub(super) record_bytes_max: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) compaction: Option<CompactionLine>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CompactionLine {
+    after_seconds: u64,
+    tombstones_for_seconds: u64,
+    dirty_percent: u8,
+}
+
+impl From<Compaction> for CompactionLine {
+    fn from(compaction: Compaction) -> Self {
+        let Compaction { after, tombstones_for, dirty_percent } = compaction;
+        let [after_seconds, tombstones_for_seconds] =
+            [after, tombstones_for].map(|time| time.as_secs());
+        Self { after_seconds, tombstones_for_seconds, dirty_percent }
+    }
+}
+
+impl From<CompactionLine> for Compaction {
+    fn from(line: CompactionLine) -> Self {
+        let CompactionLine { after_seconds, tombstones_for_seconds, dirty_percent } = line;
+        let [after, tombstones_for] =
+            [after_seconds, tombstones_for_seconds].map(Duration::from_secs);
+        Self { after, tombstones_for, dirty_percent }
+    }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RecordLine {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<Blob>,
+    pub(super) value: Blob,
+    #[serde(default, skip_serializing_if = "Headers::is_empty")]
+    pub(super) headers: Headers,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct End {
+    pub(super) counts: Counts,
+    /// CRC32C of everything before `,"crc32c"`, 8 hex digits.
+    pub(super) crc32c: String,
+}
+
+/// Bytes, as a string if they are UTF-8, otherwise as base64.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(untagged)]
+pub(super) enum Blob {
+    Text(String),
+    Binary { base64: String },
+}
+
+impl Blob {
+    pub(super) fn of(bytes: &[u8]) -> Self {
+        match std::str::from_utf8(bytes) {
+            Ok(text) if escaped_bytes(bytes) <= TEXT_BYTES_MAX => Self::Text(text.to_owned()),
+            Ok(_) | Err(_) => Self::Binary { base64: STANDARD.encode(bytes) },
+        }
+    }
+
+    pub(super) fn bytes(self) -> Result<Bytes, String> {
+        match self {
+            Self::Text(text) => Ok(text.into()),
+            Self::Binary { base64 } => {
+                STANDARD.decode(base64).map(Bytes::from).map_err(|error| error.to_string())
+            }
+        }
+    }
+}
+
+/// Returns the size of `text` after JSON escaping.
+fn escaped_bytes(text: &[u8]) -> usize {
+    let escaped = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
+        0..b' ' => 6,
+        b' '.. => 1,
+    };
+    text.iter().map(escaped).sum()
+}
+
+/// Counts the lines of a dump.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tally {
+    pub(super) counts: Counts,
+    /// The `key` lines that are only a part of another key.
+    inner_rows: u64,
+}
+
+impl Tally {
+    /// Counts a `key` line. A collection that is written as rows counts through its header.
+    pub(super) fn add_key(&mut self, key: &[u8], value: &[u8]) {
+        let is_key = match Row::of(key) {
+            Row::String { .. } => true,
+            Row::Header { .. } => layout::Header::decode(value).is_ok_and(|it| it.is_collection()),
+            Row::Element { .. } | Row::Other | Row::Trim { .. } => false,
+        };
+        *(if is_key { &mut self.counts.keys } else { &mut self.inner_rows }) += 1;
+    }
+
+    /// The counts in the last line, where every `key` line counts.
+    pub(super) fn of_lines(&self) -> Counts {
+        Counts { keys: self.counts.keys + self.inner_rows, ..self.counts }
+    }
+}
+
+/// Computes the last line's checksum from `before`, the checksum of the preceding lines.
+pub(super) fn checksum(before: u32, counts: Counts) -> serde_json::Result<u32> {
+    let sum = crc32c::crc32c_append(before, br#"{"end":{"counts":"#);
+    Ok(crc32c::crc32c_append(sum, &serde_json::to_vec(&counts)?))
+}

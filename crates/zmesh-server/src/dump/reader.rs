@@ -1,0 +1,299 @@
+//! Reads and validates the lines of a dump.
+//!
+//! Pure. It holds one line in memory, and the names of one collection's elements.
+
+use std::collections::VecDeque;
+use std::io::{self, BufRead, Read};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::elements::{Builder, kind_named};
+use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, checksum};
+use super::piece::Piece;
+use super::{Counts, DumpError, Header, Item, VERSION_MAX};
+use crate::kv::InvalidCommand;
+use crate::kv::command::RESERVED;
+use crate::kv::layout::mixed;
+use crate::log::{Compaction, Record, TopicOptions};
+use crate::protocol::headers::Headers;
+
+/// The maximum line length when reading: an 8 MiB value with every byte escaped to six, plus a key
+/// and a margin.
+const LINE_BYTES_MAX: u64 = 64 << 20;
+/// The number of bytes inspected after the last line.
+const REST_BYTES_MAX: u64 = 1 << 10;
+
+/// The UTF-8 byte order mark, which some editors prepend.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The magic bytes of compressed or re-encoded dumps, each with a description and the command that
+/// decodes it.
+const PACKED: &[(&[u8], &str, &str)] = &[
+    (b"\x1f\x8b", "compressed by gzip", "zcat"),
+    (b"\x28\xb5\x2f\xfd", "compressed by zstd", "zstdcat"),
+    (b"\xfd7zXZ", "compressed by xz", "xzcat"),
+    (b"BZh", "compressed by bzip2", "bzcat"),
+    (b"\xff\xfe", "in UTF-16", "iconv -f UTF-16 -t UTF-8"),
+    (b"\xfe\xff", "in UTF-16", "iconv -f UTF-16 -t UTF-8"),
+];
+
+/// Reads a dump. The dump is only known to be intact once [`next`](Self::next) has returned `None`.
+#[derive(Debug)]
+pub struct Reader<R> {
+    input: R,
+    header: Header,
+    line: u64,
+    bytes: u64,
+    tally: Tally,
+    checksum: u32,
+    headers: Headers,
+    /// The collection whose elements are being read.
+    collection: Option<Builder>,
+    /// What was read but not returned yet.
+    pieces: VecDeque<Piece>,
+    items: VecDeque<Item>,
+    /// The id in the rows of the current collection.
+    rows_id: Option<u64>,
+    has_ended: bool,
+}
+
+impl<R: BufRead> Reader<R> {
+    /// Creates a reader and reads the header line.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`DumpError`] if the header is unreadable, invalid or of a newer version.
+    pub fn new(input: R) -> Result<Self, DumpError> {
+        let mut reader = Self {
+            input,
+            header: Header { version: 0, cluster: String::new(), revision: 0 },
+            line: 0,
+            bytes: 0,
+            tally: Tally::default(),
+            checksum: 0,
+            headers: Headers::new(),
+            collection: None,
+            pieces: VecDeque::new(),
+            items: VecDeque::new(),
+            rows_id: None,
+            has_ended: false,
+        };
+        let (line, _) = reader.line()?.ok_or(DumpError::Cut)?;
+        let Line::Zmesh(header) = line else {
+            return Err(reader.wrong("the first line must be the `zmesh` header"));
+        };
+        if header.version > VERSION_MAX {
+            return Err(DumpError::Newer { version: header.version });
+        }
+        reader.header = header;
+        Ok(reader)
+    }
+
+    /// Returns the dump's header.
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// Returns the headers of the most recently returned record.
+    pub fn headers(&self) -> &Headers {
+        &self.headers
+    }
+
+    /// Returns the counts read so far.
+    pub fn counts(&self) -> Counts {
+        self.tally.counts
+    }
+
+    /// Returns the number of bytes read so far.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the number of lines read so far. After an error, the last line read is the invalid
+    /// one, or the last one before the dump was truncated.
+    pub fn lines(&self) -> u64 {
+        self.line
+    }
+
+    /// Reads and validates the rest of the dump, and returns its counts. Calls `progress` with the
+    /// number of bytes read.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`DumpError`]; [`lines`](Self::lines) gives its position.
+    pub fn check(&mut self, progress: &mut dyn FnMut(u64)) -> Result<Counts, DumpError> {
+        while self.piece()?.is_some() {
+            progress(self.bytes);
+        }
+        Ok(self.tally.counts)
+    }
+
+    /// Returns the next item, or `None` once the end has been reached and verified. A collection or
+    /// a key that expires is returned as [several items](Item::Key).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`DumpError`] if the dump is unreadable, invalid, truncated or modified.
+    #[expect(clippy::should_implement_trait, reason = "an iterator would continue after an error")]
+    pub fn next(&mut self) -> Result<Option<Item>, DumpError> {
+        while self.items.is_empty() {
+            let Some(piece) = self.piece()? else { break };
+            // The checksum makes it unlikely that two dumps use the same id.
+            let id = *self.rows_id.get_or_insert(mixed(u64::from(self.checksum) << 32 ^ self.line));
+            if !matches!(piece, Piece::Element(_)) {
+                self.rows_id = None;
+            }
+            self.items.extend(piece.into_items(id));
+        }
+        Ok(self.items.pop_front())
+    }
+
+    /// Like [`next`](Self::next), without converting keys to rows.
+    pub(super) fn piece(&mut self) -> Result<Option<Piece>, DumpError> {
+        while self.pieces.is_empty() && !self.has_ended {
+            let (line, before) = self.line()?.ok_or(DumpError::Cut)?;
+            if let Line::End(end) = &line {
+                self.end(end, before)?;
+                self.close_collection();
+            } else {
+                self.accept(line).map_err(|reason| self.wrong(&reason))?;
+            }
+        }
+        Ok(self.pieces.pop_front())
+    }
+
+    /// Queues the pieces of a line between the first and the last.
+    fn accept(&mut self, line: Line) -> Result<(), String> {
+        let piece = match line {
+            Line::Collection(CollectionLine { key, r#type, expires_at }) => {
+                let key = self.typed_key(key.bytes()?)?;
+                self.tally.counts.keys += 1;
+                self.close_collection();
+                self.collection = Some(Builder::new(key, kind_named(&r#type)?, expires_at));
+                return Ok(());
+            }
+            Line::Consumer { .. }
+            | Line::Entry { .. }
+            | Line::Field { .. }
+            | Line::Group { .. }
+            | Line::Ids { .. }
+            | Line::Item { .. }
+            | Line::Member { .. }
+            | Line::Pending { .. } => {
+                let collection =
+                    self.collection.as_mut().ok_or("an element without a collection")?;
+                self.pieces.extend(collection.add(line)?);
+                return Ok(());
+            }
+            Line::End(_) | Line::Zmesh(_) => return Err("a second dump starts here".to_owned()),
+            Line::Key(Pair { key, value, expires_at }) => {
+                let (key, value) = (key.bytes()?, value.bytes()?);
+                Item::Key { key: key.clone(), value: value.clone() }.check()?;
+                let key = if expires_at.is_some() { self.typed_key(key)? } else { key };
+                self.tally.add_key(&key, &value);
+                Piece::String { key, value, expires_at }
+            }
+            Line::Record(_) if self.tally.counts.topics == 0 => {
+                return Err("a record before the first topic".to_owned());
+            }
+            Line::Record(RecordLine { key, value, headers }) => {
+                self.tally.counts.records += 1;
+                self.headers = headers;
+                let (key, value) = (key.map(Blob::bytes).transpose()?, value.bytes()?);
+                Item::Record { key: key.clone(), value: value.clone() }.check()?;
+                Piece::Record(Record { key, value })
+            }
+            Line::Topic(topic) => {
+                self.tally.counts.topics += 1;
+                let options = TopicOptions {
+                    age: topic.age_seconds.map(Duration::from_secs),
+                    bytes: topic.bytes,
+                    records: topic.records,
+                    record_bytes_max: topic.record_bytes_max,
+                    compaction: topic.compaction.map(Compaction::from),
+                };
+                Item::Topic { name: topic.name.clone(), options }.check()?;
+                Piece::Topic { name: topic.name, options }
+            }
+        };
+        self.close_collection();
+        self.pieces.push_back(piece);
+        Ok(())
+    }
+
+    fn close_collection(&mut self) {
+        self.pieces.extend(self.collection.take().into_iter().flat_map(Builder::finish));
+    }
+
+    /// Checks the name of a collection or of a key that expires.
+    fn typed_key(&self, key: Bytes) -> Result<Bytes, String> {
+        if self.header.version < VERSION_MAX {
+            return Err(format!("collections and expiry times need version {VERSION_MAX}"));
+        }
+        if key.starts_with(RESERVED) {
+            return Err(InvalidCommand::Reserved.to_string());
+        }
+        Item::Key { key: key.clone(), value: Bytes::new() }.check().map(|()| key)
+    }
+
+    fn end(&mut self, end: &End, before: u32) -> Result<(), DumpError> {
+        let damaged = |reason: String| Err(DumpError::Damaged { reason });
+        self.tally.counts.leased = end.counts.leased;
+        let found = self.tally.of_lines();
+        if end.counts != found {
+            return damaged(format!("found {found:?}, expected {:?}", end.counts));
+        }
+        let expected = checksum(before, end.counts).map_err(io::Error::from)?;
+        if end.crc32c != format!("{expected:08x}") {
+            return damaged("the checksum does not match".to_owned());
+        }
+        let mut rest = Vec::new();
+        (&mut self.input).take(REST_BYTES_MAX).read_to_end(&mut rest)?;
+        // Editors may append an empty line.
+        if !rest.trim_ascii().is_empty() || rest.len() as u64 == REST_BYTES_MAX {
+            return damaged("data follows its last line".to_owned());
+        }
+        self.has_ended = true;
+        Ok(())
+    }
+
+    /// Returns the next line and the checksum of everything before it, or `None` at the end of the
+    /// input. CRLF line endings are converted back to LF, so the checksum covers the text as
+    /// originally written.
+    fn line(&mut self) -> Result<Option<(Line, u32)>, DumpError> {
+        let mut bytes = Vec::new();
+        (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        self.line += 1;
+        self.bytes += bytes.len() as u64;
+        if bytes.len() as u64 == LINE_BYTES_MAX {
+            return Err(self.wrong("the line is too long"));
+        }
+        let mut text = bytes.as_slice();
+        if self.line == 1 {
+            text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
+            let packed = PACKED.iter().find(|(start, ..)| text.starts_with(start));
+            if let Some((_, form, unpack)) = packed {
+                return Err(DumpError::Packed { form, unpack });
+            }
+        }
+        let has_ended = text.ends_with(b"\n");
+        let text = text.strip_suffix(b"\n").unwrap_or(text);
+        let text = text.strip_suffix(b"\r").unwrap_or(text);
+        let before = self.checksum;
+        self.checksum = crc32c::crc32c_append(crc32c::crc32c_append(before, text), b"\n");
+        match serde_json::from_slice(text) {
+            Ok(line @ Line::End(_)) => Ok(Some((line, before))),
+            // Only the last line may lack its newline.
+            Ok(_) | Err(_) if !has_ended => Err(DumpError::Cut),
+            Ok(line) => Ok(Some((line, before))),
+            Err(error) => Err(self.wrong(&error.to_string())),
+        }
+    }
+
+    fn wrong(&self, reason: &str) -> DumpError {
+        DumpError::Line { line: self.line, reason: reason.to_owned() }
+    }
+}

@@ -1,0 +1,127 @@
+//! Writes the lines of a dump, with their counts and checksum.
+//!
+//! Pure.
+
+use std::io::{self, Write};
+
+use super::line::{
+    Blob, CollectionLine, CompactionLine, End, Line, Pair, RecordLine, Tally, TopicLine, checksum,
+};
+use super::{Counts, Header, Item};
+use crate::kv::Kind;
+use crate::protocol::headers::Headers;
+
+/// Writes a dump.
+#[derive(Debug)]
+pub struct Writer<W> {
+    out: W,
+    pub(super) tally: Tally,
+    checksum: u32,
+}
+
+impl<W: Write> Writer<W> {
+    /// Creates a writer and writes the header line.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from `out`.
+    pub fn new(out: W, header: &Header) -> io::Result<Self> {
+        let mut writer = Self { out, tally: Tally::default(), checksum: 0 };
+        writer.line(&Line::Zmesh(header.clone()))?;
+        Ok(writer)
+    }
+
+    /// Writes one item.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from the underlying writer.
+    pub fn write(&mut self, item: &Item) -> io::Result<()> {
+        self.write_with(item, &Headers::new())
+    }
+
+    /// Like [`write`](Self::write), with a record's headers. They are ignored for other items.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from the underlying writer.
+    pub fn write_with(&mut self, item: &Item, headers: &Headers) -> io::Result<()> {
+        let line = match item {
+            Item::Key { key, value } => return self.write_string(key, value, None),
+            Item::Record { key, value } => {
+                self.tally.counts.records += 1;
+                Line::Record(RecordLine {
+                    key: key.as_deref().map(Blob::of),
+                    value: Blob::of(value),
+                    headers: headers.clone(),
+                })
+            }
+            Item::Topic { name, options } => {
+                self.tally.counts.topics += 1;
+                Line::Topic(TopicLine {
+                    name: name.clone(),
+                    age_seconds: options.age.map(|age| age.as_secs()),
+                    bytes: options.bytes,
+                    records: options.records,
+                    record_bytes_max: options.record_bytes_max,
+                    compaction: options.compaction.map(CompactionLine::from),
+                })
+            }
+        };
+        self.line(&line)
+    }
+
+    /// Counts a leased key that is omitted.
+    pub fn leave_out(&mut self) {
+        self.tally.counts.leased += 1;
+    }
+
+    /// Returns the counts written so far.
+    pub fn counts(&self) -> Counts {
+        self.tally.counts
+    }
+
+    /// Writes the last line, without which the dump is invalid.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from the underlying writer.
+    pub fn end(mut self) -> io::Result<(W, Counts)> {
+        let counts = self.tally.of_lines();
+        let crc32c = format!("{:08x}", checksum(self.checksum, counts)?);
+        self.line(&Line::End(End { counts, crc32c }))?;
+        self.out.flush()?;
+        Ok((self.out, self.tally.counts))
+    }
+
+    /// Writes a string. An expiry needs version 2.
+    pub(super) fn write_string(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        expires_at: Option<u64>,
+    ) -> io::Result<()> {
+        self.tally.add_key(key, value);
+        self.line(&Line::Key(Pair { key: Blob::of(key), value: Blob::of(value), expires_at }))
+    }
+
+    /// Starts a collection, whose elements are the following [lines](Self::line). It needs
+    /// version 2.
+    pub(super) fn start_collection(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        expires_at: Option<u64>,
+    ) -> io::Result<()> {
+        self.tally.counts.keys += 1;
+        let (key, r#type) = (Blob::of(key), kind.name().to_owned());
+        self.line(&Line::Collection(CollectionLine { key, r#type, expires_at }))
+    }
+
+    pub(super) fn line(&mut self, line: &Line) -> io::Result<()> {
+        let mut bytes = serde_json::to_vec(line)?;
+        bytes.push(b'\n');
+        self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
+        self.out.write_all(&bytes)
+    }
+}

@@ -1,0 +1,79 @@
+//! Dumps, restores and mirrors treat a key as one unit, with its type, elements and expiry.
+#![cfg(all(feature = "tcp", feature = "testing"))]
+
+mod dumps;
+mod mirrors;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use zmesh::dump::Export;
+use zmesh::kv::{KeyRange, Kv};
+use zmesh::tcp::Server;
+use zmesh::testing::TestCluster;
+use zmesh_testkit::waiting::DEADLINE;
+
+/// Creates a key of every type under `app:`.
+const EVERY_TYPE: &str = "SET app:plain v; SET app:token t EX 1000; HSET app:user name ann age 7; \
+    EXPIRE app:user 2000; LPUSH app:jobs 1 2 3; SADD app:admins ann bob; \
+    ZADD app:board 0.1 ann -inf bob 1e300 cy; XADD app:events 1-1 f v; XADD app:events 2-1 f w; \
+    XGROUP CREATE app:events g 0; XREADGROUP GROUP g c COUNT 1 STREAMS app:events >";
+
+/// Reads everything that [`EVERY_TYPE`] creates, through the Redis port.
+const READ_EVERY_TYPE: &str = "MGET app:plain app:token; PEXPIRETIME app:token; HGETALL app:user; \
+    HLEN app:user; PEXPIRETIME app:user; LRANGE app:jobs 0 -1; SMEMBERS app:admins; \
+    SCARD app:admins; ZRANGE app:board 0 -1 WITHSCORES; ZSCORE app:board ann; ZCARD app:board; \
+    XINFO STREAM app:events; XINFO GROUPS app:events; XPENDING app:events g";
+
+/// A cluster of one member with a Redis port.
+struct Store {
+    cluster: TestCluster,
+    port: Server,
+    kv: Kv,
+}
+
+impl Store {
+    async fn start() -> Self {
+        let cluster = TestCluster::builder(1).memory_disks().log_groups(1).start().await.unwrap();
+        let address = "tcp://127.0.0.1:0".parse().unwrap();
+        let port = Server::redis(cluster.node(0), Some(cluster.host(0)), &address, None).unwrap();
+        let kv = cluster.kv().with_timeout(DEADLINE);
+        kv.require_level().await.unwrap();
+        Self { cluster, port, kv }
+    }
+
+    /// Runs Redis commands, separated by semicolons, and returns their replies.
+    async fn redis(&self, commands: &str) -> String {
+        let mut stream = TcpStream::connect(self.port.address()).await.unwrap();
+        let request = format!("{}\r\nQUIT\r\n", commands.replace("; ", "\r\n"));
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut replies = String::new();
+        stream.read_to_string(&mut replies).await.unwrap();
+        assert!(!replies.contains("-ERR") && !replies.contains("-WRONG"), "{replies}");
+        replies
+    }
+
+    /// Runs a command with the arguments that `more` gives for each number, many at a time.
+    async fn fill(&self, command: &str, count: usize, more: fn(usize) -> String) {
+        for start in (0..count).step_by(1_000) {
+            let words: Vec<_> = (start..count.min(start + 1_000)).map(more).collect();
+            self.redis(&format!("{command} {}", words.join(" "))).await;
+        }
+    }
+
+    fn export(&self) -> Export {
+        Export::new(self.cluster.client(), "zmesh")
+    }
+
+    /// The lines of a dump of `app:`, without the first and the last.
+    async fn content(&self) -> Vec<String> {
+        let dump = dumped(self.export().range(KeyRange::prefix("app:"))).await;
+        let lines: Vec<_> = str::from_utf8(&dump).unwrap().lines().map(str::to_owned).collect();
+        lines[1..lines.len() - 1].to_vec()
+    }
+}
+
+async fn dumped(export: Export) -> Vec<u8> {
+    let mut dump = Vec::new();
+    export.write(&mut dump, &mut |_, _, _| {}).await.unwrap();
+    dump
+}
