@@ -24,9 +24,11 @@ use crate::node::Node;
 mod aside;
 mod checkpoint;
 mod checks;
+mod compare;
 mod keys;
 mod positions;
 mod promotion;
+mod replaced;
 mod revisions;
 mod status;
 mod steps;
@@ -128,6 +130,21 @@ pub enum MirrorError {
     /// A log operation failed.
     #[error(transparent)]
     Log(#[from] log::Error),
+    /// The target cannot keep the keys that replacing would discard. Nothing was changed.
+    #[error(
+        "keeping the {keys} replaced keys of {what} needs {bytes} bytes, and the target has {free} \
+         free: raise its limit, or dump those keys and delete them"
+    )]
+    NoSpace {
+        /// The mirrored data.
+        what: What,
+        /// The number of keys that differ from the source.
+        keys: u64,
+        /// The space that they need.
+        bytes: u64,
+        /// The space that the target has.
+        free: u64,
+    },
     /// No replaced data is kept under this name. Nothing was changed.
     #[error("there is nothing to bring back: no replaced data of {0} is kept")]
     NothingSetAside(What),
@@ -172,6 +189,7 @@ impl MirrorError {
             | Self::Ended(_)
             | Self::NothingSetAside(_)
             | Self::InUse(_)
+            | Self::NoSpace { .. }
             | Self::OtherSource { .. }
             | Self::Overlaps(_)
             | Self::Reversed(_)

@@ -37,7 +37,10 @@ pub(super) struct Checkpoint {
     pub(super) end: u64,
     /// When `end` was read, in milliseconds since the Unix epoch on the target's clock.
     pub(super) told: u64,
-    /// Whether a topic has yet to reach the end that its source had when the process started.
+    /// Whether the target has whole keys as of `position`. Earlier releases omit the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_whole: bool,
+    /// Whether the copy has yet to reach the end that its source had when the process started.
     #[serde(default)]
     pub(super) is_catching_up: bool,
     /// The time until the next report is due, in milliseconds.
@@ -73,7 +76,14 @@ impl Checkpoint {
 impl Default for Checkpoint {
     fn default() -> Self {
         let interval_ms = REPORT_INTERVAL.as_secs() * 1_000;
-        Self { position: None, end: 0, told: 0, is_catching_up: false, interval_ms }
+        Self {
+            position: None,
+            end: 0,
+            told: 0,
+            is_whole: false,
+            is_catching_up: false,
+            interval_ms,
+        }
     }
 }
 
