@@ -263,3 +263,22 @@ async fn key_whose_tombstone_was_dropped_ends_in_the_copy_too() {
     assert!(last(west.orders(), "ada").await.is_none_or(|value| value.is_empty()));
     assert_eq!(last(west.orders(), "bob").await.unwrap(), "stays");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_clocks_of_mirror_and_observer_do_not_distort_the_status() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    append(&east.orders(), 0..2).await;
+    west.kv.require_level().await.unwrap();
+    let node = |name: &str, days: u64| {
+        let wall = zmesh::Wall::set_by_hand(Duration::from_secs(days * 24 * 3600));
+        let address = west.cluster.node(0).address().unwrap();
+        zmesh::Node::builder(name).wall(wall).connect(address).start().unwrap()
+    };
+    let (slow, fast) = (node("slow", 1), node("fast", 90_000));
+    let _running = run(Mirror::new(east.cluster.client(), &slow, orders()));
+    until("a report of contact", async || {
+        let report = mirror::reports(&fast).await.ok()?.pop()?;
+        (report.state == State::Following && report.status.lag == 0).then_some(())
+    })
+    .await;
+}
