@@ -39,7 +39,11 @@ async fn mirror_follows_every_type() {
     source.redis(EVERY_TYPE).await;
     let running = run(mirror(&source, &target));
     assert_copied(&source, &target, "the first copy").await;
+    let longest = format!("app:{}", "k".repeat(KEY_BYTES_MAX - 4));
+    let [set, append] = [format!("SET {longest} v EX 900"), format!("APPEND {longest} more")];
     for step in [
+        set.as_str(),
+        &append,
         "APPEND app:token more; EXPIRE app:plain 900; PERSIST app:user",
         "HSET app:user city Rome; HDEL app:user age; RPOP app:jobs; LPUSH app:jobs 4",
         "ZADD app:board 7 ann; SREM app:admins bob; PERSIST app:token",

@@ -158,8 +158,8 @@ impl Keys<'_> {
         if self.target.client().agreed_level() < LEVEL {
             return Err(MirrorError::Outdated);
         }
-        let (source, _source_pin) = View::pinned(&self.source).await?;
-        let (target, _target_pin) = View::pinned(self.target).await?;
+        let (source, source_pin) = View::pinned(&self.source).await?;
+        let (target, target_pin) = View::pinned(self.target).await?;
         self.check_level(&source).await?;
         if self.has_keys(&target).await? {
             if !self.mirror.may_replace() {
@@ -172,6 +172,8 @@ impl Keys<'_> {
             let start = Replacement::plan(self.target, self.prefix, [&source, &target]).await?;
             self.writer.push(vec![start]).await?;
         }
+        // A store has few pins, and the copy needs new ones.
+        tokio::join!(source_pin.release(), target_pin.release());
         self.checkpoint = Checkpoint { told: self.mirror.now(), ..Checkpoint::default() };
         Ok(self.commit().await?)
     }

@@ -17,7 +17,7 @@ use crate::kv::command::edit::{Shape, Step};
 use crate::kv::layout::{Header, Row};
 use crate::kv::mirror::is_of_system;
 use crate::kv::whole::KeyRows;
-use crate::kv::{Entry, Event, KeyRange, Kind, OPERATIONS_MAX};
+use crate::kv::{Entry, Event, KEY_BYTES_MAX, KeyRange, Kind, OPERATIONS_MAX};
 
 /// The maximum number of keys in a window of several revisions. Its edit also holds their
 /// revisions, the checkpoint and a condition.
@@ -195,12 +195,13 @@ impl Window {
 }
 
 impl Patch {
-    /// Whether the patch fits in one edit.
+    /// Whether one edit can hold the patch.
     pub(super) fn fits(&self) -> bool {
+        let is_part = |end: &Bytes| (1..=KEY_BYTES_MAX).contains(&end.len());
         let rows = self.elements.iter().chain(&self.trims);
         let sizes =
             rows.map(|(part, it)| ROW_BYTES + part.len() + it.as_ref().map_or(0, Bytes::len));
-        sizes.sum::<usize>() <= PATCH_BYTES_MAX
+        sizes.sum::<usize>() <= PATCH_BYTES_MAX && self.trims.values().flatten().all(is_part)
     }
 
     pub(super) fn step(&self, key: Bytes, shape: Shape) -> Step {

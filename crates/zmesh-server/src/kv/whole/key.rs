@@ -67,10 +67,8 @@ impl KeyRows {
         if expiry.is_some_and(|expiry| time.is_past(expiry)) {
             return None;
         }
-        let header_row = self.header.flatten();
-        let header_revision = header_row.as_ref().map_or(0, |row| row.revision);
         let (row, value) = match header.filter(Header::is_collection) {
-            Some(header) => (header_row?, Value::Collection { header, first: None }),
+            Some(header) => (self.header.flatten()?, Value::Collection { header, first: None }),
             None => {
                 let row = self.string.flatten()?;
                 let value = Value::String(row.value.clone());
@@ -81,7 +79,7 @@ impl KeyRows {
             name,
             value,
             expires_at: expiry.map(|expiry| time.to_wall(expiry)),
-            revision: row.revision.max(header_revision),
+            revision: row.revision,
             created: row.created,
             lease: row.lease,
         })

@@ -16,7 +16,9 @@ use crate::kv::command::LogTime;
 use crate::kv::layout::{
     ELEMENTS, HEADERS, Header, Row, TRIMS, element_row, header_row, header_rows, string_rows,
 };
-use crate::kv::{Entry, Error, KeyRange, Kv, List, PAGE_BYTES_MAX, Page, Revision};
+use crate::kv::{
+    Entry, Error, InvalidCommand, KEY_BYTES_MAX, KeyRange, Kv, List, PAGE_BYTES_MAX, Page, Revision,
+};
 
 /// The maximum number of operations in flight.
 const CONCURRENCY: usize = 32;
@@ -25,6 +27,8 @@ const AHEAD_KEYS_MAX: usize = 256;
 const AHEAD_BYTES_MAX: u32 = 64 << 10;
 /// How many rows a lookup scans for each row that it wants, before it reads them one by one.
 const SCANNED_PER_NAME: usize = 4;
+/// The longest bound of a range that the store accepts.
+const BOUND_BYTES_MAX: usize = KEY_BYTES_MAX + 1;
 /// How often a pin checks whether it is due for renewal.
 const PIN_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait for a pin's release. It expires anyway.
@@ -182,8 +186,14 @@ impl View {
         Ok(cost)
     }
 
-    fn list(&self, range: KeyRange) -> List {
-        self.rows.list(range).at(self.revision)
+    /// Lists the rows in a range. A row's name may be longer than a bound, so the list may also have
+    /// rows just outside the range.
+    fn list(&self, KeyRange { mut start, mut end }: KeyRange) -> List {
+        start.truncate(BOUND_BYTES_MAX);
+        if end.len() > BOUND_BYTES_MAX {
+            end = KeyRange::prefix(end.slice(..BOUND_BYTES_MAX)).end;
+        }
+        self.rows.list(KeyRange::between(start, end)).at(self.revision)
     }
 
     fn rows<const COUNT: usize>(&self, ranges: [KeyRange; COUNT]) -> Rows {
@@ -203,10 +213,13 @@ impl View {
         let limit = u32::try_from(names.len() * SCANNED_PER_NAME).unwrap_or(u32::MAX);
         let scanned = self.list(range).limit(limit).await?;
         names.retain(|name| scanned.next.as_ref().is_some_and(|next| name >= next));
-        let read = |name| self.list(KeyRange::key(name)).into_future();
+        let read = |name| {
+            let mut rows = self.rows([KeyRange::key(name)]);
+            async move { rows.next().await }
+        };
         let reads: Vec<_> = names.into_iter().map(read).collect();
-        let pages = concurrently(reads).await?.into_iter().chain([scanned]);
-        Ok(pages.flat_map(|page| page.entries).map(|row| (row.key.clone(), row)).collect())
+        let rows = concurrently(reads).await?.into_iter().flatten().chain(scanned.entries);
+        Ok(rows.map(|row| (row.key.clone(), row)).collect())
     }
 
     async fn trims(&self) -> Result<&Trims, Error> {
@@ -297,7 +310,11 @@ impl Rows {
     async fn peek(&mut self) -> Result<Option<&Entry>, Error> {
         while self.page.is_empty() {
             let Some(range) = self.ranges.front().cloned() else { break };
-            let page = self.view.list(range).await?;
+            let page = self.view.list(range.clone()).await?;
+            // More than a page of rows differ only beyond the length of a bound.
+            if page.next.as_ref().is_some_and(|next| *next <= range.start) {
+                return Err(InvalidCommand::Key.into());
+            }
             self.accept(page);
         }
         Ok(self.page.front())
@@ -305,10 +322,11 @@ impl Rows {
 
     /// Accepts the next page of the first range.
     fn accept(&mut self, page: Page) {
-        if let (Some(range), Some(next)) = (self.ranges.pop_front(), page.next) {
+        let Some(range) = self.ranges.pop_front() else { return };
+        if let Some(next) = page.next.filter(|next| range.contains(next)) {
             self.ranges.push_front(range.starting_at(&next, false));
         }
-        self.page = page.entries.into();
+        self.page = page.entries.into_iter().filter(|row| range.contains(&row.key)).collect();
     }
 }
 
