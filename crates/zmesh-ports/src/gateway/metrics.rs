@@ -31,7 +31,7 @@ struct Numbers {
     store: Option<Usage>,
     clock_skew_ms: Option<i64>,
     consumers: Consumers,
-    mirrors: Vec<mirror::Status>,
+    mirrors: Vec<mirror::Report>,
     disk_free: Option<u64>,
 }
 
