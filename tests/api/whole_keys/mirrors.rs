@@ -141,7 +141,7 @@ async fn leased_keys_expire_once_the_mirror_has_ended() {
 
 /// A wrong source with a single key passes every check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replaced_keys_are_kept() {
+async fn replaced_keys_are_kept_and_can_be_brought_back() {
     let (source, target) = (Store::start().await, Store::start().await);
     source.redis("SET app:plain v; SET app:user wrong; SADD app:added m").await;
     target.redis(EVERY_TYPE).await;
@@ -159,5 +159,9 @@ async fn replaced_keys_are_kept() {
     let manifest = async || target.kv.get("_mirror/undo/app:").with_attributes().await.unwrap();
     until("an expiry for the kept keys", async || manifest().await?.1.ttl).await;
     assert_eq!(target.kv.count(KeyRange::prefix("_mirror/was/")).await.unwrap(), 2 * 6);
+
+    assert_eq!(mirror::undo(target.cluster.client(), &what()).await.unwrap().restored, 6);
+    assert_eq!(target.content().await, before);
+    assert_eq!(target.kv.count(KeyRange::prefix("_mirror/was/")).await.unwrap(), 0);
     running.abort();
 }
