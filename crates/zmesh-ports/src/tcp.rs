@@ -32,6 +32,8 @@ mod wire;
 
 use connection::Connections;
 pub use connection::Traffic;
+#[doc(hidden)]
+pub use redis::Store as RedisStore;
 pub use wire::{Decode, Decoded, Malformed};
 
 /// A running server for one of the protocols. Dropping it stops the server.

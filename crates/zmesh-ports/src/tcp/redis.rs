@@ -19,3 +19,4 @@ mod waiters;
 
 pub(super) use port::Port;
 pub(super) use session::serve;
+pub use store::Store;

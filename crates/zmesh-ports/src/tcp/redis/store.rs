@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use crate::kv;
 use crate::kv::Kv;
+use crate::kv::command::extension::LEVEL;
 use crate::kv::redis::args::parsed;
 use crate::kv::redis::batch::{Batch, End, Outcome};
 use crate::kv::redis::reply::Answer;
@@ -17,13 +18,14 @@ use crate::problem::Problem;
 
 /// The maximum number of cursors kept. The oldest is evicted first.
 const CURSORS_MAX: usize = 4_096;
-/// The interval between sweeps for expired keys.
+/// The interval between sweeps for expired keys, below the feature level of the replicated clock.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry delays while the members of a new cluster agree on their feature level.
 const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
 
-/// The port's handle to the store.
-pub(super) struct Store {
+/// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
+#[doc(hidden)]
+pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
     cursors: Mutex<VecDeque<(u64, Bytes)>>,
@@ -32,16 +34,22 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new(kv: Kv) -> Self {
         let (high, low) = Uuid::new_v4().as_u64_pair();
-        Self {
-            kv,
-            rng: Mutex::new(fastrand::Rng::with_seed(high ^ low)),
-            cursors: Mutex::default(),
-        }
+        Self::with_seed(kv, high ^ low)
+    }
+
+    /// Creates a handle whose random choices derive from `seed`.
+    pub fn with_seed(kv: Kv, seed: u64) -> Self {
+        Self { kv, rng: Mutex::new(fastrand::Rng::with_seed(seed)), cursors: Mutex::default() }
     }
 
     /// Runs a batch. A transaction runs in full; otherwise at least the first command runs. If
     /// `cluster` is given, the batch runs only on that cluster.
-    pub(super) async fn run(
+    ///
+    /// # Errors
+    ///
+    /// Returns the error reply for the client. It begins with `UNCERTAIN` if the batch may have
+    /// taken effect.
+    pub async fn run(
         &self,
         batch: &mut Batch,
         mut is_write: bool,
@@ -110,11 +118,14 @@ impl Store {
     }
 
     /// Periodically deletes expired keys, including those that no client accesses. Writes nothing
-    /// while no key has expired.
-    pub(super) async fn sweep(&self) {
+    /// while no key has expired. Once the members have agreed on the replicated clock, the leader
+    /// expires keys and the port sends nothing.
+    pub async fn sweep(&self) {
         loop {
             sleep(SWEEP_INTERVAL).await;
-            while self.number("_sweep").await == Some(1) {}
+            while self.kv.client().agreed_level() < LEVEL && self.number("_sweep").await == Some(1)
+            {
+            }
         }
     }
 }
