@@ -15,86 +15,37 @@ mod clients;
 mod copies;
 mod nemesis;
 mod rebuild;
+mod redis;
+mod seeds;
 mod server;
 mod slow_disk;
 mod wire;
 mod world;
 
-use std::path::PathBuf;
 use std::process::Command;
 
-use parking_lot::Mutex;
 use zmesh_testkit::plan::{Mutant, Plan};
 use zmesh_testkit::scale;
 use zmesh_testkit::trace::Trace;
 
+use seeds::Simulation;
 use world::{Report, World};
 
 /// Seeds of the full tier.
 const SEEDS: u64 = 300;
-/// A long run continues after a failure, up to this many.
-const FAILURES_MAX: usize = 10;
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
+const SIMULATION: Simulation<Report> =
+    Simulation { module: "cluster", run: |seed, trace| World::run(seed, |plan| plan, trace) };
 
-/// Runs one seed. Writes the trace to a file if the run failed or `ZMESH_SEED` selected it.
 fn run(seed: u64) -> Report {
-    attempt(seed).unwrap_or_else(|what| panic!("{what}"))
-}
-
-fn attempt(seed: u64) -> Result<Report, String> {
-    let trace = Trace::default();
-    let _logs = std::env::var("ZMESH_LOG").ok().map(|filter| {
-        let writer = trace.clone();
-        let logs = tracing_subscriber::fmt().without_time().with_ansi(false);
-        let logs = logs.with_env_filter(filter).with_writer(move || writer.clone());
-        tracing::subscriber::set_default(logs.finish())
-    });
-    let result = World::run(seed, |plan| plan, trace.clone());
-    let file = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("cluster-{seed}.txt"));
-    if result.is_err() || number("ZMESH_SEED").is_some() {
-        std::fs::write(&file, trace.text()).unwrap();
-        eprintln!("trace: {}", file.display());
-    }
-    result.map_err(|what| {
-        format!(
-            "seed {seed}: {what}\nreproduce: ZMESH_SEED={seed} cargo test --test sim cluster::seeds"
-        )
-    })
+    SIMULATION.attempt(seed).unwrap_or_else(|what| panic!("{what}"))
 }
 
 #[test]
 fn seeds_satisfy_all_invariants() {
-    let seeds = match number("ZMESH_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("ZMESH_SEEDS").unwrap_or_else(|| scale(2, SEEDS)),
-    };
-    let number = seeds.end - seeds.start;
-    let (seeds, failures) = (Mutex::new(seeds), Mutex::new(Vec::new()));
-    let reports = Mutex::new(Vec::new());
-    let next = || seeds.lock().next().filter(|_| failures.lock().len() < FAILURES_MAX);
-    let work = || {
-        while let Some(seed) = next() {
-            match attempt(seed) {
-                Ok(report) => {
-                    println!("seed {seed}: {report:?}");
-                    reports.lock().push(report);
-                }
-                Err(what) => failures.lock().push(what),
-            }
-        }
-    };
-    // Each simulation is single-threaded.
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| {
-        (0..threads).for_each(|_| drop(scope.spawn(work)));
-    });
-    let failures = failures.into_inner();
-    assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n\n"));
-    if number >= SEEDS {
-        println!("{}", assert_coverage(&reports.into_inner()));
+    let reports = SIMULATION.run_seeds(scale(2, SEEDS));
+    if reports.len() as u64 >= SEEDS {
+        println!("{}", assert_coverage(&reports));
     }
 }
 

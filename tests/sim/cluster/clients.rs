@@ -115,7 +115,8 @@ fn has_panicked(task: &mut JoinHandle<()>) -> bool {
     matches!(ended, std::task::Poll::Ready(Err(_)))
 }
 
-fn node(site: &Site, wire: crate::cluster::wire::Wire, wall: Wall, seed: u64) -> Node {
+/// Starts a node that connects to all computers.
+pub(crate) fn node(site: &Site, wire: crate::cluster::wire::Wire, wall: Wall, seed: u64) -> Node {
     let mut builder = Node::builder(wire.name.clone()).heartbeat(site.plan.heartbeat);
     for address in &site.addresses {
         builder = builder.connect(address.clone());

@@ -52,8 +52,8 @@ impl Nemesis {
 
     fn begin(&mut self, world: &mut World, kind: Kind) {
         let mut one = world.rng.usize(..world.site.plan.computers);
-        if matches!(kind, Kind::SlowDisk | Kind::DiskFull) && world.rng.bool() {
-            // Prefer the leader, whose disk affects all clients.
+        if matches!(kind, Kind::SlowDisk | Kind::DiskFull | Kind::ClockJump) && world.rng.bool() {
+            // Prefer the leader, whose disk and clock affect all clients.
             one = world.leader().unwrap_or(one);
         }
         let id = world.computers[one].id.clone();
@@ -82,7 +82,7 @@ impl Nemesis {
                 self.ends.push((later(world, 2_000), End::Full(one)));
             }
             Kind::Members => change_members(world, &id),
-            Kind::ClockJump => jump(world),
+            Kind::ClockJump => jump(world, one),
             Kind::FlippedBit | Kind::Wiped => {
                 damage_files(world, world.site.plan.victim, kind);
             }
@@ -256,14 +256,18 @@ fn damage_files(world: &mut World, one: usize, kind: Kind) {
     world.computers[one].needs_repair = true;
 }
 
-/// Steps the wall clock of one client. Only clients need one: no decision of a member depends on
-/// it.
-fn jump(world: &mut World) {
-    let one = world.rng.usize(..world.clients.walls.len());
+/// Steps the wall clock of a computer or of a client. Any number of clocks may be wrong, because no
+/// invariant of this workload depends on the time.
+fn jump(world: &mut World, computer: usize) {
     let longest = [10, 3_600_000, 86_400_000][world.rng.usize(..3)];
     let by = world.rng.i64(-longest..=longest);
-    world.site.trace.line(format_args!("the clock of client {one} jumps by {by} ms"));
-    world.clients.walls[one].jump(by);
+    if world.rng.bool() {
+        world.site.trace.line(format_args!("its clock jumps by {by} ms"));
+        return world.computers[computer].jump_clock(by);
+    }
+    let client = world.rng.usize(..world.clients.walls.len());
+    world.site.trace.line(format_args!("the clock of client {client} jumps by {by} ms"));
+    world.clients.walls[client].jump(by);
 }
 
 /// Attempts one membership change or leadership transfer in one service, and ignores failures.

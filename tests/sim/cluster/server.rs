@@ -32,7 +32,6 @@ use crate::cluster::slow_disk::{SlowDisk, Slowness};
 use crate::cluster::wire::Wire;
 
 const DATA_DIR: &str = "/data";
-const LOG_GROUPS: u16 = 1;
 /// The shutdown timeout, as in `zmesh serve`.
 const CLOSING_MAX: Duration = Duration::from_secs(5);
 
@@ -85,6 +84,7 @@ pub(crate) struct Process {
     virtual_runtime: VirtualRuntime,
     node: Node,
     host: Host,
+    wall: Wall,
     /// The graceful shutdown task, if a shutdown was requested.
     stopping: Option<JoinHandle<()>>,
     pub(crate) station: Station,
@@ -125,12 +125,15 @@ pub(crate) struct Computer {
     pub(crate) upgraded_from: Time,
     pub(crate) frozen_until: Time,
     pub(crate) restart_at: Option<Time>,
+    /// The sum of all jumps of its wall clock, in milliseconds.
+    pub(crate) clock_offset_ms: i64,
     rate: f64,
 }
 
 /// The state shared by all computers.
 pub(crate) struct Site {
     pub(crate) plan: Plan,
+    pub(crate) log_groups: u16,
     pub(crate) network: Network,
     pub(crate) members: Vec<NodeId>,
     pub(crate) addresses: Vec<Address>,
@@ -171,6 +174,7 @@ impl Computer {
             upgraded_from: Time::ZERO,
             frozen_until: Time::ZERO,
             restart_at: None,
+            clock_offset_ms: 0,
             rate,
         }
     }
@@ -184,12 +188,16 @@ impl Computer {
         let wire = wire(site, self.id.as_str(), rng);
         let station = wire.inner.station();
         let stopped = Arc::new(Mutex::new(None));
+        // The wall clock keeps running while the process is down.
+        let uptime = now.since_start().mul_f64(self.rate);
+        let wall = virtual_runtime.enter(|| Wall::set_by_hand(START_OF_2020 + uptime));
+        wall.jump(self.clock_offset_ms);
         let (node, host) = virtual_runtime.enter(|| {
             let mut builder = Node::builder(self.id.as_str())
                 .heartbeat(site.plan.heartbeat)
                 .bind(self.address.clone())
                 .seed(rng.u64(..))
-                .wall(Wall::set_by_hand(START_OF_2020))
+                .wall(wall.clone())
                 .transport(wire);
             for other in others {
                 builder = builder.connect(other.clone());
@@ -213,6 +221,7 @@ impl Computer {
                     virtual_runtime,
                     node,
                     host,
+                    wall,
                     stopping,
                     station,
                     stopped,
@@ -239,7 +248,7 @@ impl Computer {
         let slowness = Arc::clone(&self.slowness);
         let (inner, mutant) = (self.disk.clone(), site.plan.mutant);
         let disk: Arc<dyn Disk> = Arc::new(SlowDisk { inner, slowness, mutant });
-        Host::start_on(disk, node, &settings, LOG_GROUPS)
+        Host::start_on(disk, node, &settings, site.log_groups)
     }
 
     /// Advances the process to `now`. Returns how it exited, if it did.
@@ -272,6 +281,12 @@ impl Computer {
         let (_, replica) = process.host.replicas().find(|(service, _)| *service == kv::SERVICE)?;
         let kv = process.virtual_runtime.enter(|| Kv::local(&process.node, replica));
         Some(process.virtual_runtime.spawn(work(process.node.clone(), kv)))
+    }
+
+    /// Steps the wall clock.
+    pub(crate) fn jump_clock(&mut self, by_ms: i64) {
+        self.clock_offset_ms += by_ms;
+        self.process.iter().for_each(|process| process.wall.jump(by_ms));
     }
 
     /// Requests a graceful shutdown.

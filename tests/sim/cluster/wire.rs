@@ -43,8 +43,9 @@ impl Wire {
             return Some(event);
         };
         self.ready.extend(self.held.take());
+        let has_faults = self.duplicate_rate > 0.0 || self.reorder_rate > 0.0;
         // A frame can hold several messages, and all must be consensus messages.
-        if count(message, CONSENSUS) != count(message, MESSAGE) {
+        if !has_faults || count(message, CONSENSUS) != count(message, MESSAGE) {
             return Some(event);
         }
         if self.rng.f64() < self.duplicate_rate {

@@ -98,6 +98,7 @@ impl World {
             members: computers[..number].iter().map(|it| it.id.clone()).collect(),
             addresses: computers.iter().map(|it| it.address.clone()).collect(),
             plan,
+            log_groups: 1,
             network,
             oracle: Oracle::new(trace.clone(), SLACK),
             trace,
@@ -485,7 +486,7 @@ impl World {
 }
 
 /// The result of a finished task.
-fn finished_result<T>(task: JoinHandle<T>) -> Option<T> {
+pub(crate) fn finished_result<T>(task: JoinHandle<T>) -> Option<T> {
     let mut task = std::pin::pin!(task);
     let waker = std::task::Waker::noop();
     match task.as_mut().poll(&mut std::task::Context::from_waker(waker)) {
@@ -494,6 +495,6 @@ fn finished_result<T>(task: JoinHandle<T>) -> Option<T> {
     }
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

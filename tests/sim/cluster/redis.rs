@@ -1,0 +1,111 @@
+//! Simulation of Redis commands with expiry, `DEL` and `WATCH`, under stalls and skewed clocks.
+//!
+//! The computers, network and disks are those of the cluster simulation. There are no sockets, so
+//! connections call the Redis port's batch runner directly. The [`checker`] compares their
+//! [`history`] with a [`model`] in which keys expire in simulated real time.
+//!
+//! ```text
+//! cargo test --test sim cluster::redis::                     4 seeds; 1,000 in the full tier
+//! ZMESH_SEEDS=10000 cargo test --profile optimized --test sim cluster::redis::seeds
+//! ZMESH_SEED=17 cargo test --test sim cluster::redis::seeds  one seed, with its trace
+//! ```
+
+mod checker;
+mod connection;
+mod history;
+mod lease;
+mod model;
+mod nemesis;
+mod scenario;
+mod world;
+
+use zmesh::replica::FEATURE_LEVEL;
+use zmesh_testkit::scale;
+use zmesh_testkit::trace::Trace;
+
+use crate::cluster::seeds::Simulation;
+use checker::Anomaly;
+use scenario::{Activity, Fault, Scenario};
+use world::{Report, World};
+
+/// Seeds of the full tier.
+const SEEDS: u64 = 1_000;
+/// The last feature level at which the clocks of the ports decide expiry.
+const PORT_CLOCK_LEVEL: u32 = 3;
+
+const SIMULATION: Simulation<Report> = Simulation {
+    module: "cluster::redis",
+    run: |seed, trace| World::run(seed, |scenario| scenario, trace),
+};
+
+#[test]
+fn seeds_are_linearizable() {
+    let reports = SIMULATION.run_seeds(scale(4, SEEDS));
+    if reports.len() >= 100 {
+        println!("{}", assert_coverage(&reports));
+    }
+}
+
+/// Sums the counters of all runs, and asserts that the runs exercised every feature.
+fn assert_coverage(reports: &[Report]) -> String {
+    let mut sums = Vec::new();
+    let mut assert_frequent = |what, count: fn(&Report) -> usize| {
+        let sum: usize = reports.iter().map(count).sum();
+        assert!(sum > reports.len() / 10, "{what}: {sum} in {} runs", reports.len());
+        sums.push(format!("{sum} {what}"));
+    };
+    assert_frequent("faults", |it| it.faults);
+    assert_frequent("restarts", |it| it.restarts);
+    assert_frequent("answered operations", |it| it.counts.answered);
+    assert_frequent("operations with an unknown outcome", |it| it.counts.unknown);
+    assert_frequent("committed transactions", |it| it.counts.committed);
+    assert_frequent("aborted transactions", |it| it.counts.aborted);
+    assert_frequent("expired keys", |it| it.expiries);
+    assert_frequent("expired leases", |it| it.counts.leases);
+    sums.join(", ")
+}
+
+/// Determinism is what makes a failure reproducible.
+#[test]
+#[ignore = "full tier: simulates 20 clusters"]
+fn same_seed_sends_the_same_bytes() {
+    for seed in 0..10 {
+        assert_eq!(SIMULATION.attempt(seed), SIMULATION.attempt(seed));
+    }
+}
+
+/// Asserts that a few seeds reveal `anomaly` in the released behavior, and that the revealing seed
+/// passes at the newest feature level.
+fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Activity]) {
+    let run = |seed, level| {
+        let (faults, activities) = (faults.to_vec(), activities.to_vec());
+        let change = |drawn| Scenario { level, faults, activities, ..drawn };
+        World::run(seed, change, Trace::default())
+    };
+    let found = (0..10).find_map(|seed| Some((seed, run(seed, PORT_CLOCK_LEVEL).err()?)));
+    let (seed, failure) = found.expect("no seed reveals the fault");
+    println!("seed {seed}: {failure}");
+    assert!(failure.starts_with(anomaly.description()), "seed {seed}: {failure}");
+    run(seed, FEATURE_LEVEL).unwrap();
+}
+
+/// A port that retries a command repeats the time of its first attempt. All clocks are correct.
+#[test]
+fn level_3_starts_the_ttl_of_a_lock_before_a_stall() {
+    let activities = [Activity::Lock, Activity::Lock, Activity::Get, Activity::Delete];
+    assert_found_and_fixed(Anomaly::Expiry, &[Fault::PortCut], &activities);
+}
+
+/// The port only sweeps: it has no connections.
+#[test]
+fn level_3_lets_an_idle_port_with_a_wrong_clock_expire_keys() {
+    let activities = [Activity::Lock, Activity::Get];
+    assert_found_and_fixed(Anomaly::Expiry, &[Fault::IdlePortClock], &activities);
+}
+
+/// No fault is needed.
+#[test]
+fn level_3_commits_after_a_watched_key_was_created_and_deleted() {
+    let activities = [Activity::Transaction, Activity::CreateAndDelete];
+    assert_found_and_fixed(Anomaly::Watch, &[], &activities);
+}
