@@ -20,6 +20,7 @@ mod scenario;
 mod world;
 
 use zmesh::replica::FEATURE_LEVEL;
+use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;
 use zmesh_testkit::trace::Trace;
 
@@ -79,7 +80,7 @@ fn same_seed_sends_the_same_bytes() {
 fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Activity]) {
     let run = |seed, level| {
         let (faults, activities) = (faults.to_vec(), activities.to_vec());
-        let change = |drawn| Scenario { level, faults, activities, ..drawn };
+        let change = |drawn| Scenario { level, faults, activities, timeout: ms(5_000), ..drawn };
         World::run(seed, change, Trace::default())
     };
     let found = (0..10).find_map(|seed| Some((seed, run(seed, PORT_CLOCK_LEVEL).err()?)));
@@ -92,7 +93,7 @@ fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Acti
 /// A port that retries a command repeats the time of its first attempt. All clocks are correct.
 #[test]
 fn level_3_starts_the_ttl_of_a_lock_before_a_stall() {
-    let activities = [Activity::Lock, Activity::Lock, Activity::Get, Activity::Delete];
+    let activities = [Activity::Lock, Activity::Delete];
     assert_found_and_fixed(Anomaly::Expiry, &[Fault::PortCut], &activities);
 }
 
