@@ -133,7 +133,7 @@ impl Script {
 
 fn parse(json: &[u8]) -> Result<Script, String> {
     let text = text::decode(json).map_err(|error| error.to_string())?;
-    let value: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+    let value = crate::protocol::json::parse(text.as_bytes()).map_err(|error| error.to_string())?;
     let mut parts = Fields::of(String::new(), value)?;
     parts.check(&["if", "then", "else"])?;
     let conditions = parts.list("if", condition)?;
