@@ -663,7 +663,8 @@ async fn garbled_and_replayed_frames_under_a_members_name_do_no_harm() {
     let before = status(cluster.replica(leader)).await;
     let mut raw = Raw::join(name.as_str(), cluster.node(leader).address().unwrap()).await;
     raw.hear(10).await;
-    let frames = raw.ticks.clone();
+    // A clock probe is valid in either direction, so use only consensus frames.
+    let frames: Vec<_> = raw.ticks.iter().filter(|frame| frame[0] == 1).cloned().collect();
     let mut rng = fastrand::Rng::with_seed(7);
     let mut sent = 0;
     for frame in &frames {

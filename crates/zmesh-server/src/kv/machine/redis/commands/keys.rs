@@ -29,8 +29,8 @@ pub(super) const COMMANDS: &[Command] = &[
     read("memory", -2, memory),
     read("randomkey", 1, random),
     read("dbsize", 1, |db, _| Ok(db.size().into())),
-    write("flushall", -1, flush),
-    write("flushdb", -1, flush),
+    shrink("flushall", -1, flush),
+    shrink("flushdb", -1, flush),
     read("_scan", -2, scan),
     read("_watch", -2, watch),
 ];
