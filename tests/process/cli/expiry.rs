@@ -164,6 +164,7 @@ fn prefix_with_mirrored_keys_is_refused_before_anything_is_deleted() {
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "full tier: needs script and bash"]
 fn terminal_shows_ttls_and_asks_before_everything_is_deleted() {
     use super::terminal::{PROMPT, Terminal};
 
