@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 use zmesh::config::{Period, Size};
-use zmesh::kv::{Attributes, Entry, Eviction, Kind, Usage};
+use zmesh::kv::{Attributes, Entry, Eviction, Kind, State, Usage};
 use zmesh::protocol::json::encoded;
 
 use super::super::Context;
@@ -105,30 +105,40 @@ pub(super) fn entry(entry: &Entry, attributes: &Attributes) -> Value {
 
 /// Prints the store's size, limits and eviction policy.
 pub(super) fn usage(usage: &Usage, context: &Context) -> Result<(), Failure> {
-    if context.out.is_json() {
-        return context.out.json(usage);
+    // A leader of an earlier release reports only the state. The other fields are unknown, not 0.
+    let mut unreported = Usage::default();
+    unreported.state = usage.state;
+    let Usage { state: size, expiring, leases, evicted, reserve_bytes, .. } = usage;
+    match (context.out.is_json(), *usage == unreported) {
+        (true, true) => context.out.json(size),
+        (true, false) => context.out.json(usage),
+        (false, true) => context.out.text(&state(size)),
+        (false, false) => context.out.text(&format!(
+            "{}\nfull     {}\nreserve  {} for locks, leased keys and queue consumers\n\
+             expiring {expiring}\nleases   {leases}\neviction {}, {evicted} keys evicted",
+            state(size),
+            if usage.is_full { "yes" } else { "no" },
+            Size(*reserve_bytes),
+            if usage.eviction == Eviction::Off { "off" } else { "expiring" },
+        )),
     }
-    let Usage { state, expiring, leases, evicted, reserve_bytes, .. } = usage;
+}
+
+fn state(state: &State) -> String {
     let limits = &state.limits;
-    let size = |bytes: u64| Size(bytes).to_string();
-    context.out.text(&format!(
+    format!(
         "revision {}\nkeys     {}\nbytes    {} of {}\n\
-         history  {} changes of {}, {} bytes of {}, readable from revision {}\n\
-         full     {}\nreserve  {} for locks, leased keys and queue consumers\n\
-         expiring {expiring}\nleases   {leases}\neviction {}, {evicted} keys evicted",
+         history  {} changes of {}, {} bytes of {}, readable from revision {}",
         state.revision,
         state.keys,
         state.bytes,
-        size(limits.bytes_max),
+        Size(limits.bytes_max),
         state.history_changes,
         limits.history_changes_max,
         state.history_bytes,
-        size(limits.history_bytes_max),
+        Size(limits.history_bytes_max),
         state.first,
-        if usage.is_full { "yes" } else { "no" },
-        size(*reserve_bytes),
-        if usage.eviction == Eviction::Off { "off" } else { "expiring" },
-    ))
+    )
 }
 
 /// Converts a TTL for JSON.
