@@ -15,6 +15,7 @@ mod bench;
 mod destructive;
 mod directories;
 mod documents;
+mod expiry;
 mod keys;
 mod log;
 mod members;
