@@ -126,34 +126,15 @@ async fn stop(store: &Kv, what: &What) -> Result<Option<Promotion>, MirrorError>
         What::Keys(_) => None,
         What::Topic(name) => Some(Log::new(store.client().node()).topic(name)),
     };
-    let (key, record_key) = (checkpoint::key(what), checkpoint::promoted_key(what));
-    let is_new = store.get(key.clone()).await?.is_some() || marked(topic.as_ref()).await?.is_some();
+    let is_new = store.get(checkpoint::key(what)).await?.is_some()
+        || marked(topic.as_ref()).await?.is_some();
     if is_new {
         exclude_processes(store, what).await?;
     }
-    let Some(record) = store.get(record_key.clone()).await? else { return Ok(None) };
+    let Some(record) = store.get(checkpoint::promoted_key(what)).await? else { return Ok(None) };
     let mut record = Promoted::of(&record.value);
-    while is_new {
-        let last = store.get(key.clone()).await?;
-        // After an interruption, the record has the exact end of a topic that is writable already.
-        let marked = marked(topic.as_ref()).await?;
-        if let Some(last) = &last
-            && (topic.is_none() || marked.is_some() || record.position.is_none())
-        {
-            record = Checkpoint::of(&last.value).into();
-        }
-        if let Some((topic, view)) = marked {
-            record.position = at(record.position.as_deref(), view.next);
-            store.set(record_key.clone(), record.to_bytes()).await?;
-            let copied = release(topic, &view, record.end).await?;
-            record.position = at(record.position.as_deref(), copied);
-        }
-        let is_last = Condition::revision(key.clone(), last.map_or(0, |last| last.revision));
-        let txn = store.txn().when(is_last).then(Operation::clear(key.clone()));
-        let txn = txn.then(Operation::clear(checkpoint::upstream_key(what)));
-        if txn.then(Operation::set(record_key.clone(), record.to_bytes())).await?.unmet.is_none() {
-            break;
-        }
+    if is_new {
+        while !make_writable(store, what, topic.as_ref(), &mut record).await? {}
     }
     let next_offset = match &topic {
         Some(topic) => target::view(topic).await?.map(|view| view.next),
@@ -164,6 +145,34 @@ async fn stop(store: &Kv, what: &What) -> Result<Option<Promotion>, MirrorError>
     let not_copied = copied + u64::from(shift)..record.end.max(copied) + u64::from(shift);
     let position = record.position;
     Ok(Some(Promotion { is_new, position, not_copied, next_offset, expiring_keys: 0 }))
+}
+
+/// Removes the mark and the checkpoint, and completes the record. Returns false if a process that
+/// has yet to notice the promotion wrote the checkpoint meanwhile.
+async fn make_writable(
+    store: &Kv,
+    what: &What,
+    topic: Option<&Topic>,
+    record: &mut Promoted,
+) -> Result<bool, MirrorError> {
+    let (key, record_key) = (checkpoint::key(what), checkpoint::promoted_key(what));
+    let (last, marked) = (store.get(key.clone()).await?, marked(topic).await?);
+    // After an interruption, the record has the exact end of a topic that is writable already.
+    if let Some(last) = &last
+        && (topic.is_none() || marked.is_some() || record.position.is_none())
+    {
+        *record = Checkpoint::of(&last.value).into();
+    }
+    if let Some((topic, view)) = marked {
+        record.position = at(record.position.as_deref(), view.next);
+        store.set(record_key.clone(), record.to_bytes()).await?;
+        let copied = release(topic, &view, record.end).await?;
+        record.position = at(record.position.as_deref(), copied);
+    }
+    let is_last = Condition::revision(key.clone(), last.map_or(0, |last| last.revision));
+    let txn = store.txn().when(is_last).then(Operation::clear(key));
+    let txn = txn.then(Operation::clear(checkpoint::upstream_key(what)));
+    Ok(txn.then(Operation::set(record_key, record.to_bytes())).await?.unmet.is_none())
 }
 
 /// Returns the topic and its view if it is marked as a mirror.
