@@ -3,7 +3,8 @@
 #[doc(hidden)]
 pub mod layout;
 mod machine;
-pub(crate) mod mirror;
+#[doc(hidden)]
+pub mod mirror;
 pub mod script;
 pub(crate) mod whole;
 

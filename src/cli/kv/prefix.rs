@@ -8,16 +8,12 @@ use serde_json::json;
 use zmesh::ErrorCode;
 use zmesh::kv::{KeyRange, Operation, StepResult};
 use zmesh::replica::Acks;
+use zmesh_server::kv::mirror::{MARKS, is_of_system};
 
 use super::super::Context;
 use super::super::failure::{Exit, Failure};
 use super::review::{Review, preview};
 use super::{Fenced, Store, print};
-
-/// The prefix of the keys that mark a mirror. The mirrored prefix follows it.
-const MARKS: &[u8] = b"_mirror/keys/";
-/// The prefixes of the keys that no mirror protects.
-const SYSTEM: [&[u8]; 3] = [b"_lock/", b"_mirror/", b"_mirror-revision/"];
 
 /// Deletes all keys with a prefix, and prints how many.
 pub(super) async fn clear(
@@ -101,10 +97,6 @@ async fn refuse_mirrored(store: &Store, prefix: &Bytes) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-fn is_of_system(key: &[u8]) -> bool {
-    SYSTEM.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Returns the prefix of the keys that have both prefixes, if there can be any.

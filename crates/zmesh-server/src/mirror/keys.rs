@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::pin::pin;
 
 use bytes::Bytes;
 
@@ -196,7 +197,7 @@ impl Keys<'_> {
         let (source, _source_pin) = View::pinned(&self.source).await?;
         let (target, _target_pin) = View::pinned(self.target).await?;
         self.check_level(&source).await?;
-        self.checkpoint.is_whole = false;
+        (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (false, true);
         self.set_mark();
         if let Some(replacement) = Replacement::load(self.target, self.prefix).await? {
             let views = [&source, &target];
@@ -205,6 +206,10 @@ impl Keys<'_> {
         let (known, before) = (self.position().map_or(0, |it| it.number), self.writer.written());
         let mut comparison = Comparison::new(&source, &target, &self.range);
         while let Some(pair) = comparison.next().await? {
+            if self.is_report_due() {
+                self.checkpoint.told = self.mirror.now();
+                self.commit().await?;
+            }
             match pair {
                 // A string is rewritten if its note may be missing or outdated.
                 Pair::Same(key) => {
@@ -225,7 +230,7 @@ impl Keys<'_> {
             revisions::forget(self.target, RESERVED).await?;
         }
         let revision = source.revision;
-        self.checkpoint.is_whole = true;
+        (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (true, false);
         self.report(revision, revision.number).await?;
         let changed = self.writer.written() - before;
         tracing::info!(what = %self.mirror.what, changed, %revision, "copied all keys");
@@ -241,7 +246,7 @@ impl Keys<'_> {
         while let Some(row) = headers.next().await? {
             tracker.add_header(&row);
         }
-        let polled = self.source.clone().with_timeout(REPORT_INTERVAL);
+        let source = self.source.clone();
         let mut query = EventQuery {
             range: self.range.clone(),
             from: Position::after(from.number),
@@ -249,27 +254,35 @@ impl Keys<'_> {
             bytes_max: PAGE_BYTES_MAX,
             wants_previous: true,
         };
-        let mut events = Vec::new();
+        let (mut events, mut position) = (Vec::new(), from);
         loop {
-            let page = polled.next_row_changes(query.clone()).await?;
-            let is_idle = page.events.is_empty();
+            let mut poll = pin!(source.next_row_changes(query.clone()));
+            let page = loop {
+                if self.is_report_due() {
+                    let usage = source.usage().await?;
+                    time.ahead = usage.time.ahead;
+                    self.report(position, usage.state.revision).await?;
+                }
+                if let Ok(page) = tokio::time::timeout(REPORT_INTERVAL, &mut poll).await {
+                    break page?;
+                }
+            };
             events.extend(page.events);
             query.from = page.next;
             // Some changes of the last revision may not have arrived yet.
-            let position = Revision { number: page.next.revision.saturating_sub(1), ..from };
+            position = Revision { number: page.next.revision.saturating_sub(1), ..from };
             let whole = events.partition_point(|event| event.revision <= position.number);
             let rest = events.split_off(whole);
             for window in tracker.windows(&std::mem::replace(&mut events, rest)) {
                 let up_to = Revision { number: window.up_to, ..from };
                 self.apply(window, &View::of_history(&self.source, up_to, time)).await?;
             }
-            let silence = self.mirror.now().saturating_sub(self.checkpoint.told);
-            if is_idle || u128::from(silence) > REPORT_INTERVAL.as_millis() {
-                let usage = self.source.usage().await?;
-                time.ahead = usage.time.ahead;
-                self.report(position, usage.state.revision).await?;
-            }
         }
+    }
+
+    fn is_report_due(&self) -> bool {
+        let silence = self.mirror.now().abs_diff(self.checkpoint.told);
+        u128::from(silence) > REPORT_INTERVAL.as_millis() / 2
     }
 
     /// Brings the keys of a window to the state that they have in `view`.
