@@ -11,6 +11,7 @@ mod document;
 mod kv;
 mod linearizable;
 mod manual;
+mod matrix;
 mod operations;
 mod otlp;
 mod released;

@@ -32,6 +32,7 @@ use crate::transport::Address;
 use crate::transport::memory::Network;
 use crate::{transport, wal};
 
+mod levels;
 mod power;
 mod services;
 
@@ -103,6 +104,8 @@ struct Config {
     members: Vec<NodeId>,
     services: Vec<Service>,
     log_groups: u16,
+    /// The newest feature level that the nodes support.
+    level: u32,
 }
 
 /// One node, with the state that survives its restarts.
@@ -268,6 +271,7 @@ impl TestCluster {
             members: Vec::new(),
             services: Vec::new(),
             log_groups: 0,
+            level: replica::FEATURE_LEVEL,
         };
         TestClusterBuilder { nodes, config }
     }
@@ -652,6 +656,7 @@ struct Launch {
 impl Launch {
     /// Starts the node and its replicas on the current runtime.
     fn start(&self) -> Result<(Node, Host, Vec<Replica>), TestError> {
+        replica::understand_only(self.config.level);
         let any_port = || Address::tcp("127.0.0.1", 0);
         let node = match &self.bind {
             None => self.node(any_port()),

@@ -1,0 +1,24 @@
+//! Shell: Nodes that support only an earlier feature level, for tests of upgrades.
+
+use std::sync::Arc;
+
+use super::{TestCluster, TestClusterBuilder};
+use crate::replica::FEATURE_LEVEL;
+
+impl TestClusterBuilder {
+    /// Limits the feature level that a node supports, until it is
+    /// [upgraded](TestCluster::upgrade).
+    #[doc(hidden)]
+    pub fn feature_level(mut self, level: u32) -> Self {
+        self.config.level = level;
+        self
+    }
+}
+
+impl TestCluster {
+    /// Makes each node support the newest feature level from its next start.
+    #[doc(hidden)]
+    pub fn upgrade(&mut self) {
+        Arc::make_mut(&mut self.config).level = FEATURE_LEVEL;
+    }
+}

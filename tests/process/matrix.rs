@@ -1,0 +1,209 @@
+//! Every kind of data under every operation that moves, converts or limits data.
+//!
+//! [`outcome`] declares each cell of the table. The test and `docs/reference/data.md` are both
+//! generated from it. All matches on [`Data`] and [`Operation`] are exhaustive, so a new row or
+//! column does not compile until its cells are declared and can be run.
+#![cfg(feature = "tcp")]
+
+mod data;
+mod operations;
+mod page;
+mod site;
+
+use std::collections::BTreeMap;
+
+use data::{Lifetime, Reading};
+use operations::Evidence;
+
+/// Defines an enum, the list of its variants, and a title for each.
+macro_rules! axis {
+    ($name:ident { $($variant:ident: $title:literal,)* }) => {
+        #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+        enum $name { $($variant,)* }
+
+        impl $name {
+            const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            fn title(self) -> &'static str {
+                match self { $(Self::$variant => $title,)* }
+            }
+        }
+    };
+}
+
+axis!(Data {
+    PlainKey: "Plain key",
+    LeasedKey: "Leased key",
+    ExpiringKey: "Expiring key",
+    Hash: "Hash",
+    ExpiringHash: "Expiring hash",
+    List: "List",
+    ExpiringList: "Expiring list",
+    Set: "Set",
+    ExpiringSet: "Expiring set",
+    SortedSet: "Sorted set",
+    ExpiringSortedSet: "Expiring sorted set",
+    Stream: "Stream with pending entries",
+    ExpiringStream: "Expiring stream",
+    Document: "Document",
+    Lock: "Lock",
+    Topic: "Topic",
+    CompactedTopic: "Compacted topic",
+    ConsumerGroup: "Consumer group",
+    Cursor: "Cursor",
+});
+
+axis!(Operation {
+    Dump: "Dump",
+    PrefixDump: "Prefix dump",
+    Restore: "Restore",
+    Merge: "Merge",
+    Failover: "Mirror and failover",
+    CatchUp: "Snapshot catch-up",
+    Upgrade: "Upgrade",
+    Recovery: "Recovery",
+    FullStore: "Full store",
+});
+
+/// What an operation does to one kind of data.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Outcome {
+    /// It reads exactly as before.
+    Kept,
+    /// It is missing, or a part of it is, and the operation reports that.
+    LeftOut(Omission),
+    /// The operation does not cover it, for this reason. None of it is in the result.
+    NotApplicable(&'static str),
+    /// Writing it fails with an error that names the cause, and changes nothing.
+    Refused,
+}
+
+/// What an operation leaves out. Each is a counter in its report.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Omission {
+    ConsumerGroup,
+    Cursor,
+    /// The lease of a key, which gets an expiry instead.
+    Lease,
+    LeasedKey,
+    /// The offsets of a topic, whose records are numbered from 0 instead.
+    Offsets,
+}
+
+/// Declares a cell of the table.
+fn outcome(data: Data, operation: Operation) -> Outcome {
+    use Operation::{
+        CatchUp, Dump, Failover, FullStore, Merge, PrefixDump, Recovery, Restore, Upgrade,
+    };
+    use Outcome::{Kept, LeftOut, NotApplicable, Refused};
+    let only_keys = NotApplicable("A prefix selects keys. A prefix dump has no topics.");
+    let of_log = |dumped| match operation {
+        Dump | Restore | Merge => dumped,
+        PrefixDump => only_keys,
+        Failover | CatchUp | Upgrade | Recovery | FullStore => Kept,
+    };
+    let with_lease = |mirrored| match operation {
+        Dump | PrefixDump | Restore | Merge => LeftOut(Omission::LeasedKey),
+        Failover => mirrored,
+        CatchUp | Upgrade | Recovery | FullStore => Kept,
+    };
+    match data {
+        Data::PlainKey
+        | Data::ExpiringKey
+        | Data::Hash
+        | Data::ExpiringHash
+        | Data::List
+        | Data::ExpiringList
+        | Data::Set
+        | Data::ExpiringSet
+        | Data::SortedSet
+        | Data::ExpiringSortedSet
+        | Data::Stream
+        | Data::ExpiringStream
+        | Data::Document => match operation {
+            Dump | PrefixDump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
+            FullStore => Refused,
+        },
+        Data::LeasedKey => with_lease(LeftOut(Omission::Lease)),
+        Data::Lock => with_lease(NotApplicable(
+            "Each cluster has its own locks, and no mirror covers them. After a failover, programs \
+             acquire their locks again.",
+        )),
+        Data::Topic => of_log(Kept),
+        Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
+        Data::ConsumerGroup => of_log(LeftOut(Omission::ConsumerGroup)),
+        Data::Cursor => of_log(LeftOut(Omission::Cursor)),
+    }
+}
+
+/// Whether the readings before and after an operation show this outcome.
+fn holds(outcome: Outcome, before: &Reading, after: Option<&Reading>) -> bool {
+    match outcome {
+        Outcome::Kept => after == Some(before),
+        Outcome::LeftOut(Omission::Lease) => after.is_some_and(|after| {
+            let lifetime = before.lifetime;
+            matches!(after.lifetime, Lifetime::Until(_))
+                && *before == Reading { lifetime, ..after.clone() }
+        }),
+        Outcome::LeftOut(Omission::Offsets) => {
+            let offsets = (0..).take(before.offsets.len()).collect();
+            before.offsets != offsets && after == Some(&Reading { offsets, ..before.clone() })
+        }
+        Outcome::LeftOut(Omission::ConsumerGroup | Omission::Cursor | Omission::LeasedKey)
+        | Outcome::NotApplicable(_)
+        | Outcome::Refused => after.is_none(),
+    }
+}
+
+/// Describes each difference between a column's declarations and what happened.
+fn faults(operation: Operation, evidence: &Evidence) -> Vec<String> {
+    let (mut faults, mut omitted) = (Vec::new(), BTreeMap::new());
+    for data in Data::ALL {
+        let declared = outcome(*data, operation);
+        let (before, after) = (&evidence.before[data], evidence.after.get(data));
+        let error = evidence.errors.get(data);
+        let is_refused = error.is_some_and(|error| error.contains("limit"));
+        let is_reply_right =
+            if declared == Outcome::Refused { is_refused } else { error.is_none() };
+        if !holds(declared, before, after) || !is_reply_right {
+            faults.push(format!(
+                "{data:?} x {operation:?} is not {declared:?}\n  before: {before:?}\n  \
+                 after: {after:?}\n  error: {error:?}"
+            ));
+        }
+        if let Outcome::LeftOut(omission) = declared {
+            *omitted.entry(omission).or_insert(0) += 1;
+        }
+    }
+    let mut reported = evidence.reported.clone();
+    reported.retain(|_, count| *count > 0);
+    if reported != omitted {
+        faults.push(format!("{operation:?} reports {reported:?} instead of {omitted:?}"));
+    }
+    faults
+}
+
+/// Each column has its own clusters and thread, so that a panic in one does not hide the others.
+#[test]
+fn every_operation_treats_every_kind_of_data_as_declared() {
+    let start = |operation: &Operation| {
+        let operation = *operation;
+        let column = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            faults(operation, &runtime.unwrap().block_on(operations::run(operation)))
+        };
+        let thread = std::thread::Builder::new().name(format!("{operation:?}"));
+        (operation, thread.spawn(column).unwrap())
+    };
+    let columns: Vec<_> = Operation::ALL.iter().map(start).collect();
+    let mut faults = Vec::new();
+    for (operation, column) in columns {
+        faults.extend(column.join().unwrap_or_else(|_| vec![format!("{operation:?} panicked")]));
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+fn data_reference_is_current() {
+    zmesh_testkit::generated::assert_current("docs/reference/data.md", &page::render());
+}

@@ -1,0 +1,268 @@
+//! The columns of the matrix: each runs one operation on a cluster that has every kind of data.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use zmesh::dump::{Import, Reader};
+use zmesh::kv::{self, Failure, Limits};
+use zmesh::log::Record;
+use zmesh::mirror::{self, Mirror, State, What};
+use zmesh::replica::{Admin, FEATURE_LEVEL, Options, Replica};
+use zmesh::testing::TestCluster;
+use zmesh::wal;
+use zmesh_testkit::waiting::{DEADLINE, change, status, until};
+
+use super::data::{Reading, TTL, read_all, write_all};
+use super::site::{Clients, Site, zmesh};
+use super::{Data, Omission, Operation};
+
+/// The set of items that exists before the operation.
+const OLD: &str = "old";
+
+/// What was observed of one operation.
+#[derive(Default)]
+pub(super) struct Evidence {
+    pub(super) before: BTreeMap<Data, Reading>,
+    pub(super) after: BTreeMap<Data, Reading>,
+    /// The errors of writes.
+    pub(super) errors: BTreeMap<Data, String>,
+    /// How many items the operation said that it left out.
+    pub(super) reported: BTreeMap<Omission, u64>,
+}
+
+pub(super) async fn run(operation: Operation) -> Evidence {
+    match operation {
+        Operation::Dump => dump(&[&[]]).await,
+        Operation::PrefixDump => {
+            dump(&[&["--prefix", OLD], &["--prefix", "_document"], &["--prefix", "_lock/"]]).await
+        }
+        Operation::Restore => restore(false).await,
+        Operation::Merge => restore(true).await,
+        Operation::Failover => failover().await,
+        Operation::CatchUp => catch_up().await,
+        Operation::Upgrade => upgrade().await,
+        Operation::Recovery => recovery().await,
+        Operation::FullStore => full_store().await,
+    }
+}
+
+impl Evidence {
+    /// Writes every kind of data.
+    async fn begin(site: &mut Site) -> Self {
+        Self { before: write_all(&mut site.clients, OLD).await, ..Self::default() }
+    }
+
+    /// Reads every kind of data back.
+    async fn end(self, clients: &Clients) -> Self {
+        Self { after: read_all(clients, OLD).await, ..self }
+    }
+
+    /// Runs `zmesh dump`, notes what it reports, and returns the path of the file.
+    async fn dump(&mut self, site: &Site, flags: &[&str]) -> String {
+        let file = site.cluster.dir().join(format!("dump{}", flags.concat().replace('/', "")));
+        let file = file.to_str().unwrap();
+        let summary = site.zmesh(&[&["dump", file], flags].concat()).await.unwrap();
+        for (omission, field) in [
+            (Omission::ConsumerGroup, "consumer_groups"),
+            (Omission::Cursor, "cursors"),
+            (Omission::LeasedKey, "leased_keys"),
+            (Omission::Offsets, "renumbered_topics"),
+        ] {
+            let count = summary["omitted"][field].as_u64().unwrap();
+            *self.reported.entry(omission).or_default() += count;
+        }
+        file.to_owned()
+    }
+}
+
+/// Takes a dump with each list of flags, and reads them by importing them with the library.
+async fn dump(dumps: &[&[&str]]) -> Evidence {
+    let (mut source, target) = tokio::join!(Site::start(), Site::start());
+    let mut evidence = Evidence::begin(&mut source).await;
+    source.clients.redis("other", "SADD KEY member").await.unwrap();
+    for flags in dumps {
+        let text = std::fs::read(evidence.dump(&source, flags).await).unwrap();
+        let open = || Reader::new(&text[..]);
+        let counts = open().unwrap().check(&mut |_| {}).unwrap();
+        let mut import = Import::new(target.cluster.client()).merge();
+        import.check(open).await.unwrap();
+        import.run(open().unwrap(), counts, &mut |_, _, _| {}).await.unwrap();
+        let has_other = target.clients.redis("other", "EXISTS KEY").await.unwrap() == ":1";
+        assert_eq!(has_other, flags.is_empty(), "a key outside the prefix");
+    }
+    evidence.end(&target.clients).await
+}
+
+async fn restore(is_merge: bool) -> Evidence {
+    let (mut source, target) = tokio::join!(Site::start(), Site::start());
+    let mut evidence = Evidence::begin(&mut source).await;
+    let file = evidence.dump(&source, &[]).await;
+    if !is_merge {
+        target.zmesh(&["restore", &file]).await.unwrap();
+        return evidence.end(&target.clients).await;
+    }
+    for data in Data::ALL {
+        data.write_rival(&target.clients, OLD).await.unwrap();
+    }
+    let rivals = read_all(&target.clients, OLD).await;
+    let error = target.zmesh(&["restore", &file]).await.unwrap_err();
+    assert!(error.contains("nothing was written"), "{error}");
+    assert_eq!(read_all(&target.clients, OLD).await, rivals);
+    target.zmesh(&["restore", &file, "--merge"]).await.unwrap();
+    evidence.end(&target.clients).await
+}
+
+async fn failover() -> Evidence {
+    let (mut source, target) = tokio::join!(Site::start(), Site::start());
+    let mut evidence = Evidence::begin(&mut source).await;
+    let topics = source.clients.log.topics("", "", 100).await.unwrap();
+    let topics = topics.into_iter().map(|(name, _)| What::Topic(name));
+    let all: Vec<_> = topics.chain([What::Keys(String::new())]).collect();
+    let (node, mut running) = (target.cluster.client(), tokio::task::JoinSet::new());
+    for what in &all {
+        let mirror = Mirror::new(source.cluster.client(), node, what.clone());
+        running.spawn(async move { mirror.run().await });
+    }
+    until("the copies", async || {
+        let exited = running.try_join_next();
+        assert!(exited.is_none(), "a mirror has exited: {exited:?}");
+        let reports = mirror::reports(node).await.unwrap();
+        let current =
+            reports.iter().filter(|it| it.state == State::Following && it.status.lag == 0);
+        (current.count() == all.len()).then_some(())
+    })
+    .await;
+    // The lag does not cover positions, which follow the records.
+    for data in [Data::ConsumerGroup, Data::Cursor] {
+        let copy = async || data.read(&target.clients, OLD).await;
+        let what = format!("the position of the {data:?}");
+        until(&what, async || copy().await.filter(|it| *it == evidence.before[&data])).await;
+    }
+    source.cluster.kill(0);
+    for what in &all {
+        let promotion = mirror::promote(node, what).await.unwrap().unwrap();
+        assert!(promotion.not_copied.is_empty(), "{promotion:?}");
+        *evidence.reported.entry(Omission::Lease).or_default() += promotion.expiring_keys;
+    }
+    let leased = target.clients.kv.get(Data::LeasedKey.name(OLD)).with_attributes().await.unwrap();
+    assert!(leased.and_then(|(_, attributes)| attributes.ttl) <= Some(TTL));
+    evidence.end(&target.clients).await
+}
+
+async fn catch_up() -> Evidence {
+    const ABSENT: usize = 2;
+    let options = Options {
+        snapshot_bytes: 128 << 10,
+        repair_interval: Duration::from_millis(100),
+        ..Options::default()
+    };
+    let wal = wal::Options { segment_bytes: 128 << 10, reserve_bytes: 0, ..Default::default() };
+    let mut site = Site::of(TestCluster::builder(3).memory_disks().options(options).wal(wal)).await;
+    site.clients.kv.require_level().await.unwrap();
+    site.cluster.stop(ABSENT).await;
+    let evidence = Evidence::begin(&mut site).await;
+    truncate_logs(&site, ABSENT).await;
+
+    site.cluster.restart(ABSENT).await.unwrap();
+    site.cluster.wait_healthy(DEADLINE).await.unwrap();
+    let (cluster, id) = (&site.cluster, site.cluster.id(ABSENT));
+    for (service, replica) in cluster.host(ABSENT).replicas() {
+        assert!(status(replica).await.unwrap().snapshots.installed > 0, "{service}");
+        let admin = Admin::new(cluster.client(), service);
+        change("leadership", async || admin.transfer(id, DEADLINE).await.map(drop)).await;
+    }
+    evidence.end(&Clients::of(cluster.node(ABSENT), Some(cluster.host(ABSENT)))).await
+}
+
+/// Writes filler until the first `members` members have all earlier entries only in snapshots.
+async fn truncate_logs(site: &Site, members: usize) {
+    let replicas = (0..members).flat_map(|member| site.cluster.host(member).replicas());
+    let mut goals: Vec<(&Replica, u64)> = Vec::new();
+    site.cluster.wait_healthy(DEADLINE).await.unwrap();
+    for (_, replica) in replicas {
+        goals.push((replica, status(replica).await.unwrap().last_index));
+    }
+    let (topic, filler) = (site.clients.log.topic("filler"), vec![0; 32 << 10]);
+    for (replica, goal) in goals {
+        until("truncation of the log", async || {
+            if status(replica).await?.first_index > goal {
+                return Some(());
+            }
+            site.clients.kv.set("filler", filler.clone()).await.unwrap();
+            let appended = topic.append(Record::new(filler.clone())).await.unwrap();
+            topic.trim(appended.first + 1).await.unwrap();
+            None
+        })
+        .await;
+    }
+}
+
+async fn upgrade() -> Evidence {
+    let mut site = Site::of(TestCluster::builder(3).memory_disks().feature_level(3)).await;
+    wait_for_level(&site.cluster, 3).await;
+    let evidence = Evidence::begin(&mut site).await;
+    site.cluster.upgrade();
+    for member in 0..site.cluster.nodes() {
+        wait_for_level(&site.cluster, 3).await;
+        site.cluster.stop(member).await;
+        site.cluster.restart(member).await.unwrap();
+        site.cluster.wait_healthy(DEADLINE).await.unwrap();
+    }
+    wait_for_level(&site.cluster, FEATURE_LEVEL).await;
+    // A write starts the replicated clock, if nothing else has.
+    site.clients.kv.set("other", "value").ttl(TTL).await.unwrap();
+    evidence.end(&site.clients).await
+}
+
+async fn wait_for_level(cluster: &TestCluster, level: u32) {
+    let replicas = || (0..cluster.nodes()).flat_map(|member| cluster.host(member).replicas());
+    let is_agreed = async || replicas().all(|(_, it)| it.agreed_level() == level).then_some(());
+    until(&format!("feature level {level}"), is_agreed).await;
+}
+
+async fn recovery() -> Evidence {
+    let mut site = Site::of(TestCluster::builder(1)).await;
+    site.clients.kv.require_level().await.unwrap();
+    let evidence = Evidence::begin(&mut site).await;
+    let before = site.cluster.replica(0).cluster();
+    site.cluster.kill(0);
+    let old = site.cluster.data_dir(0).parent().unwrap().to_owned();
+    let new = site.cluster.dir().join("recovered");
+    let [from, to] = [&old, &new].map(|dir| dir.to_str().unwrap());
+    zmesh(&["recover", from, "--to", to, "--force", "--yes"]).await.unwrap();
+    std::fs::remove_dir_all(&old).unwrap();
+    std::fs::rename(new, old).unwrap();
+    site.cluster.restart(0).await.unwrap();
+    site.cluster.wait_healthy(DEADLINE).await.unwrap();
+    assert_ne!(site.cluster.replica(0).cluster(), before);
+    evidence.end(&Clients::of(site.cluster.node(0), Some(site.cluster.host(0)))).await
+}
+
+/// Writes a second set of items to a full store, and compares it with the first.
+async fn full_store() -> Evidence {
+    const NEW: &str = "new";
+    let mut site = Site::start().await;
+    let mut evidence = Evidence::begin(&mut site).await;
+    let kv = site.clients.kv.clone();
+    let bytes_max = kv.state().await.unwrap().bytes + 1_000;
+    kv.limits(Limits { bytes_max, ..Limits::default() }).await.unwrap();
+    for number in 0.. {
+        if let Err(error) = kv.set(format!("{number}"), "").await {
+            assert_eq!(error, kv::Error::Failed(Failure::Quota { bytes_max }));
+            break;
+        }
+    }
+    assert!(kv.usage().await.unwrap().is_full);
+    for data in Data::ALL {
+        let revision = kv.state().await.unwrap().revision;
+        if let Err(error) = data.write(&mut site.clients, NEW).await {
+            assert_eq!(kv.state().await.unwrap().revision, revision, "{data:?} changed the store");
+            evidence.errors.insert(*data, error.to_string());
+        }
+    }
+    assert_eq!(read_all(&site.clients, OLD).await, evidence.before);
+    let drain = "XREADGROUP GROUP g d STREAMS KEY >; XACK KEY g 2-1 3-1";
+    let drained = site.clients.redis(&Data::Stream.name(OLD), drain).await.unwrap();
+    assert!(drained.ends_with("; :2"), "{drained}");
+    Evidence { after: read_all(&site.clients, NEW).await, ..evidence }
+}
