@@ -22,9 +22,11 @@ use crate::replica::Client;
 use crate::replica::session::NUMBER_MAX;
 
 mod check;
+mod documents;
 mod error;
 mod topic;
 
+use documents::Documents;
 pub use error::ImportError;
 use topic::Restored;
 
@@ -183,6 +185,7 @@ impl Import {
     ) -> Result<(), ImportError> {
         let (mut told, total, before) = (0, counts.keys + counts.records, self.written.keys);
         let (mut staged, mut topic) = (None, None::<Restored>);
+        let mut documents = Documents::default();
         while let Some(piece) = pieces.next()? {
             match piece {
                 Piece::Collection { key, shape, expires_at } => {
@@ -205,7 +208,9 @@ impl Import {
                 }
                 Piece::String { key, value, expires_at } => {
                     let expires_at = expires_at.or_else(|| self.expiries.get(&key).copied());
-                    keys.push(string_steps(key, value, expires_at)).await?;
+                    let mut steps = Vec::from_iter(documents.step_with(&key));
+                    steps.extend(string_steps(key, value, expires_at));
+                    keys.push(steps).await?;
                 }
                 Piece::Topic { name, options } => {
                     keys.flush().await?;
