@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -270,6 +271,8 @@ fn dump_is_restored_completely_or_not_at_all() {
     let dump = served.run(&["dump", "all.dump"]);
     let text = "all.dump: 4 keys, 3 records of 1 topics\n";
     assert_eq!((dump.exit, dump.stdout.as_str()), (0, text), "{dump:?}");
+    let mode = served.dir().join("all.dump").metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600, "others can read the dump");
     let text = std::fs::read_to_string(served.dir().join("all.dump")).unwrap();
     assert!(text.starts_with("{\"zmesh\":{\"version\":1,\"cluster\":\"zmesh\","), "{text}");
     assert!(text.contains("{\"key\":{\"key\":\"key-200\",\"value\":\"200\"}}\n"), "{text}");
@@ -350,6 +353,15 @@ fn failed_dump_leaves_no_file() {
     let dump = ["dump", "all.dump", "--connect", &address, "--timeout", "300ms"];
     assert_eq!(run_in(&dir, &dump).exit, 3);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "files were left behind");
+}
+
+/// A longer timeout would not help.
+#[test]
+fn dump_without_a_quorum_says_so() {
+    let served = Served::start(&["--data-dir", "data", "--members", "a,b,c"]);
+    let dump = ["dump", "all.dump", "--connect", "ipc://socket", "--timeout", "2s"];
+    let dump = finish(zmesh(served.dir()).args(dump));
+    assert!(dump.exit == 3 && dump.stderr.contains("more than half of the members"), "{dump:?}");
 }
 
 /// Concurrent writes of a running node would look like corruption.
