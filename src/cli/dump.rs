@@ -13,6 +13,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use zmesh::dump::{Counts, Export, ExportError, Report};
 use zmesh::kv::{self, KeyRange, Kv};
+use zmesh::replica::ClientError;
 use zmesh::{Effect, log};
 
 use super::client::Client;
@@ -100,7 +101,15 @@ fn omitted(report: &Report) -> Option<String> {
 pub(super) async fn require_quorum(client: &Client) -> Result<(), Failure> {
     let timeout = client.time_left().mul_f32(0.8).min(QUORUM_TIMEOUT);
     let state = with_deadline(client, Kv::new(&client.node).with_timeout(timeout).state()).await?;
-    state.map(drop).map_err(|it| Failure::from_code(it.code(), Effect::None, &it).next(QUORUM))
+    let failure = match &state {
+        Ok(_) => return Ok(()),
+        // `Failure` already prints the code in front of the message.
+        Err(kv::Error::Client(ClientError::Refused { code, message })) => {
+            Failure::coded(Exit::of(*code, Effect::None), *code, message)
+        }
+        Err(error) => Failure::from_code(error.code(), Effect::None, error),
+    };
+    Err(failure.next(QUORUM))
 }
 
 async fn dump(
