@@ -156,8 +156,8 @@ pub enum MirrorError {
         /// How the source differs.
         reason: String,
     },
-    /// A member of the target runs an older build that does not support mirrors.
-    #[error("not all members of the target support mirrors yet")]
+    /// A member of the target runs an older build that cannot store what the mirror copies.
+    #[error("a member of the target runs a release that cannot store this mirror: upgrade it")]
     Outdated,
     /// Another process has advanced the same mirror.
     #[error("another process is running the same mirror")]

@@ -7,7 +7,7 @@ use super::store::Store;
 /// How long a pin lasts without renewal, in milliseconds.
 const TTL: u64 = 30 * 60 * 1_000;
 /// The maximum number of pins. Each can grow to the size of the store.
-const PINS_MAX: usize = 4;
+const PINS_MAX: usize = 16;
 
 /// The pins, least recently renewed first.
 #[derive(Clone, Debug, Default)]
