@@ -80,7 +80,7 @@ fn same_seed_sends_the_same_bytes() {
 fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Activity]) {
     let run = |seed, level| {
         let (faults, activities) = (faults.to_vec(), activities.to_vec());
-        let change = |drawn| Scenario { level, faults, activities, timeout: ms(5_000), ..drawn };
+        let change = |drawn| Scenario { level, faults, activities, timeout: ms(2_000), ..drawn };
         World::run(seed, change, Trace::default())
     };
     let found = (0..10).find_map(|seed| Some((seed, run(seed, PORT_CLOCK_LEVEL).err()?)));

@@ -130,7 +130,7 @@ fn plan(rng: &mut fastrand::Rng) -> Plan {
         kinds: Vec::new(),
         older: 0,
         sync: SyncMode::Always,
-        fault_interval_max: ms(rng.u64(300..900)),
+        fault_interval_max: ms(rng.u64(500..1_500)),
         fault_duration: ms(3_000),
         rebuild: None,
         heartbeat: Heartbeat {
