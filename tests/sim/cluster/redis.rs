@@ -75,6 +75,14 @@ fn same_seed_sends_the_same_bytes() {
     }
 }
 
+/// With this seed, a leader resumes with a wrong clock and transfers its leadership. It can propose
+/// no tick meanwhile, and receives a read of a key that is due.
+#[test]
+fn read_during_a_leadership_transfer_sees_no_expired_key() {
+    let faults = vec![Fault::MemberClock, Fault::MemberRestart, Fault::MemberFreeze];
+    World::run(21, |drawn| Scenario { faults, ..drawn }, Trace::default()).unwrap();
+}
+
 /// Asserts that a few seeds reveal `anomaly` in the released behavior, and that the revealing seed
 /// passes at the newest feature level.
 fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Activity]) {

@@ -96,9 +96,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         (self.applied, self.machine.query(query, &self.past()))
     }
 
+    /// Takes the reads that depend on this leader's term. They include those that wait for a tick,
+    /// which the next leader may overwrite.
     pub(super) fn take_unconfirmed_reads(&mut self) -> Vec<Operation<T>> {
         let mut reads: Vec<_> = std::mem::take(&mut self.rounds).into_values().flatten().collect();
         reads.append(&mut self.reads);
+        self.confirmed.retain(|_, waiting| {
+            reads.extend(waiting.extract_if(.., |read| read.has_ticked));
+            !waiting.is_empty()
+        });
         reads
     }
 
@@ -150,27 +156,31 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 self.read_count -= 1;
                 self.answer_query(operation.ticket, response);
             }
-            Err(tick) => {
+            Err(Ok(tick)) => {
                 let read = Operation { has_ticked: true, ..operation };
                 self.confirmed.entry(tick).or_default().push(read);
+            }
+            Err(Err(error)) => {
+                self.read_count -= 1;
+                self.answer(operation.ticket, Err(error));
             }
         }
     }
 
-    /// Runs a linearizable query, or returns the index of a tick that must be applied first.
-    fn evaluate(&mut self, read: &Operation<T>) -> Result<Bytes, u64> {
+    /// Runs a linearizable query, or returns the index of a tick that must be applied first, or
+    /// why that tick cannot be proposed. Without the tick, the read would see an expired key.
+    fn evaluate(&mut self, read: &Operation<T>) -> Result<Bytes, Result<u64, ReplicaError>> {
         if !read.has_ticked {
             let past = self.past();
             let response = self.machine.query(&read.bytes, &past);
             if !past.depends_on_now.get() {
                 return Ok(response);
             }
-            match self.require_tick() {
-                Ok(index) => return Err(index),
+            return match self.require_tick() {
                 // Keys must also expire while the log cannot grow.
-                Err(ReplicaError::NoSpace) => return Ok(response),
-                Err(_) => {}
-            }
+                Err(ReplicaError::NoSpace) => Ok(response),
+                tick => Err(tick),
+            };
         }
         // Only the time in the log is certain to be seen by the next leader.
         Ok(self.machine.query(&read.bytes, &LogReader { now: None, ..self.past() }))
