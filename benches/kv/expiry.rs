@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
-use zmesh::kv::{Kv, Operation};
+use zmesh::kv::{Error, Kv, Operation, Settled};
 use zmesh_node::kv::command::edit::{Expiry, Step};
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
@@ -46,7 +46,7 @@ pub(super) async fn run(scale: Scale) {
 
 /// Writes the keys with an expiry, and returns how long that took.
 async fn fill(kv: &Kv, keys: u64, expiry: Expiry) -> Duration {
-    let (began, mut work) = (Instant::now(), JoinSet::new());
+    let (began, mut work) = (Instant::now(), JoinSet::<Result<Settled, Error>>::new());
     for first in (0..keys / FILL).map(|batch| batch * FILL) {
         let txn = (first..first + FILL).fold(kv.txn(), |txn, number| {
             let key = format!("session:{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15));

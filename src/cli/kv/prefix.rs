@@ -49,7 +49,7 @@ pub(super) async fn clear(
             break settled.revision;
         };
         keys += u64::from(*cleared);
-        first = first.or((*cleared > 0).then_some(settled.revision));
+        first = first.or_else(|| (*cleared > 0).then_some(settled.revision));
         if !has_more {
             break settled.revision;
         }

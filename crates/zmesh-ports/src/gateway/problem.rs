@@ -122,8 +122,16 @@ where
 }
 
 fn status(code: ErrorCode, effect: Effect) -> StatusCode {
+    match (effect, usual_status(code)) {
+        // Clients take a 4xx status to mean that the request had no effect.
+        (Effect::Unknown, status) if status.is_client_error() => StatusCode::BAD_GATEWAY,
+        (Effect::None | Effect::Unknown, status) => status,
+    }
+}
+
+fn usual_status(code: ErrorCode) -> StatusCode {
     use ErrorCode as Code;
-    let status = match code {
+    match code {
         Code::InvalidAddress
         | Code::InvalidEnvelope
         | Code::InvalidPayload
@@ -188,11 +196,6 @@ fn status(code: ErrorCode, effect: Effect) -> StatusCode {
             StatusCode::INSUFFICIENT_STORAGE
         }
         _ => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    match effect {
-        // Clients take a 4xx status to mean that the request had no effect.
-        Effect::Unknown if status.is_client_error() => StatusCode::BAD_GATEWAY,
-        Effect::None | Effect::Unknown => status,
     }
 }
 

@@ -139,7 +139,8 @@ impl<R: BufRead> Reader<R> {
         while self.items.is_empty() {
             let Some(piece) = self.piece()? else { break };
             // The checksum makes it unlikely that two dumps use the same id.
-            let id = *self.rows_id.get_or_insert(mixed(u64::from(self.checksum) << 32 ^ self.line));
+            let seed = u64::from(self.checksum) << 32 ^ self.line;
+            let id = *self.rows_id.get_or_insert_with(|| mixed(seed));
             if !matches!(piece, Piece::Element(_)) {
                 self.rows_id = None;
             }

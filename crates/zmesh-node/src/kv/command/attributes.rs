@@ -96,6 +96,7 @@ impl LogTime {
     }
 }
 
+#[doc(hidden)]
 impl Annotated {
     /// Wraps an encoded query. Keys that expired before the log time `as_of` are absent from a past
     /// revision.

@@ -146,44 +146,23 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    fn answer_read(&mut self, operation: Operation<T>) {
-        let response = match operation.id {
-            Some(id) => Ok(self.machine.inquire(id, self.is_in_flight(id))),
-            None => self.evaluate(&operation),
+    fn answer_read(&mut self, read: Operation<T>) {
+        // After a tick, only the time in the log counts, so the read needs no second one.
+        let past = LogReader { now: self.log_now().filter(|_| !read.has_ticked), ..self.past() };
+        let response = match read.id {
+            Some(id) => self.machine.inquire(id, self.is_in_flight(id)),
+            None => self.machine.query(&read.bytes, &past),
         };
-        match response {
-            Ok(response) => {
-                self.read_count -= 1;
-                self.answer_query(operation.ticket, response);
+        match past.depends_on_now.get().then(|| self.require_tick()) {
+            Some(Ok(tick)) => {
+                let read = Operation { has_ticked: true, ..read };
+                return self.confirmed.entry(tick).or_default().push(read);
             }
-            Err(Ok(tick)) => {
-                let read = Operation { has_ticked: true, ..operation };
-                self.confirmed.entry(tick).or_default().push(read);
-            }
-            Err(Err(error)) => {
-                self.read_count -= 1;
-                self.answer(operation.ticket, Err(error));
-            }
+            // Keys must also expire while the log cannot grow.
+            None | Some(Err(ReplicaError::NoSpace)) => self.answer_query(read.ticket, response),
+            Some(Err(error)) => self.answer(read.ticket, Err(error)),
         }
-    }
-
-    /// Runs a linearizable query, or returns the index of a tick that must be applied first, or
-    /// why that tick cannot be proposed. Without the tick, the read would see an expired key.
-    fn evaluate(&mut self, read: &Operation<T>) -> Result<Bytes, Result<u64, ReplicaError>> {
-        if !read.has_ticked {
-            let past = self.past();
-            let response = self.machine.query(&read.bytes, &past);
-            if !past.depends_on_now.get() {
-                return Ok(response);
-            }
-            return match self.require_tick() {
-                // Keys must also expire while the log cannot grow.
-                Err(ReplicaError::NoSpace) => Ok(response),
-                tick => Err(tick),
-            };
-        }
-        // Only the time in the log is certain to be seen by the next leader.
-        Ok(self.machine.query(&read.bytes, &LogReader { now: None, ..self.past() }))
+        self.read_count -= 1;
     }
 
     /// Polls the blocking queries, if commands were applied since the last poll.

@@ -69,7 +69,9 @@ fn check(text: &[u8]) -> Result<(), InvalidJson> {
             b'{' => objects.push(BTreeSet::new()),
             b'}' => drop(objects.pop()),
             b'"' if rest.trim_ascii_start().starts_with(b":") => {
-                if objects.last_mut().is_some_and(|keys| !keys.insert(unescaped(token))) {
+                let is_known =
+                    objects.last_mut().is_some_and(|keys| !keys.insert(unescaped(token)));
+                if is_known {
                     let key = excerpt(&String::from_utf8_lossy(token));
                     return Err(inexact(&format!("duplicate key {key}"), &text[..at]));
                 }

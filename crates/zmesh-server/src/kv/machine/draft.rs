@@ -20,7 +20,7 @@ use super::mirrors;
 use super::store::{NewValue, Store};
 use super::version::{Version, cost};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX};
-use crate::kv::layout::{ROW_BYTES_MAX, Row};
+use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row};
 
 mod trims;
 
@@ -241,13 +241,12 @@ impl<'a> Draft<'a> {
 
     /// Sets the value and the lease of a row.
     pub(super) fn put_leased(&mut self, row: Bytes, value: Bytes, lease: u64) {
-        let has_prefix = self.has_clock && row.starts_with(RESERVED);
-        let is_too_long = match Row::of(&row) {
-            Row::Header { key } if has_prefix => key.len() > KEY_BYTES_MAX,
-            _ if has_prefix => row.len() > ROW_BYTES_MAX,
-            _ => row.len() > KEY_BYTES_MAX,
+        let (name, bytes_max) = match row.strip_prefix(HEADERS) {
+            Some(key) if self.has_clock => (key, KEY_BYTES_MAX),
+            None if self.has_clock && row.starts_with(RESERVED) => (&row[..], ROW_BYTES_MAX),
+            Some(_) | None => (&row[..], KEY_BYTES_MAX),
         };
-        if row.is_empty() || is_too_long {
+        if row.is_empty() || name.len() > bytes_max {
             self.fail(Limit::KeySize);
         } else if value.len() > VALUE_BYTES_MAX {
             self.fail(Limit::ValueSize);
