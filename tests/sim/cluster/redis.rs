@@ -93,7 +93,6 @@ fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Acti
     };
     let found = (0..10).find_map(|seed| Some((seed, run(seed, PORT_CLOCK_LEVEL).err()?)));
     let (seed, failure) = found.expect("no seed reveals the fault");
-    println!("seed {seed}: {failure}");
     assert!(failure.starts_with(anomaly.description()), "seed {seed}: {failure}");
     run(seed, FEATURE_LEVEL).unwrap();
 }

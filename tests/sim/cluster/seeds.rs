@@ -31,7 +31,7 @@ impl<R: Debug + Send> Simulation<R> {
             while let Some(seed) = next() {
                 match self.attempt(seed) {
                     Ok(report) => {
-                        println!("seed {seed}: {report:?}");
+                        eprintln!("seed {seed}: {report:?}");
                         reports.lock().push(report);
                     }
                     Err(what) => failures.lock().push(what),

@@ -246,7 +246,9 @@ impl<'a> Draft<'a> {
             None if self.has_clock && row.starts_with(RESERVED) => (&row[..], ROW_BYTES_MAX),
             Some(_) | None => (&row[..], KEY_BYTES_MAX),
         };
-        if row.is_empty() || name.len() > bytes_max {
+        // Feature level 3 accepted a collection without a name. An existing one stays writable.
+        let is_unnamed = name.is_empty() && self.store.get(&row).is_none();
+        if is_unnamed || name.len() > bytes_max {
             self.fail(Limit::KeySize);
         } else if value.len() > VALUE_BYTES_MAX {
             self.fail(Limit::ValueSize);

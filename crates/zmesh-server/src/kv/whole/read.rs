@@ -277,8 +277,9 @@ impl Keys {
             let (string, header) =
                 (take(string, &mut self.strings), take(header, &mut self.headers));
             // The header of a staged collection has a reserved name.
-            if !name.is_empty()
-                && matches!(Row::of(&name), Row::String { .. })
+            if name.is_empty() {
+                tracing::warn!("the Redis key with the empty name is not copied: RENAME it first");
+            } else if matches!(Row::of(&name), Row::String { .. })
                 && let Some(key) =
                     (KeyRows { string, header }).into_key(name, self.strings.view.time)
             {

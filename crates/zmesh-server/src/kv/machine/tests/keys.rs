@@ -48,6 +48,15 @@ fn name_has_one_type() {
     assert_eq!(Vec::from_iter(history.events.into_iter().map(|it| value(it.entry))), values);
 }
 
+/// No native reader, dump or mirror could name it.
+#[test]
+fn collection_needs_a_name() {
+    let mut world = Timed::new();
+    let mut batch = world.batch("hset k f v");
+    batch.commands[0][1].clear();
+    assert!(world.outcome(&batch).replies[0].starts_with(b"-ERR a key has 1 to"));
+}
+
 /// Feature level 3 let a native write leave a string beneath a collection.
 #[test]
 fn string_beneath_a_collection_does_not_come_back() {
