@@ -150,7 +150,8 @@ pub(super) fn summarize(counts: &Counts) -> String {
 /// Whether any node in the mesh runs the log.
 pub(super) async fn has_log(client: &Client) -> bool {
     client.settle().await;
-    client.node.peers().iter().any(|peer| peer.labels.contains_key(log::GROUPS_LABEL))
+    let has_groups = |groups: &String| groups != "0";
+    client.node.peers().iter().any(|it| it.labels.get(log::GROUPS_LABEL).is_some_and(has_groups))
 }
 
 /// Runs `work` until it completes, the command times out, or a signal interrupts it.

@@ -141,7 +141,7 @@ pub use sessions::Sessions;
 pub use setup::Setup;
 #[cfg(feature = "replica")]
 pub use shared::{Leadership, Progress};
-pub use stamp::{CLOCK_SKEW_MAX, Stamp};
+pub use stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
 #[cfg(feature = "replica")]
 pub use status::{
     Acknowledging, Hashes, InSync, Repair, Scrub, Snapshots, Status, Transfer, Waiting,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::applied_log::AppliedLog;
-use super::stamp::Stamp;
+use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
 use crate::member::{LEVEL_MAX, LEVEL_MIN};
 
@@ -79,10 +79,10 @@ pub trait Machine {
         Vec::new()
     }
 
-    /// The log time of the last applied [`Stamp`], or 0 before the first. `None` if the state
-    /// machine does not use the replicated clock.
+    /// The replicated clock as of the last applied [`Stamp`], or `None` if the state machine does
+    /// not use it.
     #[doc(hidden)]
-    fn log_time(&self) -> Option<u64> {
+    fn log_time(&self) -> Option<Logged> {
         None
     }
 

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use super::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
-use super::stamp::{self, Stamp};
+use super::stamp::{self, Logged, Stamp};
 use crate::replica::submission::CommandId;
 
 mod names;
@@ -402,7 +402,7 @@ impl<M: Machine> Machine for Sessions<M> {
         self.inner.alarms().into_iter().map(wrap_timer).chain(own).collect()
     }
 
-    fn log_time(&self) -> Option<u64> {
+    fn log_time(&self) -> Option<Logged> {
         self.inner.log_time()
     }
 

@@ -39,6 +39,16 @@ pub struct Stamp {
     pub step: Option<u64>,
 }
 
+/// The clock of a state machine: the result of the stamps that it has applied.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Logged {
+    /// The latest time, or 0 before the first stamp.
+    pub time: u64,
+    /// How far that time was ahead of the wall clocks.
+    pub ahead: u64,
+}
+
 impl Stamp {
     /// Attaches the stamp to a submission.
     pub fn attach(self, submission: &[u8]) -> Bytes {

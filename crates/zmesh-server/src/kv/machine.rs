@@ -20,7 +20,7 @@ use super::command::{
     Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response,
 };
 use super::layout::{Row, header_row};
-use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Machine, Stamp};
+use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
 
 mod capacity;
 mod draft;
@@ -77,6 +77,8 @@ pub struct KvMachine {
     revision_offset: RevisionOffset,
     pins: Pins,
     gauge: Gauge,
+    /// Whether the stamp of the entry that is being applied has started the clock.
+    is_first_stamp: bool,
 }
 
 /// The offset `by` that is added to a log index to get a revision, and the log index `from` at
@@ -434,8 +436,8 @@ impl Machine for KvMachine {
         self.leases.alarms()
     }
 
-    fn log_time(&self) -> Option<u64> {
-        Some(self.time.now)
+    fn log_time(&self) -> Option<Logged> {
+        Some(Logged { time: self.time.now, ahead: self.time.ahead })
     }
 
     fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {

@@ -51,7 +51,7 @@ pub enum Step {
         expiry: Expiry,
     },
     /// Adds elements to a collection that no reader sees yet. The client picks a random `id`. The
-    /// collection is discarded an hour after its last `Stage`.
+    /// collection is discarded 5 minutes after its last `Stage`.
     Stage {
         id: u64,
         is_first: bool,

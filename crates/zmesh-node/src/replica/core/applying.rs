@@ -31,6 +31,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.has_more = true;
             return false;
         }
+        let awaited_clock = self.awaits_clock();
         while self.may_apply() {
             let Some((_, entries)) = self.to_apply.pop_front() else { break };
             for (position, entry) in entries.iter().enumerate() {
@@ -45,6 +46,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             }
             self.consensus.applied(self.applied);
         }
+        // Commands that waited for the start of log time are proposed in the next turn.
+        self.has_more |= awaited_clock && !self.awaits_clock();
         self.drain();
         self.follow_up();
         true

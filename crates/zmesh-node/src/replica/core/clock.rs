@@ -4,8 +4,8 @@
 //! median as the cluster's time. A minority of wrong clocks therefore changes nothing, even if the
 //! leader's is among them.
 //!
-//! A leader starts log time at the cluster's time, or at the last stamp in the log if that is later.
-//! From there it runs on the monotonic clock, so the difference between two of its stamps is a
+//! A leader starts log time at the cluster's time. If the clocks were set back behind the log, it
+//! keeps log time as far ahead of them as it was. From there it runs on the monotonic clock, so the difference between two of its stamps is a
 //! measured duration. It steps forward only when a majority of the wall clocks has.
 //!
 //! Pure: both clocks are passed in. Invariant: within a term, log time never decreases.
@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::replica::stamp::{CLOCK_SKEW_MAX, Stamp};
+use crate::replica::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
 use crate::time::Time;
 
 /// Differences up to this many milliseconds come from rounding.
@@ -82,7 +82,7 @@ impl Clock {
     }
 
     /// Estimates the cluster's time from the clocks of `voters`, which may include `me`.
-    pub(super) fn estimate(&mut self, now: Time, me: u64, voters: &[u64], log_time: u64) {
+    pub(super) fn estimate(&mut self, now: Time, me: u64, voters: &[u64], logged: Logged) {
         self.peers.retain(|peer, _| voters.contains(peer));
         let offset = |voter: &u64| if *voter == me { self.own } else { self.offset_of(*voter) };
         let mut offsets: Vec<i64> = voters.iter().filter_map(offset).collect();
@@ -98,22 +98,25 @@ impl Clock {
         }
         let since = *self.undecided_since.get_or_insert(now);
         if offsets.len() == voters.len() || now - since >= DISAGREEMENT_WAIT {
-            // A late expiry is safer than an early one, but a clock behind the log is wrong.
-            let least = signed(log_time) - monotonic(now);
-            let offset = offsets.iter().copied().find(|it| *it >= least).unwrap_or(median);
+            // The clock nearest to the last stamp moves time least. If that is the wrong one, it is
+            // behind, and a late expiry is safer than an early one.
+            let last = signed(logged.time) - signed(logged.ahead) - monotonic(now);
+            let offset =
+                offsets.iter().copied().min_by_key(|it| it.abs_diff(last)).unwrap_or(median);
             self.estimate = Some(Estimate { offset, is_agreed: false });
         }
     }
 
-    /// Starts or corrects log time, on a leader. `log_time` is the last applied stamp.
-    pub(super) fn lead(&mut self, now: Time, log_time: u64) {
+    /// Starts or corrects log time, on a leader.
+    pub(super) fn lead(&mut self, now: Time, logged: Logged) {
         let Some(cluster) = self.estimate else { return };
-        let least = signed(log_time) - monotonic(now);
+        let least = signed(logged.time) - monotonic(now);
         let offset = match self.running {
             Some(it) if cluster.is_agreed && cluster.offset - it.offset > STEP_MIN => {
                 cluster.offset
             }
             Some(it) => it.offset,
+            None if cluster.offset < least => cluster.offset + signed(logged.ahead),
             None => cluster.offset,
         }
         .max(least);

@@ -75,14 +75,17 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.stamping.clock.now(now).filter(|_| self.has_clock())
     }
 
-    /// Whether commands and reads must wait until enough voters have reported their clocks.
+    /// Whether commands and reads must wait until enough voters have reported their clocks, and the
+    /// stamps of earlier terms are applied.
     pub(super) fn awaits_clock(&self) -> bool {
-        self.is_leader() && self.has_clock() && self.stamping.clock.is_agreed().is_none()
+        let is_current = self.applied_term == self.consensus.term();
+        let is_known = is_current && self.stamping.clock.is_agreed().is_some();
+        !is_known && self.is_leader() && self.has_clock()
     }
 
     /// The stamp for the next proposal.
     pub(super) fn stamp(&mut self) -> Option<Stamp> {
-        if !self.is_leader() || !self.has_clock() {
+        if !self.is_leader() || !self.has_clock() || self.awaits_clock() {
             return None;
         }
         self.stamping.clock.lead(self.now, self.machine.log_time()?);
@@ -180,7 +183,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let (me, voters) = (self.raft_id(), self.voters());
         let (now, log_time) = (self.now.max(self.stamping.read_at), self.machine.log_time());
         let Stamping { clock, warning, .. } = &mut self.stamping;
-        clock.estimate(now, me, &voters, log_time.unwrap_or(0));
+        clock.estimate(now, me, &voters, log_time.unwrap_or_default());
         let found = match clock.is_agreed() {
             Some(false) => Some("clock skew: no majority of the voters' clocks agree"),
             _ if clock.is_outvoted(None) => Some("clock skew: this clock differs from the others"),

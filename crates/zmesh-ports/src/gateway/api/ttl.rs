@@ -37,10 +37,9 @@ pub(super) async fn one(
 async fn describe(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, Problem> {
     let preconditions = Preconditions::of(request, kv.client().cluster())?;
     let (found, attributes) = kv.get(key.clone()).with_attributes().await?.ok_or_else(not_found)?;
-    let response = match preconditions.is_unmodified(found.revision)? {
-        true => response::empty(StatusCode::NOT_MODIFIED),
-        false => response::json(StatusCode::OK, &with_attributes(&found, &attributes, true)),
-    };
+    // The TTL changes without the revision, so the response is never "not modified".
+    preconditions.is_unmodified(found.revision)?;
+    let response = response::json(StatusCode::OK, &with_attributes(&found, &attributes, true));
     Ok(tagged(response, &kv, found.revision))
 }
 

@@ -1,6 +1,6 @@
 //! What a full store still accepts, and what it evicts.
 //!
-//! Ordinary writes stop at the limit. Beyond it lies a reserve in three tiers, so that no kind of
+//! Ordinary writes stop at the limit. Beyond it lies a reserve in tiers, so that no kind of
 //! write can use up the share of a more important one. A write that does not grow the store always
 //! fits.
 //!
@@ -10,22 +10,26 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::draft::Access;
 use super::keyspace::Keyspace;
 use super::store::Store;
-use super::version::cost;
 use crate::kv::command::{Limits, RESERVED};
 use crate::kv::layout::header_row;
 
 /// The maximum number of keys that are considered for eviction on behalf of one write.
 const CANDIDATES_MAX: usize = 65_536;
+/// The number of rows that a write reclaims before it checks whether that was enough.
+const RECLAIMED_ROWS: usize = 64;
 
 /// How much of the reserve a write may use, in quarters.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Priority {
     #[default]
     Ordinary = 0,
-    /// Small keys that end by themselves: leased keys and Redis locks. Also new expiry times.
-    Transient = 2,
+    /// Redis locks, and new expiry times.
+    Transient = 1,
+    /// Small keys with a lease, and the checkpoints of mirrors.
+    Leased = 2,
     /// The bookkeeping of consumers that drain a queue.
     Consumer = 3,
     Lock = 4,
@@ -78,7 +82,8 @@ pub(super) fn reserve(limits: Limits) -> u64 {
 }
 
 impl Keyspace<'_> {
-    /// Whether the changes since `mark` fit, after evicting keys if the policy allows that.
+    /// Whether the changes since `mark` fit, after reclaiming garbage, and evicting keys if the
+    /// policy allows that.
     pub(super) fn make_fit(&mut self, mark: usize, priority: Priority) -> bool {
         if self.draft.fits_easily() {
             return true;
@@ -87,8 +92,26 @@ impl Keyspace<'_> {
         let (own, total) = (self.draft.growth_since(mark), self.draft.growth());
         let over = i128::from(bytes) + total - i128::from(limits.bytes_max);
         let needed = own.min(total).min(over);
-        let freed = if needed > 0 { self.evict(needed) } else { 0 };
+        let mut freed = self.reclaim_bytes(needed);
+        if freed < needed {
+            freed += self.evict(needed - freed);
+        }
         freed >= needed || over - freed <= i128::from(reserve(limits) / 4 * priority as u64)
+    }
+
+    /// Reclaims garbage ahead of the ticks, until it adds up to `needed` bytes. Returns its size.
+    fn reclaim_bytes(&mut self, needed: i128) -> i128 {
+        let access = std::mem::replace(&mut self.draft.access, Access::Upkeep);
+        let mut freed = 0;
+        while freed < needed {
+            let mark = self.draft.mark();
+            if !self.reclaim(RECLAIMED_ROWS) {
+                break;
+            }
+            freed -= self.draft.growth_since(mark);
+        }
+        self.draft.access = access;
+        freed
     }
 
     /// Deletes the least recently written keys that have an expiry, until they add up to `needed`
@@ -107,9 +130,9 @@ impl Keyspace<'_> {
             let Some(object) = self.stored_header(&key) else { continue };
             let mark = self.draft.mark();
             self.discard(&object);
-            // The elements of a large collection are freed by the next ticks.
-            let least = i128::from(cost(0, 0)) * object.length as i128;
-            freed += least.max(-self.draft.growth_since(mark));
+            freed -= self.draft.growth_since(mark);
+            // The elements of a large collection have become garbage.
+            freed += self.reclaim_bytes(needed - freed);
             self.draft.note_evicted(candidate.clone());
             if freed >= needed {
                 break;

@@ -1,7 +1,7 @@
 //! Pages of changes. Both the size of each response and the work to produce it are bounded.
 //!
-//! The history holds changes of rows, and positions count those. A reader of logical keys gets at
-//! most one event for each key and revision.
+//! The history holds changes of rows, and positions count those. A reader of logical keys gets one
+//! event for each key and revision, or two if a write has found the key expired and created it again.
 //!
 //! Pure.
 
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::super::command::{
-    Entry, Event, EventQuery, Events, Failure, KeyRange, PAGE_BYTES_MAX, Position,
+    Event, EventQuery, Events, Failure, KeyRange, PAGE_BYTES_MAX, Position,
 };
 use super::history;
 use super::pages::{ENTRY_BYTES, limits};
@@ -55,18 +55,19 @@ impl Store {
                 Lens::Rows | Lens::RowsOfKeys => row_change(event),
             };
             let Some((key, now, before)) = change else { continue };
-            let event =
-                to_event(event.revision(), (key, now, before.filter(|_| query.wants_previous)));
-            let size = |entry: &Option<Entry>| {
-                entry.as_ref().map_or(0, |entry| entry.value.len() + entry.key.len() + ENTRY_BYTES)
-            };
-            bytes += event.key.len() + size(&event.entry) + size(&event.previous);
+            let is_recreated =
+                lens == Lens::Keys && event.now.version == 1 && event.replaced().is_some();
+            let mut before = before.filter(|_| query.wants_previous);
+            let expiry =
+                is_recreated.then(|| to_event(event.revision(), (key, None, before.take())));
+            let event = to_event(event.revision(), (key, now, before));
+            bytes += size(&event) + expiry.as_ref().map_or(0, size);
             if !found.events.is_empty() && bytes > bytes_max {
                 stopped = start + number;
                 break;
             }
-            found.events.push(event);
-            if found.events.len() == limit {
+            found.events.extend(expiry.into_iter().chain([event]));
+            if found.events.len() >= limit {
                 stopped = start + number + 1;
                 break;
             }
@@ -224,6 +225,12 @@ fn row_change(event: &history::Event) -> Option<Change<'_>> {
     let now = Some(&event.now).filter(|now| !now.is_clear()).map(Found::plain);
     let before = event.replaced().map(Found::plain);
     (now.is_some() || before.is_some()).then_some((event.key(), now, before))
+}
+
+/// About the size of an event in a response.
+fn size(event: &Event) -> usize {
+    let entries = [&event.entry, &event.previous].into_iter().flatten();
+    event.key.len() + entries.map(|it| it.value.len() + it.key.len() + ENTRY_BYTES).sum::<usize>()
 }
 
 fn to_event(revision: u64, (key, now, before): Change<'_>) -> Event {

@@ -185,6 +185,14 @@ impl<'a> Keyspace<'a> {
         rows.into_iter().filter(|row| self.draft.remove(row.clone())).count()
     }
 
+    /// Deletes up to `max` rows of garbage, or twice that of a sorted set. Returns false if there is
+    /// none. The expiry index of feature level 3 is garbage too.
+    pub(super) fn reclaim(&mut self, max: usize) -> bool {
+        self.draft.reclaim_trim(max)
+            || self.reclaim_collection(max)
+            || self.remove_all(EXPIRIES.into(), max) > 0
+    }
+
     /// Deletes up to `max` elements of a deleted collection. Returns false if there is none.
     pub(super) fn reclaim_collection(&mut self, max: usize) -> bool {
         let Some(row) = self.first_rows(&KeyRange::prefix(GARBAGE), 1).pop() else { return false };

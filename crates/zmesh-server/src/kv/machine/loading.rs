@@ -14,7 +14,7 @@ use crate::kv::command::{KeyRange, RESERVED};
 use crate::kv::layout::{Header, element_row};
 
 /// How long a staged collection outlives its last change, in milliseconds.
-const STAGED_TTL: u64 = 60 * 60 * 1_000;
+const STAGED_TTL: u64 = 5 * 60 * 1_000;
 
 impl Keyspace<'_> {
     pub(super) fn stage(&mut self, id: u64, is_first: bool, elements: &[(Bytes, Bytes)]) -> bool {

@@ -28,7 +28,7 @@ const RESULT_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
 /// A counter is a decimal number; the longest has a sign and 19 digits.
 const COUNTER_BYTES_MAX: usize = 20;
 /// The largest value with which a leased key or a mirror's checkpoint may use the reserve.
-const TRANSIENT_BYTES_MAX: usize = 4_096;
+const LEASED_BYTES_MAX: usize = 4_096;
 /// The latest expiry. Redis replies hold it in a signed number.
 const EXPIRY_MAX: u64 = 1 << 62;
 
@@ -283,8 +283,8 @@ fn priority(step: &Step) -> Priority {
     match step {
         Step::Operation(Operation::Set { key, value, lease, .. }) => match is_note(key) {
             false if is_of_system(key) => Priority::Lock,
-            is_note if (is_note || lease.is_some()) && value.len() <= TRANSIENT_BYTES_MAX => {
-                Priority::Transient
+            is_note if (is_note || lease.is_some()) && value.len() <= LEASED_BYTES_MAX => {
+                Priority::Leased
             }
             _ => Priority::Ordinary,
         },

@@ -12,15 +12,21 @@ use super::draft::Access;
 use super::leases::Timing;
 use super::moment::Moment;
 use super::timers::Timer;
-use crate::kv::layout::EXPIRIES;
+use super::view::Found;
+use crate::kv::command::{KEY_BYTES_MAX, KeyRange};
+use crate::kv::layout::HEADERS;
 use crate::replica::{Effects, Stamp};
 
 /// The number of rows after which a tick ends. A lease is always ended whole.
 const TICK_ROWS: usize = 256;
 
+/// The prefix of the strings that the upgrade to feature level 4 renames.
+const SHADOWED: &[u8] = b"_shadowed/";
+
 impl KvMachine {
     pub(super) fn advance_clock(&mut self, stamp: Stamp, effects: &mut Effects) {
-        let is_step = stamp.step.is_some() || self.time.now == 0;
+        self.is_first_stamp = !self.has_clock();
+        let is_step = stamp.step.is_some() || self.is_first_stamp;
         self.time.now = self.time.now.max(stamp.time);
         self.pins.expire(self.time.now);
         if is_step {
@@ -34,6 +40,9 @@ impl KvMachine {
     }
 
     pub(super) fn run_timers(&mut self, revision: u64, effects: &mut Effects) {
+        if self.is_first_stamp {
+            return self.separate_shadowed(revision);
+        }
         let due = self.index.timers.due(self.time.now).take(TICK_ROWS);
         let (mut leased, mut expired) = (Vec::new(), Vec::new());
         for timer in Vec::from_iter(due.map(|(_, timer)| timer.clone())) {
@@ -61,21 +70,42 @@ impl KvMachine {
             }
             keys.header(key);
         }
-        while has_garbage && keys.draft.mark() < TICK_ROWS {
-            let max = (TICK_ROWS - keys.draft.mark()).max(TICK_ROWS / 2);
-            // The expiry index of feature level 3 is garbage too.
-            let has_more = keys.draft.reclaim_trim(max)
-                || keys.reclaim_collection(max)
-                || keys.remove_all(EXPIRIES.into(), max) > 0;
-            if !has_more {
-                break;
-            }
-        }
+        while has_garbage
+            && keys.draft.mark() < TICK_ROWS
+            && keys.reclaim((TICK_ROWS - keys.draft.mark()).max(TICK_ROWS / 2))
+        {}
         let drafted = keys.draft.finish();
         self.commit_draft(revision, drafted);
     }
 
     pub(super) fn next_work(&self, after: u64) -> Option<u64> {
-        if after == 0 && self.index.garbage > 0 { Some(1) } else { self.index.timers.next(after) }
+        let needs_first_tick = !self.has_clock() && self.index.headers > 0;
+        match after == 0 && (self.index.garbage > 0 || needs_first_tick) {
+            true => Some(1),
+            false => self.index.timers.next(after),
+        }
+    }
+
+    /// Feature level 3 let a name have both a string and a collection. The collection keeps the
+    /// name, and the string moves under [`SHADOWED`].
+    fn separate_shadowed(&mut self, revision: u64) {
+        let moment = Moment::new(self.time, None);
+        let mut keys = self.keyspace(&moment, Access::Upkeep);
+        for collection in self.store.range(&KeyRange::prefix(HEADERS)).filter_map(Found::collection)
+        {
+            let Some(string) = self.store.get(collection.key) else { continue };
+            let name = [SHADOWED, collection.key].concat();
+            let name = Bytes::copy_from_slice(&name[..name.len().min(KEY_BYTES_MAX)]);
+            let (key, to) = (collection.key.escape_ascii(), name.escape_ascii());
+            if keys.find(&name).is_some() {
+                tracing::warn!(%key, %to, "a collection hides a string, whose new name is in use");
+                continue;
+            }
+            tracing::warn!(%key, %to, "a string had the name of a collection, and was renamed");
+            keys.set_leased(&name, Bytes::copy_from_slice(string.value()), string.lease);
+            keys.draft.remove(Bytes::copy_from_slice(collection.key));
+        }
+        let drafted = keys.draft.finish();
+        self.commit_draft(revision, drafted);
     }
 }

@@ -11,7 +11,11 @@ fn at(millis: u64) -> Time {
 }
 
 /// Passes the wall clocks of members 1 to 3 at monotonic time `now` to member 1, which leads.
-fn observe(clock: &mut Clock, now: u64, walls: &[u64], log_time: u64) -> Option<Stamp> {
+fn observe(clock: &mut Clock, now: u64, walls: &[u64], time: u64) -> Option<Stamp> {
+    observe_log(clock, now, walls, Logged { time, ahead: 0 })
+}
+
+fn observe_log(clock: &mut Clock, now: u64, walls: &[u64], log_time: Logged) -> Option<Stamp> {
     clock.set_wall(at(now), walls[0]);
     for (peer, wall) in (2..).zip(&walls[1..]) {
         clock.measure(peer, (at(now), at(now)), *wall);
@@ -66,7 +70,7 @@ fn new_leader_continues_from_the_log() {
 
 /// With one member down, two clocks cannot outvote each other.
 #[test]
-fn disagreement_picks_the_earliest_clock_that_is_not_behind_the_log() {
+fn disagreement_picks_the_clock_nearest_to_the_log() {
     for other in [NOON - HOUR, NOON + HOUR] {
         let mut clock = Clock::default();
         assert_eq!(observe(&mut clock, 0, &[NOON, other], NOON - 9), None, "the third may answer");
@@ -76,6 +80,23 @@ fn disagreement_picks_the_earliest_clock_that_is_not_behind_the_log() {
     }
 }
 
+#[test]
+fn slightly_slow_clock_is_preferred_to_one_that_is_far_ahead() {
+    let (mut clock, walls) = (Clock::default(), [NOON, NOON + HOUR]);
+    observe(&mut clock, 0, &walls, NOON + 2_300);
+    let stamp = observe(&mut clock, 2_000, &walls.map(|wall| wall + 2_000), NOON + 2_300);
+    assert_eq!(stamp.unwrap().time, NOON + 2_300);
+}
+
+#[test]
+fn idle_time_counts_after_the_clocks_were_set_back() {
+    let logged = Logged { time: NOON + HOUR, ahead: HOUR };
+    let start = |wall| observe_log(&mut Clock::default(), 0, &[wall; 3], logged);
+    assert_eq!(start(NOON + 9_000), Some(Stamp { time: NOON + HOUR + 9_000, step: Some(HOUR) }));
+    let corrected = NOON + HOUR + 5;
+    assert_eq!(start(corrected), Some(Stamp { time: corrected, step: Some(0) }));
+}
+
 /// A leader that was stalled reads old responses, which must not look like skew.
 #[test]
 fn slow_responses_show_no_skew() {
@@ -83,6 +104,6 @@ fn slow_responses_show_no_skew() {
     clock.set_wall(at(0), NOON);
     clock.measure(2, (at(0), at(1_900)), NOON + 1);
     clock.measure(3, (at(0), at(1_900)), NOON + 1_899);
-    clock.estimate(at(1_900), 1, &VOTERS, 0);
+    clock.estimate(at(1_900), 1, &VOTERS, Logged::default());
     assert_eq!(clock.skew(), Some(0));
 }

@@ -160,7 +160,7 @@ proptest! {
         prop_assert!(restored == world.machine);
         world.run("flushall; _sweep");
         if has_clock {
-            world.tick();
+            (0..3).for_each(|_| world.tick());
         }
         prop_assert!(is_damaged || world.machine.is_empty(), "keys remain after the flush");
     }

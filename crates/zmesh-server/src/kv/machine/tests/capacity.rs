@@ -49,6 +49,17 @@ fn large_collection_can_be_deleted_from_a_store_beyond_its_limit() {
 }
 
 #[test]
+fn space_of_a_deleted_collection_is_usable_immediately() {
+    let mut world = Timed::new();
+    world.redis(&format!("set cached v ex 9; rpush l {}", numbers(0..5_000)));
+    let bytes_max = world.usage().state.bytes;
+    world.command(&Command::Limits(Limits { bytes_max, ..Limits::default() }));
+    world.apply(&NewCommand::Eviction(Eviction::Expiring).encode().unwrap());
+    let commands = format!("del l; set new {}; exists cached", "v".repeat(90_000));
+    assert_eq!(world.redis(&commands), ":1 +OK :1");
+}
+
+#[test]
 fn eviction_takes_the_oldest_keys_that_have_an_expiry() {
     let mut world = full();
     let oldest = world

@@ -103,12 +103,14 @@ fn write_to_an_expired_key_starts_a_new_one() {
     let results = settled(world.command(&add)).unwrap().results;
     let StepResult::Got(Some(entry)) = &results[1] else { panic!("{results:?}") };
     assert_eq!((&entry.value[..], entry.created, entry.version), (&b"1"[..], world.index, 1));
+    let exists = Vec::from_iter(world.events(0).iter().map(|event| event.entry.is_some()));
+    assert_eq!(exists, [true, false, true], "watchers see the expiry");
     assert_eq!(world.redis("ttl n"), ":-1");
     world.restore();
 }
 
 #[test]
-fn counter_keeps_its_expiry_and_its_lease() {
+fn changed_or_renamed_key_keeps_its_expiry_and_its_lease() {
     let mut world = Timed::new();
     world.command(&Command::Grant { ttl: Duration::from_secs(1) });
     let (key, value, lease) = ("leased".into(), "1".into(), Some(world.index));
@@ -118,7 +120,7 @@ fn counter_keeps_its_expiry_and_its_lease() {
         lease,
         wants_previous: false,
     })]);
-    assert_eq!(world.redis("incr leased; set timed 1 px 900"), ":2 +OK");
+    assert_eq!(world.redis("incr leased; rename leased moved; set timed 1 px 900"), ":2 +OK +OK");
     world.edit([edit::Step::Operation(Operation::add("timed", 1))]);
     world.pass(1_001);
     world.settle();

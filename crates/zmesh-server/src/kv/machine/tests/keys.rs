@@ -59,12 +59,15 @@ fn collection_needs_a_name() {
 
 /// Feature level 3 let a native write leave a string beneath a collection.
 #[test]
-fn string_beneath_a_collection_does_not_come_back() {
+fn upgrade_renames_a_string_beneath_a_collection() {
     let mut world = Timed::without_clock();
     world.redis("hset k f 1");
     world.command(&Command::Set { key: "k".into(), value: "v".into() });
+    assert_eq!(world.machine.next_timer(0), Some(1), "the first stamp must be a tick");
     world.stamp(1, Some(0));
-    assert_eq!(world.list_at(0), "k=(hash of length 1)");
+    world.machine.tick(world.index + 1, &mut Effects::default());
+    world.index += 1;
+    assert_eq!(world.list_at(0), "_shadowed/k=v, k=(hash of length 1)");
     assert_eq!(world.redis("hdel k f; get k"), ":1 $-1");
 }
 
@@ -175,7 +178,7 @@ fn staged_collection_replaces_a_key_in_one_change() {
 fn abandoned_staging_is_reclaimed() {
     let mut world = Timed::new();
     world.edit([stage(7, true, "a")]);
-    world.pass(3_600_001);
+    world.pass(300_001);
     world.settle();
     assert!(world.machine.is_empty() && world.edit([stage(7, false, "b")]).accepted().is_err());
 }

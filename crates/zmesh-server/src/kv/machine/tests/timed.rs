@@ -45,6 +45,7 @@ impl Timed {
         let is_due = self.machine.next_timer(0).is_some_and(|due| due <= self.machine.time.now);
         if is_due {
             self.index += 1;
+            self.pass(0);
             self.machine.tick(self.index, &mut Effects::at_level(LEVEL));
         }
         is_due

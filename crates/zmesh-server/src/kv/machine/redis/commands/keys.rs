@@ -54,6 +54,11 @@ fn rename(db: &mut Db<'_>, args: &mut Args<'_>, replaces: bool) -> Answer {
     }
     if object.kind == Kind::String {
         duplicate(db, &object, to);
+        let lease = db.draft.lease(from);
+        if lease != 0 && db.draft.has_clock {
+            let value = db.copy(db.draft.get(to).unwrap_or_default());
+            db.draft.put_leased(to.clone(), value, lease);
+        }
         db.delete(from);
     } else {
         db.delete(to);

@@ -183,7 +183,8 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (must_exist, id, fields) =
         (must_exist | args.flag("NOMKSTREAM"), args.word()?, args.pairs()?);
     let (mut stream, mut value) = (Stream::open(db, key)?, BytesMut::new());
-    (stream.last, stream.added) = (stream.next_id(id, db.now)?, stream.added.saturating_add(1));
+    (stream.last, stream.added) =
+        (stream.next_id(id, db.moment.time.to_wall(db.now))?, stream.added.saturating_add(1));
     if must_exist && db.find(key).is_none() {
         return Ok(Reply::Null);
     }
