@@ -99,14 +99,16 @@ impl Keyspace<'_> {
         freed >= needed || over - freed <= i128::from(reserve(limits) / 4 * priority as u64)
     }
 
-    /// Reclaims garbage ahead of the ticks, until it adds up to `needed` bytes. Returns its size.
+    /// Reclaims garbage and expired keys ahead of the ticks, until they add up to `needed` bytes.
+    /// Returns their size.
     fn reclaim_bytes(&mut self, needed: i128) -> i128 {
         let access = std::mem::replace(&mut self.draft.access, Access::Upkeep);
-        let mut freed = 0;
+        let (mut expired, mut freed) = (self.draft.index.expired(self.moment), 0);
         while freed < needed {
             let mark = self.draft.mark();
             if !self.reclaim(RECLAIMED_ROWS) {
-                break;
+                let Some(key) = expired.next() else { break };
+                self.header(&Bytes::copy_from_slice(key));
             }
             freed -= self.draft.growth_since(mark);
         }

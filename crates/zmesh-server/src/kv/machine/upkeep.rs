@@ -14,11 +14,19 @@ use super::moment::Moment;
 use super::timers::Timer;
 use super::view::Found;
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange};
-use crate::kv::layout::HEADERS;
+use crate::kv::layout::{HEADERS, header_row};
 use crate::replica::{Effects, Stamp};
 
-/// The number of rows after which a tick ends. A lease is always ended whole.
-const TICK_ROWS: usize = 256;
+/// The number of timers that a tick runs. Their keys are scattered, so each costs many cache misses.
+const TICK_TIMERS: usize = 16;
+/// A tick runs one more timer for each of these milliseconds that it is late, up to the maximum. So
+/// expiry keeps up with any rate of writes.
+const LATENESS_STEP: u64 = 4_000;
+const TICK_TIMERS_MAX: usize = 256;
+/// The number of rows of garbage that a tick reclaims. They are consecutive, and so cheap.
+const TICK_GARBAGE: usize = 128;
+/// The number of rows after which a tick starts on no further timer. A lease is always ended whole.
+const TICK_ROWS: usize = 512;
 
 /// The prefix of the strings that the upgrade to feature level 4 renames.
 const SHADOWED: &[u8] = b"_shadowed/";
@@ -43,7 +51,10 @@ impl KvMachine {
         if self.is_first_stamp {
             return self.separate_shadowed(revision);
         }
-        let due = self.index.timers.due(self.time.now).take(TICK_ROWS);
+        let late = self.index.timers.next(0).map_or(0, |due| self.time.now.saturating_sub(due));
+        let more = usize::try_from(late / LATENESS_STEP).unwrap_or(TICK_TIMERS_MAX);
+        let due =
+            self.index.timers.due(self.time.now).take((TICK_TIMERS + more).min(TICK_TIMERS_MAX));
         let (mut leased, mut expired) = (Vec::new(), Vec::new());
         for timer in Vec::from_iter(due.map(|(_, timer)| timer.clone())) {
             match timer {
@@ -61,19 +72,14 @@ impl KvMachine {
         for key in &leased {
             keys.delete(key);
         }
-        // Garbage gets its share, so that it is reclaimed even while keys keep expiring.
-        let has_garbage = self.index.garbage > 0;
-        let rows = if has_garbage { TICK_ROWS / 2 } else { TICK_ROWS };
+        self.store.prefetch(expired.iter().flat_map(|key| [key.clone(), header_row(key)]));
         for key in &expired {
-            if keys.draft.mark() >= rows {
-                break;
+            if keys.draft.mark() < TICK_ROWS {
+                keys.header(key);
             }
-            keys.header(key);
         }
-        while has_garbage
-            && keys.draft.mark() < TICK_ROWS
-            && keys.reclaim((TICK_ROWS - keys.draft.mark()).max(TICK_ROWS / 2))
-        {}
+        let end = keys.draft.mark() + TICK_GARBAGE;
+        while self.index.garbage > 0 && keys.draft.mark() < end && keys.reclaim(TICK_GARBAGE) {}
         let drafted = keys.draft.finish();
         self.commit_draft(revision, drafted);
     }

@@ -60,6 +60,13 @@ fn space_of_a_deleted_collection_is_usable_immediately() {
 }
 
 #[test]
+fn space_of_expired_keys_is_usable_before_their_ticks() {
+    let mut world = full();
+    world.pass(3_600_001);
+    assert_eq!(world.redis(&format!("set new {}", "v".repeat(90_000))), "+OK");
+}
+
+#[test]
 fn eviction_takes_the_oldest_keys_that_have_an_expiry() {
     let mut world = full();
     let oldest = world
