@@ -58,7 +58,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     client.close().await;
     let report = dumped?;
     target.persist()?;
-    let Report { counts, cursors, consumer_groups, renumbered_topics, .. } = report;
+    let Report { counts, cursors, consumer_groups, renumbered_topics, removed_records, .. } =
+        report;
     match (file, context.out.is_json()) {
         // Standard output carries the dump itself.
         (None, _) => {
@@ -75,6 +76,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 "cursors": cursors,
                 "consumer_groups": consumer_groups,
                 "renumbered_topics": renumbered_topics,
+                "removed_records": removed_records,
             },
         })),
         (Some(file), false) => {
@@ -88,6 +90,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 fn omitted(report: &Report) -> Option<String> {
     let all = [
         (report.counts.leased, "leased keys or locks"),
+        (report.removed_records, "records that were removed before the dump had read them"),
         (report.cursors, "cursors"),
         (report.consumer_groups, "consumer groups"),
         (report.renumbered_topics, "topics' offsets, which a restore renumbers from 0"),

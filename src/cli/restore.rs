@@ -23,6 +23,12 @@ use super::{Connect, Context};
 const AGAIN: &str = "run the command again with --merge to resume";
 /// The suggested next step when there is no space for the spool file.
 const NO_SPACE: &str = "use a directory with more free space: TMPDIR=DIR zmesh restore ...";
+/// The suggested next step when the store is full.
+const STORE_FULL: &str = "raise the limit with `zmesh kv limits`; if a restore was killed, first wait \
+                          5 minutes, after which the store drops its unfinished collection";
+/// The suggested next step when the cluster is below feature level 4.
+const OUTDATED: &str = "upgrade every member to feature level 4; a dump from before an upgrade can \
+                        also be restored with the zmesh of the members' release";
 /// Size of the read buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -48,20 +54,29 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let restored = restore(&client, args, &source, counts, context).await;
     client.close().await;
-    restored?;
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "restored": counts })),
-        false => context.out.text(&format!("restored {}", summarize(&counts))),
+    let removed = restored?;
+    if context.out.is_json() {
+        let omitted = json!({ "removed_records": removed });
+        return context.out.json(&json!({ "restored": counts, "omitted": omitted }));
     }
+    let summary = summarize(&Counts { records: counts.records.saturating_sub(removed), ..counts });
+    context.out.text(&match removed {
+        0 => format!("restored {summary}"),
+        _ => format!(
+            "restored {summary}\nnot restored: {removed} records that their topics no longer have; \
+             to get them back, restore into an empty cluster"
+        ),
+    })
 }
 
+/// Restores the dump, and returns how many of its records their topics no longer have.
 async fn restore(
     client: &Client,
     args: &Args,
     source: &Source,
     counts: Counts,
     context: &Context,
-) -> Result<(), Failure> {
+) -> Result<u64, Failure> {
     if counts.topics > 0 && !has_log(client).await {
         let message =
             "the dump has topics, but no node in this mesh runs the log; nothing was written";
@@ -81,9 +96,12 @@ async fn restore(
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let restored = with_deadline(client, import.run(reader, counts, &mut on_progress)).await;
     let (failure, effect) = match restored {
-        Ok(Ok(())) => return Ok(()),
+        Ok(Ok(())) => return Ok(import.removed_records()),
         Ok(Err(error)) => (failed(&error), error.effect()),
-        Err(failure) => (failure.next(AGAIN), Effect::Unknown),
+        Err(failure) => {
+            import.abandon().await;
+            (failure.next(AGAIN), Effect::Unknown)
+        }
     };
     let written = import.written();
     Err(match (written == Counts::default(), effect) {
@@ -104,11 +122,10 @@ fn failed(error: &ImportError) -> Failure {
     if let ImportError::Kv(error) = error {
         let failure = Failure::from_code(error.code(), error.effect(), error);
         if error.code() == ErrorCode::Outdated {
-            return failure.next("upgrade every member: this dump needs feature level 4");
+            return failure.next(OUTDATED);
         }
         return match error.code() == ErrorCode::QuotaExceeded {
-            true => failure
-                .next("raise the limit with `zmesh kv limits`, and run the command with --merge"),
+            true => failure.next(format!("{STORE_FULL}; then run the command with --merge")),
             false => failure.next(AGAIN),
         };
     }
@@ -117,7 +134,7 @@ fn failed(error: &ImportError) -> Failure {
     }
     if let ImportError::NoSpace { .. } = error {
         let failure = Failure::from_code(ErrorCode::QuotaExceeded, Effect::None, error);
-        return failure.next("raise the limit with `zmesh kv limits`");
+        return failure.next(STORE_FULL);
     }
     let failure = Failure::from_error(Exit::Refused, error);
     if let ImportError::Mirrored { .. } = error {

@@ -8,9 +8,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use zmesh::dump::Export;
 use zmesh::kv::{KeyRange, Kv};
+use zmesh::replica::FEATURE_LEVEL;
 use zmesh::tcp::Server;
 use zmesh::testing::TestCluster;
-use zmesh_testkit::waiting::DEADLINE;
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// Creates a key of every type under `app:`.
 const EVERY_TYPE: &str = "SET app:plain v; SET app:token t EX 1000; HSET app:user name ann age 7; \
@@ -33,11 +34,19 @@ struct Store {
 
 impl Store {
     async fn start() -> Self {
-        let cluster = TestCluster::builder(1).memory_disks().log_groups(1).start().await.unwrap();
+        let store = Self::at_level(FEATURE_LEVEL).await;
+        store.kv.require_level().await.unwrap();
+        store
+    }
+
+    async fn at_level(level: u32) -> Self {
+        let builder = TestCluster::builder(1).memory_disks().log_groups(1);
+        let cluster = builder.feature_level(level).start().await.unwrap();
         let address = "tcp://127.0.0.1:0".parse().unwrap();
         let port = Server::redis(cluster.node(0), Some(cluster.host(0)), &address, None).unwrap();
         let kv = cluster.kv().with_timeout(DEADLINE);
-        kv.require_level().await.unwrap();
+        until("the level", async || (cluster.replica(0).agreed_level() == level).then_some(()))
+            .await;
         Self { cluster, port, kv }
     }
 

@@ -20,6 +20,7 @@ use crate::log::{self, RECORD_BYTES_MAX, TopicOptions};
 mod elements;
 mod export;
 mod import;
+mod leased;
 mod line;
 mod piece;
 mod reader;
@@ -34,7 +35,7 @@ pub use writer::Writer;
 /// The format version of a dump that consists of [`Item`]s. Every release reads it.
 pub const VERSION: u32 = 1;
 /// The newest format version that can be read. It adds lines for collections and expiry times, and
-/// [`Export`] writes it only if it needs them.
+/// [`Export`] writes it only if it needs them and the cluster has feature level 4.
 pub const VERSION_MAX: u32 = 2;
 
 /// The first line of a dump.

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use zmesh::dump::{Counts, Header, Import, ImportError, Item, Reader, VERSION, Writer};
+use zmesh::dump::{Counts, Header, Import, ImportError, Item, Reader, Report, VERSION, Writer};
 use zmesh::kv::{KEY_BYTES_MAX, KeyRange, Limits};
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Record, Start};
+use zmesh::mirror::{self, Mirror, What};
+use zmesh_testkit::waiting::until;
 
 use super::{EVERY_TYPE, READ_EVERY_TYPE, Store, dumped};
 
@@ -140,4 +142,91 @@ async fn dump_reports_what_it_omits() {
         [report.counts.leased, report.cursors, report.consumer_groups, report.renumbered_topics];
     assert_eq!(omitted, [1; 4]);
     assert!(dump.starts_with(br#"{"zmesh":{"version":1,"#), "every release reads plain keys");
+}
+
+/// Dumps a topic of 5 records, and runs `change` before the first of them is read.
+async fn dump_during(store: &Store, change: impl Future<Output = ()> + Send) -> (Report, String) {
+    let topic = store.cluster.log().topic("orders");
+    topic.append_batch(vec![Record::new("old"); 5]).await.unwrap();
+    let (runtime, mut change) = (tokio::runtime::Handle::current(), Some(change));
+    let mut interfere = |step: &str, _, _| {
+        if let Some(change) = change.take_if(|_| step.starts_with("records")) {
+            tokio::task::block_in_place(|| runtime.block_on(change));
+        }
+    };
+    let mut dump = Vec::new();
+    let report = store.export().write_with_report(&mut dump, &mut interfere).await.unwrap();
+    (report, String::from_utf8(dump).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dump_counts_records_removed_meanwhile_and_continues_to_the_new_end() {
+    let store = Store::start().await;
+    let topic = store.cluster.log().topic("orders");
+    let overtake = async {
+        topic.append_batch(vec![Record::new("new"); 7]).await.unwrap();
+        topic.trim(7).await.unwrap();
+    };
+    let (report, dump) = dump_during(&store, overtake).await;
+    assert_eq!((report.removed_records, report.renumbered_topics), (7, 1));
+    assert_eq!((report.counts.records, dump.matches(r#""new""#).count()), (5, 5));
+
+    let delete = async {
+        topic.delete().await.unwrap();
+    };
+    let (report, _) = dump_during(&store, delete).await;
+    assert_eq!((report.removed_records, report.counts.records), (10, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dump_of_a_mirror_omits_the_keys_that_are_leased_in_its_source() {
+    let (source, target) = (Store::start().await, Store::start().await);
+    let lease = source.kv.grant(Duration::from_secs(600)).await.unwrap().id;
+    for key in ["app:leased".to_owned(), format!("app:{}", "k".repeat(KEY_BYTES_MAX - 4))] {
+        source.kv.set(key, "v").lease(lease).await.unwrap();
+    }
+    source.kv.set("app:plain", "v").await.unwrap();
+    let what = What::Keys("app:".to_owned());
+    let copier = Mirror::new(source.cluster.client(), target.cluster.client(), what);
+    let running = tokio::spawn(async move { copier.run().await });
+    until("the copy", async || mirror::get(&target.kv, "app:plain").await.unwrap()).await;
+    for export in [target.export(), target.export().range(KeyRange::prefix("app:"))] {
+        let counts = export.write(std::io::sink(), &mut |_, _, _| {}).await.unwrap();
+        assert_eq!((counts.keys, counts.leased), (1, 2));
+    }
+    running.abort();
+}
+
+#[tokio::test]
+async fn dump_below_level_4_has_version_1_and_every_key() {
+    let (from, to) = (Store::at_level(3).await, Store::start().await);
+    from.redis(EVERY_TYPE).await;
+    let dump = dumped(from.export()).await;
+    assert!(dump.starts_with(br#"{"zmesh":{"version":1,"#));
+    assert_eq!(merge(&to, &dump).await.unwrap().keys, 7);
+    assert_eq!(to.redis(READ_EVERY_TYPE).await, from.redis(READ_EVERY_TYPE).await);
+
+    from.kv.set("app:jobs", "shadowed").await.unwrap();
+    let dump = String::from_utf8(dumped(from.export()).await).unwrap();
+    assert!(dump.contains(r#"{"key":"app:jobs","value":"shadowed"}"#), "{dump}");
+    assert_eq!(Reader::new(dump.as_bytes()).unwrap().check(&mut |_| {}).unwrap().keys, 8);
+}
+
+#[tokio::test]
+async fn abandoned_restore_frees_its_unfinished_collection() {
+    let (from, to) = (Store::start().await, Store::start().await);
+    from.fill("RPUSH app:long", 20_000, |number| number.to_string()).await;
+    let dump = dumped(from.export()).await;
+    let open = || Reader::new(&dump[..]).unwrap();
+    let counts = open().check(&mut |_| {}).unwrap();
+    let bytes = async || to.kv.state().await.unwrap().bytes;
+    let (mut import, mut progress) =
+        (Import::new(to.cluster.client()), |_: &str, _: u64, _: u64| {});
+    tokio::select! {
+        biased;
+        () = async { while bytes().await == 0 {} } => {}
+        done = import.run(open(), counts, &mut progress) => panic!("not interrupted: {done:?}"),
+    }
+    import.abandon().await;
+    until("an empty store", async || (bytes().await == 0).then_some(())).await;
 }

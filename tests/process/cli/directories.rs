@@ -344,6 +344,31 @@ fn dump_and_restore_work_with_pipes() {
     assert_eq!(other.run(&["log", "read", "orders"]).stdout, "tea\n");
 }
 
+#[test]
+fn dump_and_restore_work_without_a_log() {
+    let [from, to] = [(); 2].map(|()| Served::start(&["--data-dir", "data", "--log-groups", "0"]));
+    assert_eq!(from.run(&["kv", "set", "colour", "green"]).exit, 0);
+    let file = from.dir().join("all.dump").display().to_string();
+    assert_eq!(from.json(&["dump", &file])["counts"]["keys"], 1);
+    assert_eq!(to.json(&["restore", &file])["restored"]["keys"], 1);
+    assert_eq!(to.run(&["kv", "get", "colour"]).stdout, "green");
+}
+
+#[test]
+fn merge_reports_the_records_of_the_dump_that_a_topic_no_longer_has() {
+    let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
+    assert_eq!(served.run(&["log", "append", "orders", "a", "b", "c"]).exit, 0);
+    assert_eq!(served.run(&["dump", "all.dump"]).exit, 0);
+    assert_eq!(served.run(&["log", "trim", "orders", "--before", "2"]).exit, 0);
+    let merge = ["restore", "all.dump", "--merge"];
+    let text = served.run(&merge).stdout;
+    let start = "restored 0 keys, 1 records of 1 topics\nnot restored: 2 records ";
+    assert!(text.starts_with(start), "{text}");
+    let json = served.json(&merge);
+    assert_eq!(json["restored"]["records"], 3);
+    assert_eq!(json["omitted"]["removed_records"], 2);
+}
+
 /// A job that fails every night would otherwise fill the disk with partial files.
 #[test]
 fn failed_dump_leaves_no_file() {

@@ -1,13 +1,18 @@
 //! Shell: Exports everything that a cluster stores to a dump.
 //!
 //! All keys are read from a snapshot, however long the export takes. Each topic is written from its
-//! oldest record to the end offset that it has when its export starts.
+//! oldest record to the end offset that it has when its export starts. If retention removes records
+//! before they are read, they are counted, and the export continues once to the topic's new end.
 
 use std::io::{self, Write};
+use std::ops::Range;
 use std::time::Duration;
 
-use super::elements::line_of;
+use super::elements::{Builder, line_of};
+use super::leased::Leased;
+use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
+use crate::kv::command::extension::LEVEL;
 use crate::kv::mirror::is_note;
 use crate::kv::whole::{Key, Value, View};
 use crate::kv::{self, KeyRange, Kind, Kv};
@@ -61,6 +66,9 @@ pub struct Report {
     /// The topics whose records get other offsets when they are restored, because retention or
     /// compaction has removed some.
     pub renumbered_topics: u64,
+    /// The records that retention, a trim or the deletion of their topic removed during the export,
+    /// before it had read them. In a compacted topic, this is an upper bound.
+    pub removed_records: u64,
 }
 
 /// An error exporting a dump. The partial output is not a valid dump.
@@ -107,8 +115,8 @@ impl Export {
         Self { revision, ..self.keys_only() }
     }
 
-    /// Writes the dump and returns its counts. Logs a warning if it omits cursors or consumer groups,
-    /// or does not preserve offsets.
+    /// Writes the dump and returns its counts. Logs a warning if it omits records, cursors or
+    /// consumer groups, or does not preserve offsets.
     ///
     /// # Errors
     ///
@@ -122,8 +130,11 @@ impl Export {
         out: W,
         progress: Progress<'_>,
     ) -> Result<Counts, ExportError> {
-        let Report { counts, cursors, consumer_groups, renumbered_topics } =
+        let Report { counts, cursors, consumer_groups, renumbered_topics, removed_records } =
             self.write_with_report(out, progress).await?;
+        if removed_records > 0 {
+            tracing::warn!(removed_records, "records were removed before the dump had read them");
+        }
         if cursors + consumer_groups + renumbered_topics > 0 {
             tracing::warn!(
                 cursors,
@@ -178,18 +189,29 @@ impl Export {
         if self.revision > 0 {
             view.revision.number = self.revision;
         }
-        // Restored data is not a mirror, so the mirror metadata is omitted.
-        let has_attributes = view.has_attributes(&self.range, |key| !is_note(key)).await?;
-        let version = if has_attributes { VERSION_MAX } else { VERSION };
-        let (cluster, revision) = (self.cluster.clone(), view.revision.number);
         let total = self.kv.state().await?.keys;
+        // The members' own release must be able to restore the dump, and it knows only rows.
+        let as_rows = self.kv.client().agreed_level() < LEVEL;
+        let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
+        let version = if is_typed { VERSION_MAX } else { VERSION };
+        let (cluster, revision) = (self.cluster.clone(), view.revision.number);
+        let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
         let mut keys = view.keys(&self.range);
+        if as_rows {
+            keys = keys.with_shadowed();
+        }
         while let Some(key) = keys.next().await? {
-            if key.lease.is_some() {
+            if is_note(&key.name) {
+                // Restored data is not a mirror.
+                continue;
+            }
+            if leased.has(&key) {
                 // Leases are not restored, so the key would never expire.
                 writer.leave_out();
-            } else if !is_note(&key.name) {
+            } else if as_rows {
+                write_rows(&view, &key, &mut writer).await?;
+            } else {
                 write_key(&view, &key, &mut writer).await?;
             }
             let done = writer.counts().keys;
@@ -229,6 +251,30 @@ async fn write_key<W: Write>(
     Ok(())
 }
 
+/// Writes a key as the rows that store it, which is the form of version 1.
+async fn write_rows<W: Write>(
+    view: &View,
+    key: &Key,
+    writer: &mut Writer<W>,
+) -> Result<(), ExportError> {
+    let (name, expires_at, id) = (key.name.clone(), key.expires_at, writer.rows_id());
+    let header = match &key.value {
+        Value::String(value) => {
+            let string = Piece::String { key: name, value: value.clone(), expires_at };
+            return Ok(writer.write_rows([string], id)?);
+        }
+        Value::Collection { header, .. } => header,
+    };
+    let mut builder = Builder::new(name, header.kind, expires_at);
+    let mut elements = view.elements(key);
+    while let Some(element) = elements.next().await? {
+        let Some(line) = line_of(header, &element) else { continue };
+        // Only a row that no Redis command has written is refused.
+        writer.write_rows(builder.add(line).unwrap_or_default(), id)?;
+    }
+    Ok(writer.write_rows(builder.finish(), id)?)
+}
+
 async fn topics<W: Write>(
     log: &Log,
     writer: &mut Writer<W>,
@@ -243,8 +289,10 @@ async fn topics<W: Write>(
         for (name, view) in topics {
             writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
             let (topic, before) = (log.topic(name), writer.counts().records);
-            records(&topic, &view, writer, progress).await?;
-            report.renumbered_topics += u64::from(writer.counts().records - before != view.next);
+            let removed = records(&topic, &view, writer, progress).await?;
+            let is_whole = removed == 0 && writer.counts().records - before == view.next;
+            report.removed_records += removed;
+            report.renumbered_topics += u64::from(!is_whole);
             match count_positions(&topic, &view, report).await {
                 Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
                 Err(error) => return Err(error.into()),
@@ -272,42 +320,65 @@ async fn count_positions(
     Ok(())
 }
 
-/// Writes the records that the topic had when the view `seen` was taken.
+/// Writes the records that the topic had when the view `seen` was taken. Returns how many were
+/// removed before they could be read.
 async fn records<W: Write>(
     topic: &Topic,
     seen: &TopicView,
     writer: &mut Writer<W>,
     progress: Progress<'_>,
-) -> Result<(), ExportError> {
+) -> Result<u64, ExportError> {
+    let mut removed = records_in(topic, seen.first..seen.next, writer, progress).await?;
+    // Retention makes room for newer records, so those are now the content of the topic. One more
+    // pass ends however fast producers append.
+    if let Some(end) = current_end(topic, seen).await?
+        && removed > 0
+    {
+        removed += records_in(topic, seen.next..end, writer, progress).await?;
+        current_end(topic, seen).await?;
+    }
+    Ok(removed)
+}
+
+/// Returns the topic's end offset, or `None` if it was deleted. Fails if it was recreated, because
+/// the dump may then contain records of both incarnations.
+async fn current_end(topic: &Topic, seen: &TopicView) -> Result<Option<u64>, ExportError> {
+    match topic.view().await {
+        Ok(view) if view.id == seen.id => Ok(Some(view.next)),
+        Ok(_) => Err(ExportError::TopicRemade { topic: topic.name().to_owned() }),
+        Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Writes the records in a range of offsets, and returns how many the topic no longer has.
+async fn records_in<W: Write>(
+    topic: &Topic,
+    Range { start, end }: Range<u64>,
+    writer: &mut Writer<W>,
+    progress: Progress<'_>,
+) -> Result<u64, ExportError> {
     let what = format!("records of {}", topic.name());
-    let mut offset = seen.first;
-    while offset < seen.next {
-        progress(&what, offset - seen.first, seen.next - seen.first);
+    let (mut offset, mut removed) = (start, 0);
+    while offset < end {
+        progress(&what, offset - start, end - start);
         let (read, headers) = match topic.read_with_headers(offset, ReadLimits::default()).await {
-            // Skip records that retention has removed in the meantime.
             Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
+                removed += first.min(end).saturating_sub(offset);
                 offset = first;
                 continue;
             }
-            Err(log::Error::Refused(Refusal::TopicUnknown)) => return Ok(()),
+            Err(log::Error::Refused(Refusal::TopicUnknown)) => return Ok(removed + end - offset),
             read => read?,
         };
         let read = read.records;
         let Some(last) = read.last() else { break };
         offset = last.offset + 1;
-        let read = read.into_iter().take_while(|it| it.offset < seen.next);
+        let read = read.into_iter().take_while(|it| it.offset < end);
         for (Stored { record, .. }, headers) in read.zip(&headers) {
             let Record { key, value } = record;
             writer.write_with(&Item::Record { key, value }, headers)?;
         }
     }
-    match topic.view().await {
-        // The topic was recreated, so the dump may contain records of both incarnations.
-        Ok(view) if view.id != seen.id => {
-            Err(ExportError::TopicRemade { topic: topic.name().to_owned() })
-        }
-        // If the topic was deleted, the dump keeps the records read until then.
-        Ok(_) | Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+    Ok(removed)
 }

@@ -62,7 +62,9 @@ pub struct Import {
     kv: Kv,
     log: Log,
     is_merge: bool,
+    keys: Writer,
     written: Counts,
+    removed_records: u64,
     /// The expiry times that follow their strings in the dump, if it was checked.
     expiries: BTreeMap<Bytes, u64>,
 }
@@ -71,13 +73,15 @@ impl Import {
     /// Creates an import into the cluster reached through `node`. The cluster must be empty unless
     /// [`merge`](Self::merge) is called.
     pub fn new(node: &Node) -> Self {
-        let (kv, log) = (Kv::new(node), Log::new(node));
+        let (kv, log) = (Kv::new(node).with_timeout(OPERATION_MAX), Log::new(node));
         Self {
             node: node.clone(),
-            kv: kv.with_timeout(OPERATION_MAX),
+            keys: Writer::new(&kv, None),
+            kv,
             log: log.with_timeout(OPERATION_MAX),
             is_merge: false,
             written: Counts::default(),
+            removed_records: 0,
             expiries: BTreeMap::new(),
         }
     }
@@ -88,9 +92,26 @@ impl Import {
         Self { is_merge: true, ..self }
     }
 
-    /// Returns how much of the dump is known to be in the cluster.
+    /// Returns how much of the dump is known to be in the cluster. That includes the
+    /// [removed records](Self::removed_records).
     pub fn written(&self) -> Counts {
-        self.written
+        Counts { keys: self.keys.written(), ..self.written }
+    }
+
+    /// Returns how many records of the dump a merge did not restore, because their topics had
+    /// already passed their offsets and no longer have them.
+    pub fn removed_records(&self) -> u64 {
+        self.removed_records
+    }
+
+    /// Frees the part of a collection that a cancelled [`run`](Self::run) has written. This is best
+    /// effort, because the store drops that part after 5 minutes anyway.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the rest to the store.
+    pub async fn abandon(&mut self) {
+        self.keys.abandon().await;
     }
 
     /// Checks, without writing anything, that the cluster can accept a dump: that it is empty unless
@@ -121,13 +142,14 @@ impl Import {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves the same state as an error.
+    /// Dropping the future and calling [`abandon`](Self::abandon) leaves the same state as an error.
     pub async fn run<R: BufRead>(
         &mut self,
         reader: Reader<R>,
         counts: Counts,
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
+        self.abandon().await;
         let keys = self.kv.state().await?.keys;
         if keys > 0 && counts.keys > 0 && !self.is_merge {
             return Err(ImportError::StoreInUse { keys });
@@ -136,11 +158,9 @@ impl Import {
             self.kv.require_level().await?;
         }
         self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
-        let (mut keys, before) = (Writer::new(&self.kv, None), self.written.keys);
-        let written = self.write(WholeKeys::new(reader), &mut keys, counts, progress).await;
-        self.written.keys = before + keys.written();
+        let written = self.write(WholeKeys::new(reader), counts, progress).await;
         self.expiries.clear();
-        keys.abandon().await;
+        self.abandon().await;
         // Ending the session is best effort, because it would expire anyway.
         drop(self.kv.client().end().await);
         written
@@ -151,7 +171,8 @@ impl Import {
     async fn number_above(&self, number: u64) -> Result<(), ImportError> {
         let mut clients = vec![self.kv.client().clone()];
         let peers = self.node.peers();
-        if peers.iter().any(|peer| peer.labels.contains_key(log::GROUPS_LABEL)) {
+        let has_groups = |groups: &String| groups != "0";
+        if peers.iter().any(|peer| peer.labels.get(log::GROUPS_LABEL).is_some_and(has_groups)) {
             let of_group =
                 |group| Client::new(&self.node, log::service(group)).with_timeout(OPERATION_MAX);
             clients.extend((0..self.log.group_count().await?).map(of_group));
@@ -179,11 +200,10 @@ impl Import {
     async fn write<R: BufRead>(
         &mut self,
         mut pieces: WholeKeys<R>,
-        keys: &mut Writer,
         counts: Counts,
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
-        let (mut told, total, before) = (0, counts.keys + counts.records, self.written.keys);
+        let (mut told, total) = (0, counts.keys + counts.records);
         let (mut staged, mut topic) = (None, None::<Restored>);
         let mut documents = Documents::default();
         while let Some(piece) = pieces.next()? {
@@ -192,14 +212,14 @@ impl Import {
                     // Only a stream exists without elements.
                     let staged: Option<Staged> = staged.take();
                     let steps = staged.map(|staged| staged.publish(key, shape, expires_at));
-                    keys.push(steps.unwrap_or_default()).await?;
+                    self.keys.push(steps.unwrap_or_default()).await?;
                 }
                 Piece::Element(element) => {
-                    keys.stage(staged.get_or_insert_with(Staged::new), element).await?;
+                    self.keys.stage(staged.get_or_insert_with(Staged::new), element).await?;
                 }
                 Piece::Expiry { key, .. } if self.expiries.contains_key(&key) => {}
                 Piece::Expiry { key, expires_at } => {
-                    keys.amend(vec![expire_step(key, Some(expires_at))]).await?;
+                    self.keys.amend(vec![expire_step(key, Some(expires_at))]).await?;
                 }
                 Piece::Record(record) => {
                     let topic = topic.as_mut().expect("the reader rejects records before a topic");
@@ -210,27 +230,27 @@ impl Import {
                     let expires_at = expires_at.or_else(|| self.expiries.get(&key).copied());
                     let mut steps = Vec::from_iter(documents.step_with(&key));
                     steps.extend(string_steps(key, value, expires_at));
-                    keys.push(steps).await?;
+                    self.keys.push(steps).await?;
                 }
                 Piece::Topic { name, options } => {
-                    keys.flush().await?;
+                    self.keys.flush().await?;
                     self.end(topic.take()).await?;
                     topic = Some(Restored::begin(&self.log, name, options, self.is_merge).await?);
                 }
             }
-            self.written.keys = before + keys.written();
-            let done = self.written.keys + self.written.records;
+            let done = self.keys.written() + self.written.records;
             if done > told {
                 progress("keys and records written", done, total);
                 told = done;
             }
         }
-        keys.flush().await?;
+        self.keys.flush().await?;
         self.end(topic).await
     }
 
     async fn end(&mut self, topic: Option<Restored>) -> Result<(), ImportError> {
         if let Some(topic) = topic {
+            self.removed_records += topic.removed;
             self.written.records += topic.finish().await?;
             self.written.topics += 1;
         }

@@ -1,8 +1,8 @@
 //! Assembles whole keys from a dump that has the rows in which they were stored, as version 1 does.
 //!
-//! Those rows are sorted by name, so all elements precede all headers, and must be held in memory
-//! until the keys end. Each collection is then rebuilt from its elements. That drops garbage, and
-//! repairs the lengths and score indexes that merges by earlier releases corrupted.
+//! Those rows may be sorted by name, so that all elements precede all headers. They are held in
+//! memory until the keys end. Each collection is then rebuilt from its elements. That drops garbage,
+//! and repairs the lengths and score indexes that merges by earlier releases corrupted.
 //!
 //! Pure.
 

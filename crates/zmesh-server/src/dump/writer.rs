@@ -7,8 +7,10 @@ use std::io::{self, Write};
 use super::line::{
     Blob, CollectionLine, CompactionLine, End, Line, Pair, RecordLine, Tally, TopicLine, checksum,
 };
+use super::piece::Piece;
 use super::{Counts, Header, Item};
 use crate::kv::Kind;
+use crate::kv::layout::mixed;
 use crate::protocol::headers::Headers;
 
 /// Writes a dump.
@@ -116,6 +118,21 @@ impl<W: Write> Writer<W> {
         self.tally.counts.keys += 1;
         let (key, r#type) = (Blob::of(key), kind.name().to_owned());
         self.line(&Line::Collection(CollectionLine { key, r#type, expires_at }))
+    }
+
+    /// An id for the rows of the next collection. The checksum makes it unlikely that a store or
+    /// another dump uses it.
+    pub(super) fn rows_id(&self) -> u64 {
+        mixed(u64::from(self.checksum) << 32 ^ (self.tally.of_lines().keys + 1))
+    }
+
+    /// Writes parts of a key as the rows of version 1.
+    pub(super) fn write_rows(
+        &mut self,
+        pieces: impl IntoIterator<Item = Piece>,
+        id: u64,
+    ) -> io::Result<()> {
+        pieces.into_iter().flat_map(|piece| piece.into_items(id)).try_for_each(|it| self.write(&it))
     }
 
     pub(super) fn line(&mut self, line: &Line) -> io::Result<()> {

@@ -66,6 +66,8 @@ pub(super) struct Restored {
     found_to: u64,
     /// The records waiting to be appended.
     batch: Batch,
+    /// The records of the dump, so far, that the topic no longer has.
+    pub(super) removed: u64,
 }
 
 impl Restored {
@@ -116,6 +118,7 @@ impl Restored {
             found: VecDeque::new(),
             found_to: view.first,
             batch: Batch::default(),
+            removed: 0,
         })
     }
 
@@ -161,6 +164,7 @@ impl Restored {
         let is_next = |(stored, _): &(Stored, _)| stored.offset == self.place;
         let found =
             if self.found.front().is_some_and(is_next) { self.found.pop_front() } else { None };
+        self.removed += u64::from(found.is_none());
         match found {
             Some((stored, headers))
                 if (&stored.record, &headers) != (&record.record, &record.headers) =>

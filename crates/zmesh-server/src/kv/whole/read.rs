@@ -58,6 +58,7 @@ pub(crate) struct Keys {
     headers: Rows,
     ahead: VecDeque<Key>,
     reads_elements: bool,
+    has_shadowed: bool,
 }
 
 /// The elements of a collection, in the order of their parts.
@@ -98,7 +99,7 @@ impl View {
 
     pub(crate) fn keys(&self, range: &KeyRange) -> Keys {
         let (strings, headers) = (self.rows(string_rows(range)), self.headers(range));
-        Keys { strings, headers, ahead: VecDeque::new(), reads_elements: true }
+        Keys { strings, headers, ahead: VecDeque::new(), reads_elements: true, has_shadowed: false }
     }
 
     /// The header rows of the keys in a range.
@@ -250,6 +251,12 @@ impl Keys {
         Self { reads_elements: false, ..self }
     }
 
+    /// Also returns a string that has the name of a collection, before that collection. Only a store
+    /// below feature level 4 has such strings.
+    pub(crate) fn with_shadowed(self) -> Self {
+        Self { has_shadowed: true, ..self }
+    }
+
     pub(crate) async fn next(&mut self) -> Result<Option<Key>, Error> {
         if self.ahead.is_empty() {
             let mut bytes = 0;
@@ -274,6 +281,13 @@ impl Keys {
             let take = |next: Option<Bytes>, rows: &mut Rows| {
                 Some(next.filter(|next| *next == name).and_then(|_| rows.page.pop_front()))
             };
+            let is_collection =
+                |row: &Entry| Header::decode(&row.value).is_ok_and(|it| it.is_collection());
+            let is_shadowed = self.has_shadowed
+                && string == header
+                && self.headers.page.front().is_some_and(is_collection);
+            // The header of a shadowed string is left for the next call.
+            let header = header.filter(|_| !is_shadowed);
             let (string, header) =
                 (take(string, &mut self.strings), take(header, &mut self.headers));
             // The header of a staged collection has a reserved name.

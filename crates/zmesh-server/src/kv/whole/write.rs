@@ -26,7 +26,7 @@ pub(crate) const STAGE_BYTES_MAX: usize = 512 << 10;
 const ELEMENT_BYTES: usize = 128;
 /// The places in each edit for the mark and its condition.
 const MARK_STEPS: usize = 2;
-/// How long to try discarding staged collections. The store discards them after an hour anyway.
+/// How long to try discarding staged collections. The store discards them after 5 minutes anyway.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Batches the steps of keys into edits.

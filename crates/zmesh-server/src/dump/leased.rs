@@ -1,0 +1,57 @@
+//! Shell: Finds the keys that live only as long as a lease, here or in the source of a mirror.
+//!
+//! A mirror's copy has no lease. Instead its note, `_mirror-revision/KEY`, ends in ` ttl=MS`. A note
+//! is valid only while it has the same revision as its key.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::kv::mirror::REVISIONS;
+use crate::kv::whole::{Key, Value, View};
+use crate::kv::{Error, KEY_BYTES_MAX, KeyRange};
+
+/// How much of a long key its note's name contains. A checksum of the key follows.
+const STEM_BYTES: usize = KEY_BYTES_MAX - REVISIONS.len() - 8;
+
+/// The revisions of the notes that have a TTL, by name.
+#[derive(Debug)]
+pub(super) struct Leased(BTreeMap<Bytes, u64>);
+
+impl Leased {
+    /// Reads the notes of the keys in a range.
+    pub(super) async fn read(view: &View, range: &KeyRange) -> Result<Self, Error> {
+        let (mut notes, mut found) = (view.keys(&notes(range)).without_elements(), BTreeMap::new());
+        while let Some(note) = notes.next().await? {
+            if let Value::String(text) = &note.value
+                && str::from_utf8(text).is_ok_and(|text| text.contains(" ttl="))
+            {
+                found.insert(note.name, note.revision);
+            }
+        }
+        Ok(Self(found))
+    }
+
+    pub(super) fn has(&self, key: &Key) -> bool {
+        key.lease.is_some()
+            || (!self.0.is_empty() && self.0.get(&note_name(&key.name)) == Some(&key.revision))
+    }
+}
+
+fn note_name(key: &[u8]) -> Bytes {
+    if REVISIONS.len() + key.len() <= KEY_BYTES_MAX {
+        return [REVISIONS, key].concat().into();
+    }
+    let checksum = format!("{:08x}", crc32c::crc32c(key));
+    [REVISIONS, &key[..STEM_BYTES], checksum.as_bytes()].concat().into()
+}
+
+/// A range that has the notes of the keys in a range, and possibly others.
+fn notes(keys: &KeyRange) -> KeyRange {
+    let stem = |key: &[u8]| note_name(&key[..key.len().min(STEM_BYTES)]);
+    let end = match keys.end.is_empty() || keys.end.len() > STEM_BYTES {
+        true => KeyRange::prefix(REVISIONS).end,
+        false => stem(&keys.end),
+    };
+    KeyRange::between(stem(&keys.start), end)
+}
