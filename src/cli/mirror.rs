@@ -41,7 +41,7 @@ enum Command {
     /// Stop a mirror for good, and make its topic or keys writable.
     Promote(NamedArgs),
     /// Stop a mirror for good, and bring back what --replace set aside.
-    Undo(NamedArgs),
+    Undo(UndoArgs),
     /// Like promote, but fail if the mirror was promoted before.
     End(NamedArgs),
 }
@@ -56,6 +56,17 @@ struct StatusArgs {
 struct NamedArgs {
     #[command(flatten)]
     what: Named,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+struct UndoArgs {
+    #[command(flatten)]
+    what: Named,
+    /// Undo even after a promotion, although clients may depend on the present data.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     connect: Connect,
 }
@@ -120,11 +131,12 @@ async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Resul
     if !context.out.is_json() {
         return context.out.text(&describe(&what, &promotion).join("\n"));
     }
-    let Promotion { position, not_copied, next_offset, expiring_keys, .. } = promotion;
+    let Promotion { position, not_copied, is_incomplete, next_offset, expiring_keys, .. } =
+        promotion;
     context.out.json(&json!({
         "ended": what.to_string(), "kind": kind(&what), "name": what.name(), "position": position,
         "not_copied": not_copied.end - not_copied.start, "next_offset": next_offset,
-        "expiring_keys": expiring_keys,
+        "expiring_keys": expiring_keys, "incomplete": is_incomplete,
     }))
 }
 
@@ -135,6 +147,11 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
     let mut lines = vec![format!("{what}: others can write there now")];
     lines.push(match (what, position) {
         (What::Keys(_), None) => "the first copy was not complete: keys may be missing".to_owned(),
+        (What::Topic(_), None) => "it is not known how much was copied".to_owned(),
+        _ if promotion.is_incomplete => "the copy was not complete: keys may be missing or \
+            outdated (the mirror was interrupted, or its release copies no collections and expiry \
+            times)"
+            .to_owned(),
         _ if not_copied.is_empty() => "everything up to the last contact was copied".to_owned(),
         (What::Keys(_), _) => format!("not copied: the source's revisions {first} to {last}"),
         (What::Topic(_), _) => format!("not copied: offsets {first} to {last}"),
@@ -149,10 +166,13 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
     lines
 }
 
-async fn undo(args: &NamedArgs, context: &Context) -> Result<(), Failure> {
+async fn undo(args: &UndoArgs, context: &Context) -> Result<(), Failure> {
     let what = args.what.what();
     let client = Client::connect(&args.connect).await?;
-    let undone = mirror::undo(&client.node, &what).await;
+    let undone = match args.force {
+        true => mirror::force_undo(&client.node, &what).await,
+        false => mirror::undo(&client.node, &what).await,
+    };
     client.close().await;
     let undone = undone.map_err(unfinished)?;
     if context.out.is_json() {
@@ -175,13 +195,17 @@ async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
     if found.is_empty() && !context.out.is_json() {
         return context.out.text("no mirrors");
     }
-    for Report { state, status: Status { what, position, lag, silent }, .. } in found {
+    for Report { state, status: Status { what, position, lag, silent }, is_incomplete, .. } in found
+    {
         let silent = silent.as_secs();
         if context.out.is_json() {
             context.out.json(&json!({
                 "kind": kind(&what), "name": what.name(), "state": state.name(),
                 "position": position, "lag": lag, "silent_seconds": silent,
+                "incomplete": is_incomplete,
             }))?;
+        } else if is_incomplete {
+            context.out.text(&format!("{what}  {state}  the copy may be incomplete"))?;
         } else if state == State::Promoted {
             context.out.text(&format!("{what}  {state}  {lag} not copied"))?;
         } else {
@@ -243,6 +267,10 @@ impl From<MirrorError> for Failure {
             failure.next(
                 "if this source is correct, pass --replace to set the copy aside and begin again",
             )
+        } else if let MirrorError::Promoted { .. } = error {
+            failure.next("nothing was changed; to undo anyway, run `zmesh dump`, then pass --force")
+        } else if let MirrorError::Unconfirmed(_) = error {
+            failure.next("first run `zmesh mirror undo` to bring it back, or `zmesh mirror promote` to give it up")
         } else if let MirrorError::SameCluster(_) = error {
             failure.next("name the source with --from and the target with --connect")
         } else if let MirrorError::SourceEmpty(_) = error {

@@ -38,7 +38,7 @@ mod topic;
 mod upstream;
 
 use checks::Clusters;
-pub use promotion::{Promotion, Undone, end, promote, undo};
+pub use promotion::{Promotion, Undone, end, force_undo, promote, undo};
 pub use revisions::get;
 pub use status::{Report, State, Status, known, reports, status};
 
@@ -148,7 +148,8 @@ pub enum MirrorError {
     /// No replaced data is kept under this name. Nothing was changed.
     #[error("there is nothing to bring back: no replaced data of {0} is kept")]
     NothingSetAside(What),
-    /// The source is a different cluster than before, or its topic was deleted and recreated.
+    /// The source is a different cluster than before, has lost data that it had, or its topic was
+    /// deleted and recreated.
     #[error("{what} was copied from a different source: {reason}")]
     OtherSource {
         /// The mirrored data.
@@ -179,6 +180,21 @@ pub enum MirrorError {
     /// The target already mirrors some of these keys under another prefix. Nothing was changed.
     #[error("the target already has an overlapping mirror of {0}")]
     Overlaps(What),
+    /// The data was promoted, so clients may depend on what [`undo`] would take away. Nothing was
+    /// changed.
+    #[error("{what} was promoted and may be in use: undo would {loss}")]
+    Promoted {
+        /// The data that was mirrored.
+        what: What,
+        /// What [`force_undo`] would do to it.
+        loss: String,
+    },
+    /// Replacing the keys again would make it impossible to undo their last replacement, which was
+    /// not confirmed by a promotion. Nothing was changed.
+    #[error(
+        "cannot replace {0} again: what the last replacement set aside could not be brought back"
+    )]
+    Unconfirmed(What),
 }
 
 impl MirrorError {
@@ -192,10 +208,12 @@ impl MirrorError {
             | Self::NoSpace { .. }
             | Self::OtherSource { .. }
             | Self::Overlaps(_)
+            | Self::Promoted { .. }
             | Self::Reversed(_)
             | Self::SameCluster(_)
             | Self::SourceMissing(_)
-            | Self::SourceEmpty(_) => false,
+            | Self::SourceEmpty(_)
+            | Self::Unconfirmed(_) => false,
             Self::Kv(error) => error.is_retryable() || error.effect() == Effect::Unknown,
             // Whether a changed source may be copied is decided when the copy restarts.
             Self::Log(error) => {
@@ -339,6 +357,12 @@ impl Mirror {
 
     fn may_replace(&self) -> bool {
         self.replaces.load(Ordering::Relaxed)
+    }
+
+    /// The error for a source that has returned to an earlier state.
+    fn rewound(&self) -> MirrorError {
+        let reason = "the source has lost changes, as if it was restored from an older disk image";
+        MirrorError::OtherSource { what: self.what.clone(), reason: reason.to_owned() }
     }
 
     /// Called once the target is a copy of the current source, and therefore worth keeping.

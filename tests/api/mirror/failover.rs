@@ -282,3 +282,86 @@ async fn wrong_clocks_of_mirror_and_observer_do_not_distort_the_status() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_after_a_promotion_needs_force_and_reuses_no_offset() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    append(&east.orders(), 0..1).await;
+    east.kv.set("users/1", "old").await.unwrap();
+    append(&west.orders(), 0..2).await;
+    west.kv.set("users/1", "new").await.unwrap();
+    for what in [orders(), users()] {
+        let running = run(east.mirror_of(&west, &what).replace());
+        east.wait_for(&what, State::Following).await;
+        assert!(!east.promote(&what).await.is_incomplete, "{what}");
+        exit_of(running).await;
+        let refused = mirror::undo(east.cluster.client(), &what).await;
+        assert!(matches!(refused, Err(MirrorError::Promoted { .. })), "{refused:?}");
+    }
+    append(&east.orders(), 2..3).await;
+    assert_eq!(keys(&east.kv).await[0].1, "new");
+    for what in [orders(), users()] {
+        mirror::force_undo(east.cluster.client(), &what).await.unwrap();
+    }
+    append(&east.orders(), 3..4).await;
+    assert_eq!(offsets(&east.orders()).await, [0, 3]);
+    assert_eq!(keys(&east.kv).await[0].1, "old");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_replacement_waits_for_a_decision_about_the_first() {
+    let (wrong, right, target) = tokio::join!(Site::start(), Site::start(), Site::start());
+    for (site, value) in [(&wrong, "wrong"), (&right, "right"), (&target, "mine")] {
+        site.kv.set("users/1", value).await.unwrap();
+    }
+    let running = run(target.mirror_of(&wrong, &users()).replace());
+    target.wait_for(&users(), State::Following).await;
+    stop(running).await;
+    release_locks(&target).await;
+    let error = exit_of(run(target.mirror_of(&right, &users()).replace())).await;
+    assert!(matches!(error, MirrorError::Unconfirmed(_)), "{error}");
+    mirror::undo(target.cluster.client(), &users()).await.unwrap();
+    assert_eq!(keys(&target.kv).await[0].1, "mine");
+}
+
+/// Spares the next mirror the wait for the lease of one that was stopped.
+async fn release_locks(site: &Site) {
+    let queue = zmesh::kv::KeyRange::prefix("_lock/mirror/");
+    for entry in site.kv.list(queue).await.unwrap().entries {
+        site.kv.clear(entry.key).await.unwrap();
+    }
+}
+
+/// The target is put ahead of the source, which is how it sees a source that went back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn source_that_is_behind_its_copy_is_refused_even_after_catching_up() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    let source = east.orders();
+    append(&source, 0..1).await;
+    east.kv.set("users/1", "ada").await.unwrap();
+    append(&west.orders(), 0..3).await;
+    west.orders().cursor("_mirror").store(0).await.unwrap();
+    west.kv.set("users/2", "lost").await.unwrap();
+    source.view().await.unwrap();
+    let number = east.kv.state().await.unwrap().revision + 2;
+    let revision = zmesh::kv::Revision { cluster: east.kv.client().cluster(), number };
+    let bookmark = source.bookmark(3).unwrap().to_string();
+    for (key, position) in [("topics/orders", bookmark), ("keys/users/", revision.to_string())] {
+        let mark = format!(r#"{{"position":"{position}","end":0,"told":0,"is_whole":true}}"#);
+        west.kv.set(format!("_mirror/{key}"), mark).await.unwrap();
+    }
+    for _ in 0..2 {
+        for what in [orders(), users()] {
+            let error = exit_of(run(west.mirror_of(&east, &what))).await;
+            assert!(matches!(error, MirrorError::OtherSource { .. }), "{what}: {error}");
+        }
+        append(&source, 10..13).await;
+        for value in ["a", "b", "c"] {
+            east.kv.set("users/1", value).await.unwrap();
+        }
+    }
+    let _running = [orders(), users()].map(|what| run(west.mirror_of(&east, &what).replace()));
+    wait_for_same_keys(&east.kv, &west.kv).await;
+    west.wait_for(&orders(), State::Following).await;
+    wait_for_same_records(&source, &west.orders()).await;
+}

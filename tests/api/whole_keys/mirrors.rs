@@ -165,3 +165,33 @@ async fn replaced_keys_are_kept_and_can_be_brought_back() {
     assert_eq!(target.kv.count(KeyRange::prefix("_mirror/was/")).await.unwrap(), 0);
     running.abort();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promotion_reports_the_change_that_a_full_target_refused() {
+    let (source, target) = (Store::start().await, Store::start().await);
+    let running = run(mirror(&source, &target));
+    catch_up(&source, &target).await;
+    let bytes_max = target.kv.state().await.unwrap().bytes + 5_000;
+    target.kv.limits(Limits { bytes_max, ..Limits::default() }).await.unwrap();
+    let revision = source.kv.set("app:large", "v".repeat(50_000)).await.unwrap().revision;
+    tokio::time::timeout(DEADLINE, running).await.unwrap().unwrap();
+    let promotion = mirror::promote(target.cluster.client(), &what()).await.unwrap().unwrap();
+    assert!(promotion.not_copied.contains(&revision), "{promotion:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leased_keys_expire_at_the_end_of_a_chain_too() {
+    let (a, b, c) = tokio::join!(Store::start(), Store::start(), Store::start());
+    let lease = a.kv.grant(Duration::from_secs(600)).await.unwrap().id;
+    a.kv.set("app:early", "v").lease(lease).await.unwrap();
+    let first = run(mirror(&a, &b));
+    catch_up(&a, &b).await;
+    let second = run(mirror(&b, &c));
+    until("the first copy", async || c.kv.get("app:early").await.unwrap()).await;
+    a.kv.set("app:late", "v").lease(lease).await.unwrap();
+    until("the change", async || c.kv.get("app:late").await.unwrap()).await;
+    let promotion = mirror::promote(c.cluster.client(), &what()).await.unwrap().unwrap();
+    assert_eq!(promotion.expiring_keys, 2);
+    first.abort();
+    second.abort();
+}

@@ -84,6 +84,19 @@ impl Siblings {
     }
 }
 
+/// Makes `restored` skip the offsets that `present` has used. `present` takes no more records until
+/// it is renamed or promoted.
+pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), Error> {
+    if target::view(present).await?.is_none() {
+        return Ok(());
+    }
+    target::mark(present).store(0).await?;
+    let (next, id) = (present.view().await?.next, restored.view().await?.id);
+    // Only a mirror can skip offsets.
+    target::mark(restored).store(0).await?;
+    target::count(restored, id, Action::Promote { next }).await.map(drop)
+}
+
 /// Shortens a name so that a suffix fits, and keeps it distinct.
 fn stem(name: &str) -> String {
     match name.get(..STEM_BYTES_MAX - 9).filter(|_| name.len() > STEM_BYTES_MAX) {

@@ -43,6 +43,9 @@ pub(super) struct Checkpoint {
     /// Whether the copy has yet to reach the end that its source had when the process started.
     #[serde(default)]
     pub(super) is_catching_up: bool,
+    /// Whether the source was seen behind the copy. It may have reused those positions since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_rewound: bool,
     /// The time until the next report is due, in milliseconds.
     #[serde(default = "former_interval_ms")]
     pub(super) interval_ms: u64,
@@ -56,6 +59,12 @@ pub(super) struct Promoted {
     /// The last known end of the source, and below when it was read.
     pub(super) end: u64,
     pub(super) told: u64,
+    /// Whether keys may be missing or outdated even as of `position`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_partial: bool,
+    /// Whether an undo ended the mirror, and may therefore be repeated.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_undo: bool,
 }
 
 impl Checkpoint {
@@ -82,6 +91,7 @@ impl Default for Checkpoint {
             told: 0,
             is_whole: false,
             is_catching_up: false,
+            is_rewound: false,
             interval_ms,
         }
     }
@@ -96,11 +106,21 @@ impl Promoted {
     pub(super) fn of(value: &[u8]) -> Self {
         serde_json::from_slice(value).unwrap_or_default()
     }
-}
 
-impl From<Checkpoint> for Promoted {
-    fn from(Checkpoint { position, end, told, .. }: Checkpoint) -> Self {
-        Self { position, end, told }
+    /// The outcome of promoting a mirror at this checkpoint.
+    pub(super) fn at(what: &What, checkpoint: Checkpoint) -> Self {
+        let Checkpoint { position, end, told, is_whole, is_catching_up, .. } = checkpoint;
+        let is_partial = match what {
+            // Earlier releases copy collections and expiry times only if the prefix is empty.
+            What::Keys(prefix) => is_catching_up || !(is_whole || prefix.is_empty()),
+            What::Topic(_) => false,
+        };
+        Self { position, end, told, is_partial, is_undo: false }
+    }
+
+    /// Whether more may be missing than the changes between `position` and `end`.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.is_partial || self.position.is_none()
     }
 }
 

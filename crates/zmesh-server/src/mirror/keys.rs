@@ -20,7 +20,7 @@ use super::revisions::{self, Leases};
 use super::steps::{Tracker, Window};
 use super::{
     Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, RETRY_DELAY, is_compacted,
-    is_source_replaced,
+    is_source_replaced, status,
 };
 use crate::kv::command::edit::Step;
 use crate::kv::command::{LogTime, RESERVED};
@@ -42,6 +42,8 @@ struct Keys<'a> {
     /// Pinned to one cluster.
     source: Kv,
     leases: Leases,
+    /// Whether the source mirrors some of the keys from yet another cluster.
+    is_chained: bool,
     target: &'a Kv,
     prefix: &'a str,
     range: KeyRange,
@@ -68,6 +70,7 @@ pub(super) async fn copy(
     let mut keys = Keys {
         mirror,
         leases: Leases::new(&source),
+        is_chained: false,
         source,
         target,
         prefix,
@@ -77,6 +80,7 @@ pub(super) async fn copy(
     };
     let Err(error) = keys.run(&clusters, is_new).await;
     keys.writer.abandon().await;
+    let _late = tokio::time::timeout(REPORT_INTERVAL, keys.record_source()).await;
     let MirrorError::Kv(error) = error else { return Err(error) };
     let what = mirror.what.clone();
     Err(if let kv::Error::Conflict { current } = error {
@@ -117,8 +121,18 @@ impl Keys<'_> {
             let reason = format!("its position {position} belongs to another cluster");
             return Err(MirrorError::OtherSource { what: self.mirror.what.clone(), reason });
         }
-        if is_new || other.is_some() {
+        if other.is_none() && self.position().is_some() {
+            let end = self.source.usage().await?.state.revision;
+            if self.is_rewound(end) && !self.mirror.may_replace() {
+                return Err(self.mirror.rewound());
+            }
+        }
+        if is_new || other.is_some() || self.checkpoint.is_rewound {
             check_start(self.mirror, clusters).await?;
+            let former = Replacement::load(self.target, self.prefix).await?;
+            if !is_new && former.is_some_and(|former| former.is_unconfirmed()) {
+                return Err(MirrorError::Unconfirmed(self.mirror.what.clone()));
+            }
             self.begin().await?;
         }
         // The rest of a replacement needs no consent, because the manifest records it.
@@ -151,6 +165,37 @@ impl Keys<'_> {
     /// Returns the source revision up to which changes were copied.
     fn position(&self) -> Option<Revision> {
         self.checkpoint.position.as_ref()?.parse().ok()
+    }
+
+    /// Returns whether the source has ever been behind a revision that it had before. `end` is its
+    /// revision as of a linearizable read that followed all other reads.
+    fn is_rewound(&mut self, end: u64) -> bool {
+        let known = self.position().map_or(0, |it| it.number).max(self.checkpoint.end);
+        self.checkpoint.is_rewound |= end < known;
+        self.checkpoint.is_rewound
+    }
+
+    /// After an error, adds what is known about the source to the stored checkpoint. The edit that
+    /// would have recorded it may be the one that failed.
+    async fn record_source(&self) -> Result<(), kv::Error> {
+        let Some(Mark { key, revision, .. }) = &self.writer.mark else { return Ok(()) };
+        let Some(entry) = self.target.get(key.clone()).await? else { return Ok(()) };
+        let stored = Checkpoint::of(&entry.value);
+        let end = stored.end.max(self.checkpoint.end);
+        let is_rewound = stored.is_rewound || self.checkpoint.is_rewound;
+        let latest = Checkpoint { end, is_rewound, ..stored.clone() };
+        if latest != stored {
+            self.target.set(key.clone(), latest.to_bytes()).if_revision(*revision).await?;
+        }
+        Ok(())
+    }
+
+    /// Finds out whether the source is itself a mirror of some of the keys.
+    async fn check_chain(&mut self) -> Result<(), kv::Error> {
+        let checkpoints = status::checkpoints(&self.source).await?;
+        let mut others = checkpoints.iter().filter_map(|entry| checkpoint::what_of(&entry.key));
+        self.is_chained = others.any(|other| other.shared(&self.mirror.what).is_some());
+        Ok(())
     }
 
     /// Marks the prefix as a mirror, unless the target has keys there that it may not replace.
@@ -196,9 +241,11 @@ impl Keys<'_> {
     async fn copy_all(&mut self) -> Result<Revision, kv::Error> {
         let (source, _source_pin) = View::pinned(&self.source).await?;
         let (target, _target_pin) = View::pinned(self.target).await?;
+        self.checkpoint.end = source.revision.number;
         self.check_level(&source).await?;
         (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (false, true);
-        self.set_mark();
+        self.commit().await?;
+        self.leases.read_all_notes(&source, self.prefix).await?;
         if let Some(replacement) = Replacement::load(self.target, self.prefix).await? {
             let views = [&source, &target];
             replacement.keep(self.target, &mut self.writer, &self.range, views).await?;
@@ -213,7 +260,8 @@ impl Keys<'_> {
             match pair {
                 // A string is rewritten if its note may be missing or outdated.
                 Pair::Same(key) => {
-                    let is_noted = key.revision <= known && key.lease.is_none();
+                    let is_noted =
+                        key.revision <= known && self.leases.ttl_of(&key).await?.is_none();
                     if !is_noted && matches!(key.value, Value::String(_)) {
                         self.put(&source, &key, None).await?;
                     }
@@ -246,6 +294,7 @@ impl Keys<'_> {
         while let Some(row) = headers.next().await? {
             tracker.add_header(&row);
         }
+        self.check_chain().await?;
         let source = self.source.clone();
         let mut query = EventQuery {
             range: self.range.clone(),
@@ -261,7 +310,14 @@ impl Keys<'_> {
                 if self.is_report_due() {
                     let usage = source.usage().await?;
                     time.ahead = usage.time.ahead;
+                    if self.is_rewound(usage.state.revision)
+                        || usage.state.revision < position.number
+                    {
+                        self.checkpoint.is_rewound = true;
+                        return Err(self.mirror.rewound());
+                    }
                     self.report(position, usage.state.revision).await?;
+                    self.check_chain().await?;
                 }
                 if let Ok(page) = tokio::time::timeout(REPORT_INTERVAL, &mut poll).await {
                     break page?;
@@ -273,7 +329,14 @@ impl Keys<'_> {
             position = Revision { number: page.next.revision.saturating_sub(1), ..from };
             let whole = events.partition_point(|event| event.revision <= position.number);
             let rest = events.split_off(whole);
-            for window in tracker.windows(&std::mem::replace(&mut events, rest)) {
+            let windows = tracker.windows(&std::mem::replace(&mut events, rest));
+            // Every edit records that the source is ahead, until the last window is complete.
+            let end = match position.number < page.revision {
+                true => page.revision,
+                false => windows.last().map_or(0, |last| last.up_to),
+            };
+            self.checkpoint.end = self.checkpoint.end.max(end);
+            for window in windows {
                 let up_to = Revision { number: window.up_to, ..from };
                 self.apply(window, &View::of_history(&self.source, up_to, time)).await?;
             }
@@ -305,6 +368,8 @@ impl Keys<'_> {
         self.set_mark();
         let rows = window.changes.iter().map(|(name, change)| (name.clone(), change.rows.clone()));
         let rows: BTreeMap<Bytes, _> = rows.collect();
+        let noted: Vec<_> = rows.keys().filter(|_| self.is_chained).cloned().collect();
+        self.leases.read_notes(view, &noted).await?;
         let mut copies = Vec::new();
         for (name, key) in view.find(rows).await? {
             let patch = window.changes[&name].patch.as_ref().filter(|patch| patch.fits());
@@ -349,7 +414,7 @@ impl Keys<'_> {
             None => self.writer.copy(view, key, key.name.clone(), key.expires_at).await?,
         };
         let revision = Revision { number: key.revision, ..view.revision };
-        steps.push(revisions::note(&key.name, revision, self.leases.ttl(key.lease).await?));
+        steps.push(revisions::note(&key.name, revision, self.leases.ttl_of(key).await?));
         self.writer.push(steps).await
     }
 

@@ -31,6 +31,9 @@ pub struct Promotion {
     /// The offsets or source revisions that are known not to have been copied. The source may have
     /// accepted more after the last contact.
     pub not_copied: Range<u64>,
+    /// Whether more may be missing or outdated than that: a comparison of all keys had not finished,
+    /// or the mirror was run by a release that copies no collections and expiry times.
+    pub is_incomplete: bool,
     /// The offset that a topic gives to its next record. It follows [`not_copied`](Self::not_copied)
     /// unless a member runs a release that cannot skip offsets.
     pub next_offset: Option<u64>,
@@ -67,7 +70,7 @@ pub struct Undone {
 /// Dropping the future is like an error.
 pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, MirrorError> {
     let store = Kv::new(target);
-    let Some(mut promotion) = stop(&store, what).await? else { return Ok(None) };
+    let Some(mut promotion) = stop(&store, what, false).await? else { return Ok(None) };
     if let What::Keys(prefix) = what {
         promotion.expiring_keys = keys::promote(&store, prefix).await?;
     }
@@ -92,20 +95,42 @@ pub async fn end(target: &Node, what: &What) -> Result<bool, MirrorError> {
 ///
 /// # Errors
 ///
-/// - [`MirrorError::NothingSetAside`]: nothing was changed.
+/// - [`MirrorError::NothingSetAside`], [`MirrorError::Promoted`]: nothing was changed.
 /// - Others: the mirror may have been ended; calling again completes the operation.
 ///
 /// # Cancel safety
 ///
 /// Dropping the future is like an error.
 pub async fn undo(target: &Node, what: &What) -> Result<Undone, MirrorError> {
+    bring_back(target, what, false).await
+}
+
+/// Like [`undo`], but also after a promotion. Keys that were written since the promotion are left
+/// alone, and the others lose what the mirror copied. The restored topic skips the offsets that the
+/// promoted one has used.
+///
+/// # Errors
+///
+/// As [`undo`], except for [`MirrorError::Promoted`].
+///
+/// # Cancel safety
+///
+/// As [`undo`].
+pub async fn force_undo(target: &Node, what: &What) -> Result<Undone, MirrorError> {
+    bring_back(target, what, true).await
+}
+
+async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undone, MirrorError> {
     let (store, nothing) = (Kv::new(target), MirrorError::NothingSetAside(what.clone()));
+    let is_promoted = is_promoted(&store, what).await?;
     match what {
         What::Keys(prefix) => {
-            if Replacement::load(&store, prefix).await?.is_none() {
-                return Err(nothing);
+            let replacement = Replacement::load(&store, prefix).await?.ok_or(nothing)?;
+            if is_promoted && !is_forced {
+                let loss = replacement.describe_undo(&store, prefix).await?;
+                return Err(MirrorError::Promoted { what: what.clone(), loss });
             }
-            stop(&store, what).await?;
+            stop(&store, what, true).await?;
             let restored = keys::undo(&store, prefix).await?;
             Ok(Undone { restored, from: None, copy: None })
         }
@@ -113,23 +138,50 @@ pub async fn undo(target: &Node, what: &What) -> Result<Undone, MirrorError> {
             let log = Log::new(target);
             let siblings = aside::Siblings::of(&log, name).await?;
             let from = siblings.replaced().ok_or(nothing)?;
-            stop(&store, what).await?;
-            let (view, copy) = siblings.restore(&log.topic(name), &from).await?;
+            let topic = log.topic(name);
+            if is_promoted && !is_forced {
+                let next = target::view(&topic).await?.map_or(0, |view| view.next);
+                let loss = format!(
+                    "set its records aside (next offset {next}), with its cursors and consumer \
+                     groups, and put topic {from} in its place"
+                );
+                return Err(MirrorError::Promoted { what: what.clone(), loss });
+            }
+            stop(&store, what, true).await?;
+            if is_promoted {
+                aside::skip_used(&topic, &log.topic(&from)).await?;
+            }
+            let (view, copy) = siblings.restore(&topic, &from).await?;
             Ok(Undone { restored: view.next - view.first, from: Some(from), copy })
         }
     }
 }
 
-/// Records the promotion and makes the data writable.
-async fn stop(store: &Kv, what: &What) -> Result<Option<Promotion>, MirrorError> {
-    let topic = match what {
+/// Whether the data is no longer a mirror, for another reason than an undo.
+async fn is_promoted(store: &Kv, what: &What) -> Result<bool, MirrorError> {
+    Ok(match store.get(checkpoint::promoted_key(what)).await? {
+        Some(record) => !Promoted::of(&record.value).is_undo,
+        None => !is_mirror(store, what).await?,
+    })
+}
+
+async fn is_mirror(store: &Kv, what: &What) -> Result<bool, MirrorError> {
+    let topic = topic_of(store, what);
+    Ok(store.get(checkpoint::key(what)).await?.is_some() || marked(topic.as_ref()).await?.is_some())
+}
+
+fn topic_of(store: &Kv, what: &What) -> Option<Topic> {
+    match what {
         What::Keys(_) => None,
         What::Topic(name) => Some(Log::new(store.client().node()).topic(name)),
-    };
-    let is_new = store.get(checkpoint::key(what)).await?.is_some()
-        || marked(topic.as_ref()).await?.is_some();
+    }
+}
+
+/// Records the promotion and makes the data writable.
+async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion>, MirrorError> {
+    let (topic, is_new) = (topic_of(store, what), is_mirror(store, what).await?);
     if is_new {
-        exclude_processes(store, what).await?;
+        exclude_processes(store, what, is_undo).await?;
     }
     let Some(record) = store.get(checkpoint::promoted_key(what)).await? else { return Ok(None) };
     let mut record = Promoted::of(&record.value);
@@ -143,8 +195,15 @@ async fn stop(store: &Kv, what: &What) -> Result<Option<Promotion>, MirrorError>
     // An offset names the next record, but a revision the last change.
     let (copied, shift) = (checkpoint::number_of(record.position.as_deref()), topic.is_none());
     let not_copied = copied + u64::from(shift)..record.end.max(copied) + u64::from(shift);
-    let position = record.position;
-    Ok(Some(Promotion { is_new, position, not_copied, next_offset, expiring_keys: 0 }))
+    let (is_incomplete, position) = (record.is_incomplete(), record.position);
+    Ok(Some(Promotion {
+        is_new,
+        position,
+        not_copied,
+        is_incomplete,
+        next_offset,
+        expiring_keys: 0,
+    }))
 }
 
 /// Removes the mark and the checkpoint, and completes the record. Returns false if a process that
@@ -161,7 +220,8 @@ async fn make_writable(
     if let Some(last) = &last
         && (topic.is_none() || marked.is_some() || record.position.is_none())
     {
-        *record = Checkpoint::of(&last.value).into();
+        let is_undo = record.is_undo;
+        *record = Promoted { is_undo, ..Promoted::at(what, Checkpoint::of(&last.value)) };
     }
     if let Some((topic, view)) = marked {
         record.position = at(record.position.as_deref(), view.next);
@@ -198,9 +258,10 @@ fn at(position: Option<&str>, offset: u64) -> Option<String> {
 
 /// Puts the record at the head of the lock's queue. Those before it lose their place, and the
 /// holder its lock.
-async fn exclude_processes(store: &Kv, what: &What) -> Result<(), kv::Error> {
+async fn exclude_processes(store: &Kv, what: &What, is_undo: bool) -> Result<(), kv::Error> {
     let key = checkpoint::promoted_key(what);
-    let record = Operation::set(key.clone(), Promoted::default().to_bytes());
+    let record =
+        Operation::set(key.clone(), Promoted { is_undo, ..Promoted::default() }.to_bytes());
     store.txn().when(Condition::absent(key.clone())).then(record).await?;
     let mut pages = store.list(KeyRange::prefix(checkpoint::queue_prefix(what))).pages();
     let mut queue = Vec::new();
@@ -269,7 +330,7 @@ pub(super) async fn record(store: &Kv, what: &What, fence: &Fence) -> Result<(),
     let record = Operation::set(checkpoint::promoted_key(what), Promoted::default().to_bytes());
     let txn = store.txn().fenced_by(fence).when(Condition::absent(checkpoint::promoted_key(what)));
     match txn.then(record).await?.unmet {
-        None => exclude_processes(store, what).await,
+        None => exclude_processes(store, what, false).await,
         Some(_) => Ok(()),
     }
 }

@@ -97,6 +97,27 @@ impl Replacement {
         Ok(serde_json::from_slice(&entry.value).ok().map(|it| Self { key, expires_at, ..it }))
     }
 
+    /// Whether keys were set aside, and the mirror has not been promoted since.
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.until.is_none() && self.keys.is_some_and(|keys| keys > 0)
+    }
+
+    /// Says what [`undo`](Self::undo) would do.
+    pub(super) async fn describe_undo(&self, target: &Kv, prefix: &str) -> Result<String, Error> {
+        let (view, pin) = View::pinned(target).await?;
+        let mut present = view.keys(&KeyRange::prefix(prefix.to_owned())).without_elements();
+        let (until, mut added) = (self.until.unwrap_or(u64::MAX), 0);
+        while let Some(key) = next_mirrored(&mut present).await? {
+            added += u64::from(key.revision <= until && key.created > self.since);
+        }
+        pin.release().await;
+        Ok(format!(
+            "delete {added} keys that the mirror added, and set up to {} keys back to what they \
+             were before it replaced them",
+            self.keys.unwrap_or(0)
+        ))
+    }
+
     /// Keeps the target's keys that differ from the source's, unless that was already done. The
     /// mark must have been in place when `target_view` was taken.
     pub(super) async fn keep(

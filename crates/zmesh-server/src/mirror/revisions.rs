@@ -17,7 +17,7 @@ use bytes::Bytes;
 use crate::kv::command::edit::Step;
 use crate::kv::command::extension::LEVEL;
 use crate::kv::mirror::REVISIONS;
-use crate::kv::whole::concurrently;
+use crate::kv::whole::{Key, KeyRows, Value, View, concurrently};
 use crate::kv::{
     Condition, Entry, Error, Failure, KEY_BYTES_MAX, KeyRange, Kind, Kv, LEASE_TTL_MIN, Operation,
     Revision, StepResult,
@@ -35,11 +35,50 @@ const LEASES_KEPT_MAX: usize = 1 << 17;
 pub(super) struct Leases {
     kv: Kv,
     ttls: BTreeMap<u64, Duration>,
+    /// The revision and TTL of the cluster's own notes, by name: it may be a mirror itself.
+    noted: BTreeMap<Bytes, (u64, Duration)>,
 }
 
 impl Leases {
     pub(super) fn new(kv: &Kv) -> Self {
-        Self { kv: kv.clone(), ttls: BTreeMap::new() }
+        Self { kv: kv.clone(), ttls: BTreeMap::new(), noted: BTreeMap::new() }
+    }
+
+    /// Reads the notes of all keys with a prefix, for [`ttl_of`](Self::ttl_of).
+    pub(super) async fn read_all_notes(&mut self, view: &View, prefix: &str) -> Result<(), Error> {
+        self.noted.clear();
+        let mut found = view.keys(&notes(prefix.as_bytes())).without_elements();
+        while let Some(note) = found.next().await? {
+            self.remember(&note);
+        }
+        Ok(())
+    }
+
+    /// Reads the notes of these keys instead.
+    pub(super) async fn read_notes(&mut self, view: &View, keys: &[Bytes]) -> Result<(), Error> {
+        self.noted.clear();
+        let names: BTreeMap<_, _> =
+            keys.iter().map(|key| (note_name(key), KeyRows::default())).collect();
+        let found = view.find(names).await?;
+        for note in found.into_iter().filter_map(|(_, note)| note) {
+            self.remember(&note);
+        }
+        Ok(())
+    }
+
+    fn remember(&mut self, note: &Key) {
+        if let Value::String(text) = &note.value
+            && let Some((_, Some(ttl))) = parse(text)
+        {
+            self.noted.insert(Bytes::copy_from_slice(&note.name), (note.revision, ttl));
+        }
+    }
+
+    /// Returns the TTL of the lease that a key has here, or in the cluster that it was copied from.
+    pub(super) async fn ttl_of(&mut self, key: &Key) -> Result<Option<Duration>, Error> {
+        let noted = self.noted.get(&note_name(&key.name)).copied();
+        let noted = noted.filter(|(revision, _)| *revision == key.revision).map(|(_, ttl)| ttl);
+        Ok(self.ttl(key.lease).await?.or(noted))
     }
 
     /// Returns the TTL of a key's lease. A lease that has ended has the shortest possible one.

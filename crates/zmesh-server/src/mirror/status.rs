@@ -38,6 +38,9 @@ pub struct Report {
     pub state: State,
     /// Its progress. After a promotion, the lag is what is known not to have been copied.
     pub status: Status,
+    /// Whether it was promoted with an [incomplete](super::Promotion::is_incomplete) copy. The lag is
+    /// then at least 1.
+    pub is_incomplete: bool,
 }
 
 /// What a mirror is doing.
@@ -76,7 +79,8 @@ impl Report {
     fn of_mirror(what: What, checkpoint: Checkpoint, now: u64) -> Self {
         let silent_max = checkpoint.interval().saturating_mul(INTERVALS_MISSED_MAX);
         let is_copying = checkpoint.is_catching_up || checkpoint.position.is_none();
-        let Self { status, .. } = Self::of_promoted(what, checkpoint.into(), now);
+        let record = Promoted::at(&what, checkpoint);
+        let status = progress(what, record, now);
         let state = match status.silent > silent_max {
             true => State::NoContact,
             false if is_copying => State::Copying,
@@ -84,15 +88,22 @@ impl Report {
         };
         // Scripts and alerts take a lag of 0 as proof that the copy is complete.
         let lag = status.lag.max(u64::from(state != State::Following));
-        Self { state, status: Status { lag, ..status } }
+        Self { state, status: Status { lag, ..status }, is_incomplete: false }
     }
 
-    fn of_promoted(what: What, Promoted { position, end, told }: Promoted, now: u64) -> Self {
-        let lag = end.saturating_sub(checkpoint::number_of(position.as_deref()));
-        // A stamp from the future was made with a wrong clock, and proves no more than an old one.
-        let silent = Duration::from_millis(now.abs_diff(told));
-        Self { state: State::Promoted, status: Status { what, position, lag, silent } }
+    fn of_promoted(what: What, record: Promoted, now: u64) -> Self {
+        let is_incomplete = record.is_incomplete();
+        let status = progress(what, record, now);
+        let lag = status.lag.max(u64::from(is_incomplete));
+        Self { state: State::Promoted, status: Status { lag, ..status }, is_incomplete }
     }
+}
+
+fn progress(what: What, Promoted { position, end, told, .. }: Promoted, now: u64) -> Status {
+    let lag = end.saturating_sub(checkpoint::number_of(position.as_deref()));
+    // A stamp from the future was made with a wrong clock, and proves no more than an old one.
+    let silent = Duration::from_millis(now.abs_diff(told));
+    Status { what, position, lag, silent }
 }
 
 /// Returns the status of all mirrors in the cluster reached through `target`.
@@ -208,6 +219,24 @@ mod tests {
             assert_eq!(judged(Checkpoint { told, ..good() }), (State::NoContact, 1), "{told}");
         }
         assert_eq!(judged(Checkpoint::of(b"written by hand")), (State::NoContact, 1));
+    }
+
+    #[test]
+    fn promoted_keys_are_complete_only_if_the_checkpoint_vouches_for_them() {
+        for (prefix, fields, is_incomplete) in [
+            ("a/", r#""position": "4@c", "is_whole": true"#, false),
+            ("a/", r#""position": "4@c""#, true),
+            ("", r#""position": "4@c""#, false),
+            ("", r#""position": "4@c", "is_catching_up": true"#, true),
+            ("", r#""position": null"#, true),
+        ] {
+            let stored = format!(r#"{{{fields}, "end": 0, "told": 0}}"#);
+            let what = What::Keys(prefix.to_owned());
+            let record = Promoted::at(&what, Checkpoint::of(stored.as_bytes())).to_bytes();
+            let report = Report::of_promoted(what, Promoted::of(&record), NOW);
+            assert_eq!(report.is_incomplete, is_incomplete, "{stored}");
+            assert_eq!(report.status.lag, u64::from(is_incomplete), "{stored}");
+        }
     }
 
     /// That release reports every five to ten seconds.

@@ -197,8 +197,13 @@ impl Records<'_> {
                 (Some(_), _) => {}
             }
             positions.update(&self.source).await?;
+            let copied = self.next();
             // Read last, which proves that the positions belong to the same topic.
             let (view, told) = (self.source_view().await?, self.mirror.now());
+            if view.next < copied {
+                start::record_rewound(self.mirror, self.store).await?;
+                return Err(self.mirror.rewound());
+            }
             self.end.store(view.next, Ordering::Relaxed);
             let next = self.next();
             if has_controls {

@@ -38,7 +38,17 @@ pub(super) async fn start(
         None => None,
     };
     if let Some(copy) = used.filter(|_| former == Some(origin)) {
-        return Ok(Started { origin, source: view, copy });
+        // The copy was read first, and both ends include the offsets that were skipped.
+        if view.next < copy.next {
+            record_rewound(mirror, store).await?;
+        }
+        let stored = store.get(checkpoint::key(&mirror.what)).await?;
+        if stored.is_none_or(|entry| !Checkpoint::of(&entry.value).is_rewound) {
+            return Ok(Started { origin, source: view, copy });
+        }
+        if !mirror.may_replace() {
+            return Err(mirror.rewound());
+        }
     }
     check_start(mirror, &clusters).await?;
     let copy = match used {
@@ -64,6 +74,19 @@ pub(super) async fn start(
         return Err(MirrorError::Ended(what()));
     }
     Ok(Started { origin, source: view, copy })
+}
+
+/// Records that the source is behind the copy, so that the mirror does not resume when the source
+/// has given those offsets to other records.
+pub(super) async fn record_rewound(mirror: &Mirror, store: &Kv) -> Result<(), MirrorError> {
+    let key = checkpoint::key(&mirror.what);
+    let Some(stored) = store.get(key.clone()).await? else { return Ok(()) };
+    let checkpoint = Checkpoint { is_rewound: true, ..Checkpoint::of(&stored.value) };
+    let is_same = Condition::revision(key.clone(), stored.revision);
+    match store.txn().when(is_same).then(Operation::set(key, checkpoint.to_bytes())).await?.unmet {
+        Some(_) => Err(MirrorError::Overtaken),
+        None => Ok(()),
+    }
 }
 
 /// Checks that the source has the topic, and that the target can set its own aside if it is in use.
