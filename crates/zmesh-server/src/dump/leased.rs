@@ -7,12 +7,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::kv::mirror::REVISIONS;
+use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
 use crate::kv::whole::{Key, Value, View};
-use crate::kv::{Error, KEY_BYTES_MAX, KeyRange};
-
-/// How much of a long key its note's name contains. A checksum of the key follows.
-const STEM_BYTES: usize = KEY_BYTES_MAX - REVISIONS.len() - 8;
+use crate::kv::{Error, KeyRange};
 
 /// The revisions of the notes that have a TTL, by name.
 #[derive(Debug)]
@@ -24,7 +21,7 @@ impl Leased {
         let (mut notes, mut found) = (view.keys(&notes(range)).without_elements(), BTreeMap::new());
         while let Some(note) = notes.next().await? {
             if let Value::String(text) = &note.value
-                && str::from_utf8(text).is_ok_and(|text| text.contains(" ttl="))
+                && str::from_utf8(text).is_ok_and(|text| text.contains(TTL))
             {
                 found.insert(note.name, note.revision);
             }
@@ -36,14 +33,6 @@ impl Leased {
         key.lease.is_some()
             || (!self.0.is_empty() && self.0.get(&note_name(&key.name)) == Some(&key.revision))
     }
-}
-
-fn note_name(key: &[u8]) -> Bytes {
-    if REVISIONS.len() + key.len() <= KEY_BYTES_MAX {
-        return [REVISIONS, key].concat().into();
-    }
-    let checksum = format!("{:08x}", crc32c::crc32c(key));
-    [REVISIONS, &key[..STEM_BYTES], checksum.as_bytes()].concat().into()
 }
 
 /// A range that has the notes of the keys in a range, and possibly others.

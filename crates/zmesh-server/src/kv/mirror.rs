@@ -2,12 +2,30 @@
 //!
 //! Pure.
 
+use bytes::Bytes;
+
+use super::command::KEY_BYTES_MAX;
+
 /// The prefix of mirror marks. The rest of each key is the mirrored prefix.
 pub const MARKS: &[u8] = b"_mirror/keys/";
 
 /// The prefix of the keys that store each mirrored key's revision in the source cluster. The
 /// mirrored key follows the prefix.
 pub(crate) const REVISIONS: &[u8] = b"_mirror-revision/";
+
+/// How much of a long key its note's name contains. A checksum of the key follows.
+pub(crate) const STEM_BYTES: usize = KEY_BYTES_MAX - REVISIONS.len() - 8;
+/// What precedes the TTL of a leased key in its note.
+pub(crate) const TTL: &str = " ttl=";
+
+/// The name of the key that stores a mirrored key's source revision.
+pub(crate) fn note_name(key: &[u8]) -> Bytes {
+    if REVISIONS.len() + key.len() <= KEY_BYTES_MAX {
+        return [REVISIONS, key].concat().into();
+    }
+    let checksum = format!("{:08x}", crc32c::crc32c(key));
+    [REVISIONS, &key[..STEM_BYTES], checksum.as_bytes()].concat().into()
+}
 
 /// Whether a key holds mirror metadata. The queue of a mirror's lock records its promotion.
 pub(crate) fn is_note(key: &[u8]) -> bool {

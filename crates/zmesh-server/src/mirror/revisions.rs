@@ -16,16 +16,13 @@ use bytes::Bytes;
 
 use crate::kv::command::edit::Step;
 use crate::kv::command::extension::LEVEL;
-use crate::kv::mirror::REVISIONS;
+use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
 use crate::kv::whole::{Key, KeyRows, Value, View, concurrently};
 use crate::kv::{
     Condition, Entry, Error, Failure, KEY_BYTES_MAX, KeyRange, Kind, Kv, LEASE_TTL_MIN, Operation,
     Revision, StepResult,
 };
 
-/// How much of a long key its note's name contains. A checksum of the key follows.
-const STEM_BYTES: usize = KEY_BYTES_MAX - REVISIONS.len() - 8;
-const TTL: &str = " ttl=";
 /// How many leases are read at a time, and how many are remembered.
 const LEASES_PER_PAGE: u32 = 256;
 const LEASES_KEPT_MAX: usize = 1 << 17;
@@ -104,14 +101,6 @@ pub(super) fn note(key: &[u8], revision: Revision, ttl: Option<Duration>) -> Ste
 /// The steps that delete a key and its note.
 pub(super) fn clear(key: &Bytes) -> Vec<Step> {
     [note_name(key), key.clone()].map(|name| Step::Operation(Operation::clear(name))).into()
-}
-
-fn note_name(key: &[u8]) -> Bytes {
-    if REVISIONS.len() + key.len() <= KEY_BYTES_MAX {
-        return [REVISIONS, key].concat().into();
-    }
-    let checksum = format!("{:08x}", crc32c::crc32c(key));
-    [REVISIONS, &key[..STEM_BYTES], checksum.as_bytes()].concat().into()
 }
 
 /// The range of the notes of the keys with a prefix.
