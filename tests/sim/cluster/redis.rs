@@ -83,6 +83,13 @@ fn read_during_a_leadership_transfer_sees_no_expired_key() {
     World::run(21, |drawn| Scenario { faults, ..drawn }, Trace::default()).unwrap();
 }
 
+/// With this seed, the leader is cut off from its followers after it has stamped a `SET` with a TTL,
+/// and receives a read of that key before the write commits.
+#[test]
+fn read_does_not_overtake_a_stalled_write_whose_ttl_runs() {
+    SIMULATION.attempt(2_131).unwrap();
+}
+
 /// Asserts that a few seeds reveal `anomaly` in the released behavior, and that the revealing seed
 /// passes at the newest feature level.
 fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Activity]) {

@@ -141,8 +141,8 @@ struct Operation<T> {
     size: usize,
     deadline: Time,
     acks: Acks,
-    /// Whether this read has waited for a tick.
-    has_ticked: bool,
+    /// What this read has waited for, beyond its read round.
+    waited: Waited,
     /// `None` if the caller was answered before the operation was decided.
     ticket: Option<T>,
 }
@@ -152,8 +152,16 @@ impl<T> Operation<T> {
     fn new(bytes: Bytes, deadline: Time, ticket: T) -> Self {
         let size = bytes.len();
         let (id, acks, ticket) = (None, Acks::Quorum, Some(ticket));
-        Self { id, bytes, size, deadline, acks, has_ticked: false, ticket }
+        Self { id, bytes, size, deadline, acks, waited: Waited::No, ticket }
     }
+}
+
+/// An entry of this leader for which a read waits. It waits at most once for each, in this order.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Waited {
+    No,
+    StalledTtl,
+    Tick,
 }
 
 /// A completed operation.

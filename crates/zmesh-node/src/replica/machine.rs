@@ -93,6 +93,12 @@ pub trait Machine {
         false
     }
 
+    /// Whether a command may start a TTL, which then runs from the command's stamp.
+    #[doc(hidden)]
+    fn may_start_ttl(&self, _command: &Bytes) -> bool {
+        false
+    }
+
     /// Sets the clock, before the stamped command is applied. The clock must never decrease.
     #[doc(hidden)]
     fn advance(&mut self, _stamp: Stamp, _effects: &mut Effects) {}

@@ -410,6 +410,10 @@ impl<M: Machine> Machine for Sessions<M> {
         self.inner.log_time().is_some()
     }
 
+    fn may_start_ttl(&self, command: &Bytes) -> bool {
+        inner_command(command).is_some_and(|command| self.inner.may_start_ttl(&command))
+    }
+
     fn next_timer(&self, after: u64) -> Option<u64> {
         self.inner.next_timer(after)
     }

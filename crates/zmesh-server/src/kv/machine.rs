@@ -440,6 +440,10 @@ impl Machine for KvMachine {
         Some(Logged { time: self.time.now, ahead: self.time.ahead })
     }
 
+    fn may_start_ttl(&self, command: &Bytes) -> bool {
+        command.first() == Some(&BATCH) || NewCommand::is_one(command)
+    }
+
     fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {
         self.advance_clock(stamp, effects);
     }

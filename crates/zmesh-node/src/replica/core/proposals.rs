@@ -80,6 +80,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return;
         }
         let mut stamp = self.stamp();
+        let starts_ttl = |it: &Operation<T>| self.machine.may_start_ttl(&it.bytes);
+        let last_timed = stamp.and_then(|_| queued.iter().rposition(starts_ttl));
         let commands = queued.iter().map(|operation| match &mut stamp {
             // Only the first command announces a step.
             Some(Stamp { time, step }) => {
@@ -90,6 +92,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         match self.consensus.propose(commands.collect()) {
             Ok((first, term)) => {
                 self.stamping.clock.stamped();
+                if let Some(position) = last_timed {
+                    self.proposed_ttl(first + position as u64);
+                }
                 for (index, mut operation) in (first..).zip(queued) {
                     operation.bytes = Bytes::new();
                     match operation.acks {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Core, Operation, PREFETCHED_MAX};
+use super::{Core, Operation, PREFETCHED_MAX, Waited};
 use crate::consensus::Log;
 use crate::replica::ack::AckLevel;
 use crate::replica::ack::Applied;
@@ -36,8 +36,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         // read round.
         let is_cheaper =
             self.options.read_leases || !self.rounds.is_empty() || !self.reads.is_empty();
-        if is_cheaper || !is_current || self.awaits_clock() || !self.consensus.leads_with(followers)
-        {
+        let must_wait = self.awaits_clock() || self.stalled_ttl().is_some();
+        if is_cheaper || !is_current || must_wait || !self.consensus.leads_with(followers) {
             return self.read(query, deadline, ticket);
         }
         let (index, past) = (self.applied, self.past());
@@ -96,13 +96,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         (self.applied, self.machine.query(query, &self.past()))
     }
 
-    /// Takes the reads that depend on this leader's term. They include those that wait for a tick,
-    /// which the next leader may overwrite.
+    /// Takes the reads that depend on this leader's term. They include those that wait for an
+    /// entry, which the next leader may overwrite.
     pub(super) fn take_unconfirmed_reads(&mut self) -> Vec<Operation<T>> {
         let mut reads: Vec<_> = std::mem::take(&mut self.rounds).into_values().flatten().collect();
         reads.append(&mut self.reads);
         self.confirmed.retain(|_, waiting| {
-            reads.extend(waiting.extract_if(.., |read| read.has_ticked));
+            reads.extend(waiting.extract_if(.., |read| read.waited != Waited::No));
             !waiting.is_empty()
         });
         reads
@@ -147,15 +147,23 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     fn answer_read(&mut self, read: Operation<T>) {
+        let is_new_query = read.waited == Waited::No && read.id.is_none();
+        if let Some(index) = self.stalled_ttl().filter(|_| is_new_query) {
+            let read = Operation { waited: Waited::StalledTtl, ..read };
+            return self.confirmed.entry(index).or_default().push(read);
+        }
         // After a tick, only the time in the log counts, so the read needs no second one.
-        let past = LogReader { now: self.log_now().filter(|_| !read.has_ticked), ..self.past() };
+        let past = LogReader {
+            now: self.log_now().filter(|_| read.waited != Waited::Tick),
+            ..self.past()
+        };
         let response = match read.id {
             Some(id) => self.machine.inquire(id, self.is_in_flight(id)),
             None => self.machine.query(&read.bytes, &past),
         };
         match past.depends_on_now.get().then(|| self.require_tick()) {
             Some(Ok(tick)) => {
-                let read = Operation { has_ticked: true, ..read };
+                let read = Operation { waited: Waited::Tick, ..read };
                 return self.confirmed.entry(tick).or_default().push(read);
             }
             // Keys must also expire while the log cannot grow.

@@ -2,6 +2,7 @@
 //!
 //! Pure.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,8 @@ use crate::wal::Point;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between two ticks that nothing waits for, in milliseconds. Each costs a sync.
 const TICK_SPACING: u64 = 10;
+/// For how long reads may overtake a command whose TTL is already running.
+const OVERTAKING_MAX: Duration = Duration::from_millis(50);
 
 /// The state of the replicated clock on one replica.
 #[derive(Debug, Default)]
@@ -31,6 +34,8 @@ pub(super) struct Stamping {
     frames: Vec<(u64, Bytes)>,
     /// The index and log time of this leader's last tick.
     last_tick: (u64, u64),
+    /// The last index and the time of each proposal that may start a TTL, oldest first.
+    timed: VecDeque<(u64, Time)>,
     /// When a tick that could not be proposed is tried again.
     tick_retry: Time,
     /// The warning that was last logged.
@@ -42,6 +47,7 @@ impl Stamping {
     pub(super) fn end_term(&mut self) {
         self.clock.follow();
         self.last_tick = (0, 0);
+        self.timed.clear();
     }
 
     pub(super) fn take_frames(&mut self) -> Vec<(u64, Bytes)> {
@@ -129,6 +135,23 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             // The proposal is sent in the next turn.
             _ => self.propose_tick().inspect(|_| self.has_more = true),
         }
+    }
+
+    /// Records that the commands up to `index`, which were just proposed, may start a TTL.
+    pub(super) fn proposed_ttl(&mut self, index: u64) {
+        let timed = &mut self.stamping.timed;
+        timed.drain(..timed.partition_point(|(index, _)| *index <= self.applied));
+        timed.push_back((index, self.now));
+    }
+
+    /// The index of a stalled command that reads must wait for. A read that saw the old value now
+    /// would show that the command takes effect later, with a part of its TTL used up.
+    pub(super) fn stalled_ttl(&self) -> Option<u64> {
+        let timed = &self.stamping.timed;
+        let stalled = timed.partition_point(|(_, time)| *time + OVERTAKING_MAX < self.now);
+        let (index, _) = *timed.get(stalled.checked_sub(1)?)?;
+        // Reads must also work while the log cannot grow.
+        (index > self.applied && self.has_space && self.quorum_has_space()).then_some(index)
     }
 
     /// Answers or records a probe. Returns false if the frame is of another kind.
