@@ -3,8 +3,10 @@
 //! A version is the store's revision at the time of the `WATCH`, and what the key was then. The
 //! history shows every later change, also of a key that was created and deleted again.
 //!
-//! Pure. Invariant: the check may report a change that did not happen, if the history no longer
-//! reaches back to the `WATCH` of a missing key, but it never misses one.
+//! If the history no longer reaches back to the `WATCH`, a missing key counts as changed, and a
+//! string that got an expiry and lost it again counts as unchanged.
+//!
+//! Pure.
 
 use bytes::Bytes;
 
@@ -37,7 +39,7 @@ impl Db<'_> {
         }
         let mut rows = [key.clone(), header_row(key)].into_iter();
         if form != MISSING {
-            return rows.any(|row| store.get(&row).is_some_and(|it| it.revision > since));
+            return rows.any(|row| store.versions(&row, since).next().is_some());
         }
         // The key may have expired before the `WATCH`. Deleting its rows is then no change.
         since < store.first

@@ -200,6 +200,7 @@ fn watch_notices_every_change_and_nothing_else() {
     for between in ["set k 1", "del k|set k 1 px 900", "persist k", "pexpire k 800"] {
         assert!(!commits("set k 1 px 900", between), "{between}");
     }
+    assert!(!commits("set k 1", "pexpire k 900|persist k"));
     assert!(commits("set k 1", "set other 1|get k|del other") && commits("set a 1", "del k|del a"));
     let mut world = Timed::new();
     world.redis("set k 1 px 5");
