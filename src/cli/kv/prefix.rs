@@ -1,7 +1,7 @@
 //! `zmesh kv clear --prefix`.
 //!
-//! A large prefix takes several writes. Whatever could refuse a later one is checked before the
-//! first, and a failure in between reports what is already deleted.
+//! This is one write. Below feature level 4, a large prefix takes several: whatever could refuse a
+//! later one is checked before the first, and a failure in between reports what is already deleted.
 
 use bytes::Bytes;
 use serde_json::json;
@@ -34,10 +34,14 @@ pub(super) async fn clear(
     {
         store.confirm(review, &loss)?;
     }
+    let is_atomic = store.read(store.kv().usage()).await?.unix_ms().is_some();
     let (mut keys, mut first) = (0, None);
     let revision = loop {
         let kv = store.fenced_kv(fenced).with_acks(acks);
-        let mut clear = kv.txn().then(Operation::ClearRange { range: range.clone() });
+        let mut clear = match is_atomic {
+            true => kv.txn().then_clear_all(range.clone()),
+            false => kv.txn().then(Operation::ClearRange { range: range.clone() }),
+        };
         if let Some(fence) = &fenced.fence {
             clear = clear.fenced_by(fence);
         }

@@ -50,9 +50,8 @@ pub(in crate::cli) struct ClearArgs {
     key: String,
     #[command(flatten)]
     coding: KeyCoding,
-    /// Delete all keys that have KEY as a prefix, and print how many. Large ranges are deleted in
-    /// several steps, between which other clients may write. An empty prefix matches every key, and
-    /// prompts at a terminal.
+    /// Delete all keys that have KEY as a prefix, and print how many. An empty prefix matches every
+    /// key, and prompts at a terminal.
     #[arg(long, conflicts_with_all = ["if_revision", "if_absent", "if_exists", "if_value"])]
     prefix: bool,
     /// Print the previous entry as JSON.

@@ -9,7 +9,7 @@ use zmesh::kv::{
     Selection, Settled, State, StepResult, Transaction, Unmet, Usage,
 };
 use zmesh_node::kv::command::edit::{Edit, Expiry, Shape, Step};
-use zmesh_node::kv::command::extension::{NewCommand, NewQuery, Pinned};
+use zmesh_node::kv::command::extension::{ExtendedCommand, ExtendedQuery, Pinned};
 use zmesh_node::kv::command::{Annotated, Annotation, LogTime};
 
 use super::{hex, table};
@@ -166,23 +166,24 @@ fn kv_answers() -> Vec<Bytes> {
 
 fn kv_edits() -> Vec<Bytes> {
     let [key, part, value] = ["k", "p", "v"].map(Bytes::from);
-    let then = |step| NewCommand::Edit(Edit { then: vec![step], ..Edit::default() });
+    let then = |step| ExtendedCommand::Edit(Edit { then: vec![step], ..Edit::default() });
     let expire = |expiry| then(Step::Expire { key: key.clone(), expiry });
     let shape = Shape { kind: Kind::Hash, length: 1, head: 0 };
     let elements = vec![(part.clone(), Some(value.clone()))];
     let commands = [
-        NewCommand::Edit(Edit::default()),
+        ExtendedCommand::Edit(Edit::default()),
         then(Step::Operation(Operation::get(key.clone()))),
         expire(Expiry::After(Duration::from_secs(1))),
         expire(Expiry::At(1_000)),
         expire(Expiry::Never),
         then(Step::Stage { id: 7, is_first: true, elements: vec![(part, value)] }),
         then(Step::Discard { id: 7 }),
+        then(Step::ClearAll { range: KeyRange::prefix("a") }),
         then(Step::Publish { key: key.clone(), shape, id: 7 }),
         then(Step::Patch { key: key.clone(), shape, elements, trims: Vec::new() }),
-        NewCommand::Pin { id: 7 },
-        NewCommand::Unpin { id: 7 },
-        NewCommand::Eviction(Eviction::Expiring),
+        ExtendedCommand::Pin { id: 7 },
+        ExtendedCommand::Unpin { id: 7 },
+        ExtendedCommand::Eviction(Eviction::Expiring),
     ];
     commands.iter().map(|command| command.encode().unwrap()).collect()
 }
@@ -202,8 +203,8 @@ fn kv_logical() -> Vec<Bytes> {
     usage.state.limits = Limits { bytes_max: 7, history_changes_max: 8, history_bytes_max: 9 };
     vec![
         Annotated::query(0, &query),
-        NewQuery::RowEvents(events).encode().unwrap(),
-        NewQuery::Usage.encode().unwrap(),
+        ExtendedQuery::RowEvents(events).encode().unwrap(),
+        ExtendedQuery::Usage.encode().unwrap(),
         Annotated { time, annotations: vec![annotation], response }.encode(),
         Pinned { revision: 7, time }.encode(),
         usage.encode(),

@@ -8,7 +8,7 @@ use super::answer::{ANSWERS_MAX, encode, shutting_down};
 use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status, StoreStatus};
 use crate::id::NodeId;
 use crate::keys;
-use crate::kv::command::extension::NewQuery;
+use crate::kv::command::extension::ExtendedQuery;
 use crate::kv::{SERVICE, Usage};
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
@@ -73,7 +73,7 @@ impl Overview {
 
 /// Reads the usage locally, so that it is also known without a quorum.
 async fn usage(store: &replica::Replica) -> Option<StoreStatus> {
-    let read = store.read_stale(NewQuery::Usage.encode().ok()?);
+    let read = store.read_stale(ExtendedQuery::Usage.encode().ok()?);
     let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
     Usage::decode(&applied.response).ok().map(StoreStatus::from)
 }

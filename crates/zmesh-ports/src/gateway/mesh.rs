@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use super::feed::Feed;
 use super::ttl_leases::TtlLeases;
 use crate::host::Host;
-use crate::kv::command::extension::NewQuery;
+use crate::kv::command::extension::ExtendedQuery;
 use crate::kv::{Kv, Usage};
 use crate::listen::traffic;
 use crate::log::Log;
@@ -90,7 +90,7 @@ impl Mesh {
     /// Returns the store's usage according to this node's replica, if it has one that is running.
     pub(super) async fn local_usage(&self) -> Option<Usage> {
         let store = self.host.as_ref()?.store();
-        let applied = store.read_stale(NewQuery::Usage.encode().ok()?).await.ok()?;
+        let applied = store.read_stale(ExtendedQuery::Usage.encode().ok()?).await.ok()?;
         Usage::decode(&applied.response).ok()
     }
 

@@ -15,7 +15,7 @@ use std::io::Read;
 use bytes::Bytes;
 
 use super::command::edit::{Edit, Step};
-use super::command::extension::{NewCommand, Pinned};
+use super::command::extension::{ExtendedCommand, Pinned};
 use super::command::{
     Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response,
 };
@@ -37,6 +37,7 @@ mod mirrors;
 mod moment;
 mod pages;
 mod pins;
+mod purge;
 mod queries;
 #[doc(hidden)]
 pub mod redis;
@@ -163,20 +164,25 @@ impl KvMachine {
         Ok(Response::Done { revision: self.revision() })
     }
 
-    fn change_new(&mut self, revision: u64, command: NewCommand, effects: &Effects) -> Bytes {
+    fn change_extended(
+        &mut self,
+        revision: u64,
+        command: ExtendedCommand,
+        effects: &Effects,
+    ) -> Bytes {
         match command {
-            NewCommand::Edit(edit) => {
+            ExtendedCommand::Edit(edit) => {
                 return self.transact(revision, &edit, effects).unwrap_or_else(|it| it).encode();
             }
-            NewCommand::Eviction(eviction) => {
+            ExtendedCommand::Eviction(eviction) => {
                 self.index.set_eviction(&self.store, eviction);
                 self.gauge.forget_rejection();
             }
-            NewCommand::Pin { id } => {
+            ExtendedCommand::Pin { id } => {
                 self.pins.pin(id, &self.store, self.time.now);
                 return Pinned { revision: self.revision(), time: self.time }.encode();
             }
-            NewCommand::Unpin { id } => drop(self.pins.remove(id)),
+            ExtendedCommand::Unpin { id } => drop(self.pins.remove(id)),
         }
         Response::Done { revision: self.revision() }.encode()
     }
@@ -303,6 +309,9 @@ impl KvMachine {
 
     fn commit_draft(&mut self, revision: u64, drafted: Drafted) {
         self.commit(revision, drafted.changes, self.has_clock());
+        if let Some(purge) = drafted.purge {
+            self.purge(revision, purge);
+        }
         self.gauge.evicted += drafted.evicted;
         if drafted.was_rejected {
             self.gauge.reject(&self.store);
@@ -367,9 +376,9 @@ impl Machine for KvMachine {
             let (drafted, response) = self.run_batch(command, &Moment::new(self.time, None), true);
             self.commit_draft(revision, drafted);
             response
-        } else if NewCommand::is_one(command) && self.has_clock() {
-            NewCommand::decode(command)
-                .map_or_else(refused, |it| self.change_new(revision, it, effects))
+        } else if ExtendedCommand::is_one(command) && self.has_clock() {
+            ExtendedCommand::decode(command)
+                .map_or_else(refused, |it| self.change_extended(revision, it, effects))
         } else {
             let change = |it| self.change(revision, it, effects).unwrap_or_else(|it| it).encode();
             Command::decode(command).map_or_else(refused, change)
@@ -441,7 +450,7 @@ impl Machine for KvMachine {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
-        command.first() == Some(&BATCH) || NewCommand::is_one(command)
+        command.first() == Some(&BATCH) || ExtendedCommand::is_one(command)
     }
 
     fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {

@@ -3,7 +3,7 @@
 use super::query::Reader;
 use super::{Kv, unexpected_answer};
 use crate::id::NodeId;
-use crate::kv::command::extension::{NewCommand, NewQuery};
+use crate::kv::command::extension::{ExtendedCommand, ExtendedQuery};
 use crate::kv::command::{Eviction, Query, Usage};
 use crate::kv::error::Error;
 
@@ -46,11 +46,11 @@ impl Kv {
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn set_eviction(&self, eviction: Eviction) -> Result<(), Error> {
         self.require_level().await?;
-        self.submit(NewCommand::Eviction(eviction).encode()?).await.map(drop)
+        self.submit(ExtendedCommand::Eviction(eviction).encode()?).await.map(drop)
     }
 
     async fn usage_from(&self, reader: Reader<'_>) -> Result<Usage, Error> {
-        let (usage, state) = (NewQuery::Usage.encode()?, Query::State.encode()?);
+        let (usage, state) = (ExtendedQuery::Usage.encode()?, Query::State.encode()?);
         let (node, applied) = self.send_either(reader, usage, state).await?;
         Usage::decode(&applied.response).map_err(|_| unexpected_answer(node))
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{Kv, List, Revision};
-use crate::kv::command::extension::{NewCommand, Pinned};
+use crate::kv::command::extension::{ExtendedCommand, Pinned};
 use crate::kv::command::{KeyRange, LogTime};
 use crate::kv::error::Error;
 use crate::time::Time;
@@ -49,7 +49,7 @@ impl Kv {
     }
 
     async fn pin(&self, id: u64) -> Option<Pinned> {
-        let command = NewCommand::Pin { id }.encode().ok()?;
+        let command = ExtendedCommand::Pin { id }.encode().ok()?;
         let (_, applied) = self.client.clone().at_most_once().command(command).await.ok()?;
         Pinned::decode(&applied.response).ok()
     }
@@ -74,7 +74,7 @@ impl Snapshot {
 
     /// Releases the pin. This is best effort, because the pin would expire anyway.
     pub async fn release(self) {
-        if let Some(Ok(command)) = self.id.map(|id| NewCommand::Unpin { id }.encode()) {
+        if let Some(Ok(command)) = self.id.map(|id| ExtendedCommand::Unpin { id }.encode()) {
             drop(self.kv.client.at_most_once().command(command).await);
         }
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::query::{Answer, Reader};
 use super::{Kv, Revision, Task, unexpected_answer};
-use crate::kv::command::extension::NewQuery;
+use crate::kv::command::extension::ExtendedQuery;
 use crate::kv::command::{
     Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Response,
 };
@@ -91,7 +91,7 @@ impl Kv {
     #[doc(hidden)]
     pub async fn next_row_changes(&self, query: EventQuery) -> Result<Events, Error> {
         let all = Query::Events(EventQuery { range: KeyRange::all(), ..query.clone() }).encode()?;
-        let query = NewQuery::RowEvents(query).encode()?;
+        let query = ExtendedQuery::RowEvents(query).encode()?;
         let poll = || async {
             let answer = self.send_either(Reader::Waiting(None), query.clone(), all.clone());
             Answer::decode(answer.await?)

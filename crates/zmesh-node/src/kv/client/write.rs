@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::{Fence, Kv, Revision, Task, Written, unexpected_answer};
 use crate::kv::command::edit::{Edit, Expiry, Step};
-use crate::kv::command::extension::NewCommand;
+use crate::kv::command::extension::ExtendedCommand;
 use crate::kv::command::{
-    Command, Condition, InvalidCommand, Operation, RESERVED, Response, Settled, StepResult,
-    Transaction,
+    Command, Condition, InvalidCommand, KeyRange, Operation, RESERVED, Response, Settled,
+    StepResult, Transaction,
 };
 use crate::kv::error::Error;
 
@@ -255,6 +255,16 @@ impl Txn {
         self.then_step(expire_step(key.into(), ttl))
     }
 
+    /// Deletes a range of any size if all conditions hold. The transaction must have no other
+    /// operation. Its result is [`StepResult::ClearedRange`].
+    ///
+    /// The store does nothing else meanwhile. Deleting more keys than the history holds also
+    /// compacts the history, so watches fail with `Compacted`. For bounded steps, repeat
+    /// [`Operation::ClearRange`] instead.
+    pub fn then_clear_all(self, range: KeyRange) -> Self {
+        self.then_step(Step::ClearAll { range })
+    }
+
     /// Adds a step to run if all conditions hold.
     #[doc(hidden)]
     pub fn then_step(mut self, step: Step) -> Self {
@@ -332,7 +342,7 @@ async fn transact(kv: &Kv, edit: Edit) -> Result<(crate::id::NodeId, Written, Se
     let command = match edit.into_transaction() {
         Ok(transaction) => Command::Transaction(transaction).encode()?,
         Err(edit) => {
-            let command = NewCommand::Edit(edit).encode()?;
+            let command = ExtendedCommand::Edit(edit).encode()?;
             Box::pin(kv.require_level()).await?;
             command
         }

@@ -9,6 +9,7 @@
 //!          10 | key | shape | id u64                                         PUBLISH
 //!          11 | key | shape | count u32 | (part | is set u8 | value if so)...
 //!             | count u32 | (start part | end part)...                       PATCH
+//!          12 | range                                                        CLEAR ALL
 //! shape     kind u8 | length u64 | head u64
 //! ```
 //!
@@ -23,8 +24,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::attributes::RESERVED;
 use super::kind::Kind;
 use super::{
-    Condition, InvalidCommand, KEY_BYTES_MAX, OPERATIONS_MAX, Operation, Transaction, check_key,
-    check_value,
+    Condition, InvalidCommand, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
+    check_key, check_value,
 };
 use crate::codec::{Reader, Writer};
 
@@ -40,11 +41,16 @@ pub struct Edit {
     pub otherwise: Vec<Step>,
 }
 
-/// One step of an [`Edit`]. All but `Operation` yield [`Got`](super::StepResult::Got): `Expire`
-/// with the key's entry, without its value, and the others with `None`.
+/// One step of an [`Edit`]. All but `Operation` and `ClearAll` yield
+/// [`Got`](super::StepResult::Got): `Expire` with the key's entry, without its value, and the
+/// others with `None`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Step {
     Operation(Operation),
+    /// Like [`Operation::ClearRange`], for any number of keys. It must be the only step.
+    ClearAll {
+        range: KeyRange,
+    },
     /// Changes the expiry of a key, if it exists.
     Expire {
         key: Bytes,
@@ -124,7 +130,9 @@ impl Edit {
     }
 
     pub(super) fn check(&self) -> Result<(), InvalidCommand> {
-        if self.conditions.len() + self.steps().count() > STEPS_MAX {
+        let is_exclusive = self.steps().any(|step| matches!(step, Step::ClearAll { .. }));
+        let steps = self.steps().count();
+        if self.conditions.len() + steps > STEPS_MAX || (is_exclusive && steps > 1) {
             return Err(InvalidCommand::TooMany);
         }
         if self.names_reserved_row() {
@@ -175,6 +183,7 @@ impl Step {
             | Self::Patch { key, .. }
             | Self::Publish { key, .. } => Some(key),
             Self::Operation(Operation::ClearRange { .. } | Operation::List { .. })
+            | Self::ClearAll { .. }
             | Self::Discard { .. }
             | Self::Stage { .. } => None,
         }
@@ -184,6 +193,7 @@ impl Step {
         self.key().map_or(Ok(()), check_key)?;
         match self {
             Self::Operation(operation) => operation.check(),
+            Self::ClearAll { range } => range.check(),
             Self::Expire { expiry: Expiry::After(Duration::ZERO), .. } => Err(InvalidCommand::Ttl),
             Self::Expire { .. } | Self::Discard { .. } => Ok(()),
             Self::Stage { id: 0, .. } => Err(InvalidCommand::Unknown),
@@ -203,6 +213,10 @@ impl Step {
     fn write(&self, out: &mut BytesMut) {
         match self {
             Self::Operation(operation) => operation.write(out),
+            Self::ClearAll { range } => {
+                out.put_u8(12);
+                range.write(out);
+            }
             Self::Expire { key, expiry } => {
                 out.put_u8(7);
                 out.put_key(key);
@@ -265,6 +279,7 @@ impl Step {
                 })?,
                 trims: input.list(|input| Ok((input.key()?, input.key()?)))?,
             },
+            12 => Self::ClearAll { range: KeyRange::read(input)? },
             _ => return Err(InvalidCommand::Unknown),
         })
     }

@@ -38,7 +38,7 @@ const PINNED: u8 = 13;
 
 /// A command of feature level 4.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum NewCommand {
+pub enum ExtendedCommand {
     Edit(Edit),
     Eviction(Eviction),
     Pin { id: u64 },
@@ -47,7 +47,7 @@ pub enum NewCommand {
 
 /// A query that members of earlier releases refuse.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum NewQuery {
+pub enum ExtendedQuery {
     /// The changes of the rows that store the keys in the query's range.
     RowEvents(EventQuery),
     Usage,
@@ -89,14 +89,14 @@ pub struct Usage {
     pub time: LogTime,
 }
 
-/// The response to [`NewCommand::Pin`].
+/// The response to [`ExtendedCommand::Pin`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Pinned {
     pub revision: u64,
     pub time: LogTime,
 }
 
-impl NewCommand {
+impl ExtendedCommand {
     /// Whether the bytes start like one of these commands.
     pub fn is_one(bytes: &[u8]) -> bool {
         matches!(bytes.first(), Some(EDIT..=EVICTION))
@@ -137,7 +137,7 @@ impl NewCommand {
     }
 }
 
-impl NewQuery {
+impl ExtendedQuery {
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
         let mut out = BytesMut::new();
         match self {

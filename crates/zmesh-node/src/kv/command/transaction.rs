@@ -128,6 +128,7 @@ pub enum Operation {
         wants_previous: bool,
     },
     /// Deletes the keys in a range, up to the first 4,096.
+    /// [`Txn::then_clear_all`](crate::kv::Txn::then_clear_all) has no such limit.
     ClearRange {
         /// The keys to delete.
         range: KeyRange,

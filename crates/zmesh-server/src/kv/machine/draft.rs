@@ -61,6 +61,8 @@ pub(super) struct Draft<'a> {
     evicted: Vec<(usize, (u64, Key))>,
     /// The ids of the mirrored collections that were opened.
     pub(super) mirrored: BTreeSet<u64>,
+    /// A purge that follows the changes. No command may run on the draft after it.
+    pub(super) purge: Option<Purge>,
 }
 
 /// On whose behalf the draft is used.
@@ -88,6 +90,14 @@ pub(super) enum Limit {
     Work,
 }
 
+/// The keys that a [purge](super::purge) deletes.
+#[derive(Debug)]
+pub(super) enum Purge {
+    Range(KeyRange),
+    /// All keys except locks and mirrors.
+    Unprotected,
+}
+
 /// A changed row with the entry that it had in `changes` before.
 struct Undo {
     row: Bytes,
@@ -113,6 +123,7 @@ impl<'a> Draft<'a> {
             ended: BTreeSet::new(),
             evicted: Vec::new(),
             mirrored: BTreeSet::new(),
+            purge: None,
         }
     }
 
@@ -330,7 +341,8 @@ impl<'a> Draft<'a> {
 
     pub(super) fn finish(self) -> Drafted {
         let was_rejected = self.limit() == Some(Limit::Full);
-        Drafted { changes: self.changes, evicted: self.evicted.len() as u64, was_rejected }
+        let evicted = self.evicted.len() as u64;
+        Drafted { changes: self.changes, purge: self.purge, evicted, was_rejected }
     }
 }
 
@@ -338,6 +350,7 @@ impl<'a> Draft<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Drafted {
     pub(super) changes: Changes,
+    pub(super) purge: Option<Purge>,
     pub(super) evicted: u64,
     /// Whether a write was rejected for lack of space.
     pub(super) was_rejected: bool,

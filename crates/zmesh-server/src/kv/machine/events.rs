@@ -194,8 +194,13 @@ impl Store {
     fn event_number(&self, position: Position) -> usize {
         let first = self.events.position_of(position.revision);
         let ordinal = usize::try_from(position.ordinal).unwrap_or(usize::MAX);
-        let of_revision = self.events.range(first, self.events.len()).take(ordinal);
-        first + of_revision.take_while(|event| event.revision() == position.revision).count()
+        match ordinal {
+            0 => first,
+            _ => {
+                let end = self.events.position_of(position.revision.saturating_add(1));
+                first.saturating_add(ordinal).min(end)
+            }
+        }
     }
 
     /// The position of the event at a history index, or the position after the last event.

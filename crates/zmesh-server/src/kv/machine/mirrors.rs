@@ -37,6 +37,16 @@ pub(super) fn check<'a>(
     if keys.clone().any(is_marked) { Err(Failure::Mirrored) } else { Ok(()) }
 }
 
+/// Like [`check`], for a write that changes `keys`, which are all those in `range`.
+pub(super) fn check_range<'a>(
+    store: &Store,
+    range: &KeyRange,
+    keys: impl Iterator<Item = &'a [u8]>,
+) -> Result<(), Failure> {
+    let mut marks = keys.filter_map(|key| mark(store, key));
+    if marks.all(|mark| range.contains(mark)) { Ok(()) } else { Err(Failure::Mirrored) }
+}
+
 /// Whether only a mirror may change a key.
 pub(super) fn is_marked(store: &Store, key: &[u8]) -> bool {
     mark(store, key).is_some_and(|mark| mark != key)

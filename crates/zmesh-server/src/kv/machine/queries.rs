@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::super::command::extension::NewQuery;
+use super::super::command::extension::ExtendedQuery;
 use super::super::command::{
     Annotated, Annotation, Failure, InvalidCommand, LogTime, PAGE_LIMIT_MAX, Query, Response,
     State, Usage,
@@ -34,9 +34,9 @@ impl Request {
         if let Some((as_of, query)) = Annotated::split_query(bytes) {
             return Ok(Self::Native { query: Query::decode(&query)?, lens: Lens::Keys, as_of });
         }
-        let (query, lens) = match NewQuery::decode(bytes) {
-            Some(NewQuery::RowEvents(events)) => (Query::Events(events), Lens::RowsOfKeys),
-            Some(NewQuery::Usage) => return Ok(Self::Usage),
+        let (query, lens) = match ExtendedQuery::decode(bytes) {
+            Some(ExtendedQuery::RowEvents(events)) => (Query::Events(events), Lens::RowsOfKeys),
+            Some(ExtendedQuery::Usage) => return Ok(Self::Usage),
             None if bytes.first() == Some(&BATCH) => return Ok(Self::Batch),
             None => (Query::decode(bytes)?, Lens::Rows),
         };

@@ -16,13 +16,13 @@ mod watch;
 use bytes::{Bytes, BytesMut};
 
 use super::capacity::Priority;
-use super::draft::{self, Access, Drafted, Limit};
+use super::draft::{self, Access, Drafted, Limit, Purge};
 use super::keyspace::Keyspace;
 use crate::kv::command::VALUE_BYTES_MAX;
 use args::Args;
 use batch::{Batch, End, Outcome};
 use db::Db;
-use reply::{Error, Reply};
+use reply::{Error, OK, Reply};
 
 /// The first [feature level](crate::replica::FEATURE_LEVEL) that supports Redis batches.
 pub(crate) const LEVEL: u32 = 3;
@@ -66,7 +66,14 @@ fn pipeline(
             return End::Writes;
         }
         if db.end == End::Again && reply.is_ok() {
-            return End::Again;
+            return match (db.draft.has_clock, may_write) {
+                (false, _) => End::Again,
+                (true, false) => End::Writes,
+                (true, true) => {
+                    db.draft.purge = replies.push(&OK).ok().map(|()| Purge::Unprotected);
+                    End::Done
+                }
+            };
         }
         if let Err(limit) = reply.and_then(|reply| replies.push(&reply)) {
             db.draft.roll_back(mark);

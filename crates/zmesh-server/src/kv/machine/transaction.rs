@@ -13,15 +13,15 @@ use super::super::command::{
     StepResult, Unmet, VALUE_BYTES_MAX,
 };
 use super::capacity::Priority;
-use super::draft::Drafted;
+use super::draft::{Drafted, Purge};
 use super::keyspace::{Keyspace, Object};
 use super::leases::Leases;
 use super::view::{Found, View};
-use super::{fence, mirrors};
+use super::{fence, mirrors, purge};
 use crate::kv::layout::{Row, header_row};
 use crate::kv::mirror::{is_note, is_of_system};
 
-/// Maximum keys that one operation deletes.
+/// Maximum keys that [`Operation::ClearRange`] deletes.
 const CLEARED_MAX: usize = 4_096;
 /// Maximum result bytes per transaction: one maximum-size value plus overhead.
 const RESULT_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
@@ -93,6 +93,7 @@ impl<'a> Transactor<'a> {
     fn step(&mut self, number: usize, step: &Step) -> Result<StepResult, Failure> {
         let is_found = match step {
             Step::Operation(operation) => return self.operate(operation),
+            Step::ClearAll { range } => return self.clear_all(range),
             Step::Expire { key, expiry } => return Ok(StepResult::Got(self.expire(key, *expiry))),
             Step::Stage { id, is_first, elements } => self.keys.stage(*id, *is_first, elements),
             Step::Discard { id } => self.keys.unstage(*id),
@@ -174,7 +175,7 @@ impl<'a> Transactor<'a> {
     fn clear_range(&mut self, range: &KeyRange) -> StepResult {
         // One more than the maximum is enough to detect that keys remain.
         let mut keys = self.changed(range);
-        let untouched = self.before.range(range, false).filter_map(|(_, found)| Some(found?.key));
+        let untouched = self.before.keys(range);
         let untouched =
             untouched.filter(|key| keys.binary_search_by(|it| it[..].cmp(key)).is_err());
         let untouched: Vec<_> =
@@ -187,6 +188,25 @@ impl<'a> Transactor<'a> {
             self.clear(key);
         }
         StepResult::ClearedRange { cleared: u32::try_from(cleared).unwrap_or(u32::MAX), has_more }
+    }
+
+    /// Deletes a range of any size. There is no other step, so the draft has no changes yet.
+    fn clear_all(&mut self, range: &KeyRange) -> Result<StepResult, Failure> {
+        let before = self.before;
+        let (store, keys) = (before.store, || before.keys(range));
+        if self.keys.draft.index.has_mirrors {
+            mirrors::check_range(store, range, keys())?;
+        }
+        let count = keys().count();
+        if count > purge::threshold(store) {
+            self.keys.draft.purge = Some(Purge::Range(range.clone()));
+        } else {
+            for key in keys() {
+                self.keys.delete(&Bytes::copy_from_slice(key));
+            }
+        }
+        let cleared = u32::try_from(count).unwrap_or(u32::MAX);
+        Ok(StepResult::ClearedRange { cleared, has_more: false })
     }
 
     /// The keys in a range that the transaction has changed so far, in order.
@@ -292,7 +312,10 @@ fn priority(step: &Step) -> Priority {
         Step::Operation(Operation::Add { .. }) | Step::Patch { .. } | Step::Stage { .. } => {
             Priority::Ordinary
         }
-        Step::Operation(_) | Step::Discard { .. } | Step::Publish { .. } => Priority::Lock,
+        Step::Operation(_)
+        | Step::ClearAll { .. }
+        | Step::Discard { .. }
+        | Step::Publish { .. } => Priority::Lock,
     }
 }
 

@@ -74,6 +74,11 @@ impl<'a> View<'a> {
         merged(headers, strings, is_reverse)
     }
 
+    /// The names of the keys in a range, in order.
+    pub(super) fn keys(self, range: &KeyRange) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.range(range, false).filter_map(|(_, found)| Some(found?.key))
+    }
+
     fn row(&self, name: &[u8]) -> Option<&'a Version> {
         match self.revision == self.store.revision {
             true => self.store.get(name),

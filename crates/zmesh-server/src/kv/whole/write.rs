@@ -213,7 +213,11 @@ fn size(step: &Step) -> usize {
         Step::Patch { elements, .. } => {
             elements.iter().map(|(part, value)| element_size(part, value.as_ref())).sum()
         }
-        Step::Discard { .. } | Step::Expire { .. } | Step::Operation(_) | Step::Publish { .. } => 0,
+        Step::ClearAll { .. }
+        | Step::Discard { .. }
+        | Step::Expire { .. }
+        | Step::Operation(_)
+        | Step::Publish { .. } => 0,
     };
     step.key().map_or(0, Bytes::len) + content
 }

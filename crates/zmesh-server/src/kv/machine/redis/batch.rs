@@ -52,7 +52,8 @@ pub enum End {
     Done,
     /// The batch ran as a query, and the next command writes.
     Writes,
-    /// The next command ran partially and continues when it is resent.
+    /// The next command, a `FLUSHALL` at feature level 3, ran partially and continues when it is
+    /// resent.
     Again,
     /// A watched key has changed.
     Conflict,

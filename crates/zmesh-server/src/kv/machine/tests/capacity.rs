@@ -54,7 +54,7 @@ fn space_of_a_deleted_collection_is_usable_immediately() {
     world.redis(&format!("set cached v ex 9; rpush l {}", numbers(0..5_000)));
     let bytes_max = world.usage().state.bytes;
     world.command(&Command::Limits(Limits { bytes_max, ..Limits::default() }));
-    world.apply(&NewCommand::Eviction(Eviction::Expiring).encode().unwrap());
+    world.apply(&ExtendedCommand::Eviction(Eviction::Expiring).encode().unwrap());
     let commands = format!("del l; set new {}; exists cached", "v".repeat(90_000));
     assert_eq!(world.redis(&commands), ":1 +OK :1");
 }
@@ -74,7 +74,7 @@ fn eviction_takes_the_oldest_keys_that_have_an_expiry() {
         .split(", ")
         .filter_map(|it| it.strip_prefix("cache")?.strip_suffix("=v")?.parse::<u64>().ok())
         .min();
-    world.apply(&NewCommand::Eviction(Eviction::Expiring).encode().unwrap());
+    world.apply(&ExtendedCommand::Eviction(Eviction::Expiring).encode().unwrap());
     world.restore();
     assert_eq!(world.redis("set lock token nx px 900"), "+OK");
     assert_eq!(world.redis(&format!("rpush big {}", numbers(0..500))), ":500");

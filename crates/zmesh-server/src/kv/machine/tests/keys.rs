@@ -24,6 +24,56 @@ fn native_readers_see_one_key_for_a_collection() {
     assert_eq!((world.list_at(then).as_str(), world.machine.len()), (all, 3));
 }
 
+/// Sets `count` keys with the prefix `k/`, every third a collection and every third expiring.
+fn fill(world: &mut Timed, count: usize) {
+    let commands = (0..count).map(|number| match number % 3 {
+        0 => format!("set k/{number} v"),
+        1 => format!("set k/{number} v ex 900"),
+        _ => format!("hset k/{number} f v"),
+    });
+    world.redis(&Vec::from_iter(commands).join(";"));
+}
+
+#[test]
+fn range_of_any_size_is_deleted_by_one_entry() {
+    for (history_changes_max, is_flush) in [(9, true), (9, false), (99_999, true), (99_999, false)]
+    {
+        let mut world = Timed::new();
+        world.command(&Command::Limits(Limits { history_changes_max, ..Limits::default() }));
+        world.command(&Command::Set { key: "_lock/a/1".into(), value: "held".into() });
+        fill(&mut world, 4_200);
+        let (before, index) = (world.machine.revision(), world.index);
+        if is_flush {
+            assert_eq!(world.redis("set k/last v; flushall"), "+OK +OK");
+        } else {
+            let cleared = settled(world.edit([Step::ClearAll { range: KeyRange::prefix("k/") }]));
+            let all = [StepResult::ClearedRange { cleared: 4_200, has_more: false }];
+            assert_eq!(cleared.unwrap().results, all);
+        }
+        assert_eq!((world.index, world.list_at(0).as_str()), (index + 1, "_lock/a/1=held"));
+        if history_changes_max > 9 {
+            assert_eq!(world.events(before).len(), 4_200);
+        }
+        world.restore();
+        world.settle();
+        assert_eq!((world.machine.len(), world.usage().expiring), (1, 0));
+    }
+}
+
+#[test]
+fn purge_aborts_transactions_and_spares_mirrors() {
+    let mut world = Timed::new();
+    world.command(&Command::Limits(Limits { history_changes_max: 9, ..Limits::default() }));
+    world.redis("set k v; set m/a v");
+    fill(&mut world, 4_200);
+    world.command(&Command::Set { key: "_mirror/keys/m/".into(), value: "mark".into() });
+    let refused = world.edit([Step::ClearAll { range: KeyRange::between("k", "n") }]).accepted();
+    assert_eq!(refused, Err(Failure::Mirrored.into()));
+    assert_eq!(world.usage().state.keys, 4_203);
+    assert!(!world.commits(|world| drop(world.redis("flushall"))));
+    assert_eq!(world.list_at(0), "_mirror/keys/m/=mark, m/a=v");
+}
+
 #[test]
 fn name_has_one_type() {
     let mut world = Timed::new();
@@ -202,11 +252,11 @@ fn pinned_revision_outlasts_the_history() {
     let mut world = Timed::new();
     world.redis("set k old");
     let pinned =
-        Pinned::decode(&world.apply(&NewCommand::Pin { id: 1 }.encode().unwrap())).unwrap();
+        Pinned::decode(&world.apply(&ExtendedCommand::Pin { id: 1 }.encode().unwrap())).unwrap();
     world.redis("set k new");
     world.command(&Command::Compact { revision: u64::MAX });
     assert_eq!(world.list_at(pinned.revision), "k=old");
-    world.apply(&NewCommand::Unpin { id: 1 }.encode().unwrap());
+    world.apply(&ExtendedCommand::Unpin { id: 1 }.encode().unwrap());
     let read = Query::Entry { key: "k".into(), revision: pinned.revision };
     assert!(try_ask(&world.machine, &read).is_err());
 }

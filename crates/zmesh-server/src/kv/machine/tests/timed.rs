@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::super::KvMachine;
 use super::super::redis::batch::{Batch, End, Outcome};
 use crate::kv::command::edit::{Edit, Step};
-use crate::kv::command::extension::{LEVEL, NewCommand, NewQuery};
+use crate::kv::command::extension::{ExtendedCommand, ExtendedQuery, LEVEL};
 use crate::kv::command::{
     Annotated, Command, Event, EventQuery, KeyRange, Position, Query, Response, Selection, Usage,
 };
@@ -68,7 +68,7 @@ impl Timed {
     }
 
     pub(super) fn edit(&mut self, then: impl Into<Vec<Step>>) -> Response {
-        let edit = NewCommand::Edit(Edit { then: then.into(), ..Edit::default() });
+        let edit = ExtendedCommand::Edit(Edit { then: then.into(), ..Edit::default() });
         Response::decode(&self.apply(&edit.encode().unwrap())).unwrap()
     }
 
@@ -134,7 +134,7 @@ impl Timed {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        Usage::decode(&self.machine.query(&NewQuery::Usage.encode().unwrap(), &NoAppliedLog))
+        Usage::decode(&self.machine.query(&ExtendedQuery::Usage.encode().unwrap(), &NoAppliedLog))
             .unwrap()
     }
 

@@ -12,6 +12,7 @@ use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::members::Scan;
 use crate::kv::command::KeyRange;
+use crate::kv::machine::purge;
 use crate::kv::machine::version::cost;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -35,7 +36,8 @@ pub(super) const COMMANDS: &[Command] = &[
     read("_watch", -2, watch),
 ];
 
-/// Maximum keys that one `FLUSHALL` step deletes, and that `RANDOMKEY` chooses from.
+/// Maximum keys that `RANDOMKEY` chooses from, and that one `FLUSHALL` step deletes at feature
+/// level 3.
 const KEYS_MAX: usize = 4_096;
 
 fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -133,14 +135,34 @@ fn random(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
 fn flush(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     args.option(&["SYNC", "ASYNC"]);
     args.end()?;
-    let keys: Vec<Bytes> =
-        visible(db).filter(|key| !db.draft.is_mirrored(key)).take(KEYS_MAX).collect();
-    let deleted =
-        keys.iter().take_while(|key| db.delete(key) && !db.draft.has_done_enough()).count();
-    if deleted < keys.len() || deleted == KEYS_MAX {
+    let has_more = if db.draft.has_clock { flush_all(db) } else { flush_step(db) };
+    if has_more {
         db.end = End::Again;
     }
     Ok(OK)
+}
+
+fn unprotected(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
+    visible(db).filter(|key| !db.draft.is_mirrored(key))
+}
+
+/// Deletes all keys, or none if that takes a purge. Returns whether keys remain.
+fn flush_all(db: &mut Db<'_>) -> bool {
+    let needs_purge = unprotected(db).nth(purge::threshold(db.draft.store)).is_some();
+    if !needs_purge {
+        for key in Vec::from_iter(unprotected(db)) {
+            db.delete(&key);
+        }
+    }
+    needs_purge
+}
+
+/// Deletes some keys, as feature level 3 does. Returns whether keys may remain.
+fn flush_step(db: &mut Db<'_>) -> bool {
+    let keys: Vec<Bytes> = unprotected(db).take(KEYS_MAX).collect();
+    let deleted =
+        keys.iter().take_while(|key| db.delete(key) && !db.draft.has_done_enough()).count();
+    deleted < keys.len() || deleted == KEYS_MAX
 }
 
 /// Runs `SCAN`, but takes the key to resume from instead of a numeric cursor. The Redis port

@@ -1,0 +1,51 @@
+//! Purges: atomic deletions of more keys than the history holds.
+//!
+//! A draft and the history need memory for each change. A purge needs neither: it commits its keys in
+//! parts, all in one revision, and compacts the history after each. Those changes would have
+//! displaced the history anyway.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::draft::{Access, Purge};
+use super::keyspace::is_reserved;
+use super::moment::Moment;
+use super::store::Store;
+use super::{KvMachine, mirrors};
+use crate::kv::command::KeyRange;
+
+/// The number of keys in one part.
+const PART_KEYS: usize = 4_096;
+
+/// The number of keys above which a deletion is a purge.
+pub(super) fn threshold(store: &Store) -> usize {
+    usize::try_from(store.limits.history_changes_max).unwrap_or(usize::MAX).max(PART_KEYS)
+}
+
+impl KvMachine {
+    pub(super) fn purge(&mut self, revision: u64, purge: Purge) {
+        let (mut rest, spares_protected) = match purge {
+            Purge::Range(range) => (range, false),
+            Purge::Unprotected => (KeyRange::all(), true),
+        };
+        let moment = Moment::new(self.time, None);
+        loop {
+            self.store.compact(revision);
+            let is_protected = |key: &[u8]| {
+                is_reserved(key) || (self.index.has_mirrors && mirrors::is_marked(&self.store, key))
+            };
+            let part = self.view(&moment).keys(&rest);
+            let part = part.filter(|key| !(spares_protected && is_protected(key)));
+            let part: Vec<Bytes> = part.take(PART_KEYS).map(Bytes::copy_from_slice).collect();
+            let Some(last) = part.last() else { return };
+            rest.start = last.clone();
+            let mut keys = self.keyspace(&moment, Access::Upkeep);
+            for key in &part {
+                keys.delete(key);
+            }
+            let drafted = keys.draft.finish();
+            self.commit_draft(revision, drafted);
+        }
+    }
+}
