@@ -4,7 +4,9 @@
 
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
+mod axis;
 mod cli;
+mod clients;
 mod cluster;
 mod demo;
 mod document;

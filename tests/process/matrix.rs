@@ -15,21 +15,7 @@ use std::collections::BTreeMap;
 use data::{Lifetime, Reading};
 use operations::Evidence;
 
-/// Defines an enum, the list of its variants, and a title for each.
-macro_rules! axis {
-    ($name:ident { $($variant:ident: $title:literal,)* }) => {
-        #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-        enum $name { $($variant,)* }
-
-        impl $name {
-            const ALL: &[Self] = &[$(Self::$variant,)*];
-
-            fn title(self) -> &'static str {
-                match self { $(Self::$variant => $title,)* }
-            }
-        }
-    };
-}
+use crate::axis::axis;
 
 axis!(Data {
     PlainKey: "Plain key",

@@ -58,6 +58,8 @@ struct Process {
     id: String,
     address: Address,
     child: Option<Child>,
+    /// The ready line of the last start.
+    ready: String,
 }
 
 /// The number of log lines per member that a failing test prints.
@@ -183,6 +185,7 @@ impl Processes {
             id: format!("n{}", number + 1),
             address: address(listener),
             child: None,
+            ready: String::new(),
         };
         let nodes = held.iter().enumerate().map(node).collect();
         drop(held);
@@ -216,6 +219,11 @@ impl Processes {
         &self.nodes[number].address
     }
 
+    /// The line in which a member reported its addresses.
+    pub fn ready_line(&self, number: usize) -> &str {
+        &self.nodes[number].ready
+    }
+
     /// The data directory of a member.
     pub fn data_dir(&self, number: usize) -> PathBuf {
         self.dir.path().join(self.id(number))
@@ -243,6 +251,7 @@ impl Processes {
         }
         assert!(line.starts_with("ready "), "{} printed {line:?}: {}", self.id(number), log());
         self.nodes[number].child = Some(child);
+        self.nodes[number].ready = line;
         Ok(())
     }
 
