@@ -20,10 +20,11 @@ use crate::scenario::{
 
 /// The ghost timeout plus one health check interval.
 const GHOST_MAX: Duration = HEARTBEAT.ghost_timeout.saturating_add(HEARTBEAT.health_check_interval);
-/// The number of suspensions in a signal storm, and the interval between them.
+/// The minimum number of suspensions in a signal storm, and the interval between them.
 const SUSPENSIONS: usize = 300;
 const SUSPENSION_INTERVAL: Duration = Duration::from_millis(5);
-/// The minimum number of interrupted system calls per process, even on busy CPUs.
+/// The minimum number of interrupted system calls per process. On busy CPUs a process is rarely
+/// blocked in one, so the storm lasts until each has had that many.
 const INTERRUPTED_MIN: u64 = 10;
 
 /// Kills the leader, a follower, and all members. No acknowledged write is lost.
@@ -151,7 +152,11 @@ async fn storm(name: &'static str, libzmq: bool) {
     let storm = async || {
         let before = scenario.load.oracle.counts();
         scenario.shims.iter().for_each(|shim| shim.storm(true));
-        for suspension in 0..SUSPENSIONS {
+        let end = Instant::now() + 4 * DEADLINE;
+        let is_short = || scenario.shims.iter().any(|it| it.interruptions().1 < INTERRUPTED_MIN);
+        let continues =
+            |count: &usize| *count < SUSPENSIONS || (is_short() && Instant::now() < end);
+        for suspension in (0..).take_while(continues) {
             let number = suspension % scenario.cluster.count();
             scenario.cluster.signal(number, Signal::STOP);
             scenario.cluster.signal(number, Signal::CONT);
