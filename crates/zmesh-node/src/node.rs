@@ -681,6 +681,13 @@ impl Node {
         self.handle.shared.with(|core, _| core.random_nonzero())
     }
 
+    /// Returns a nonzero id for the cluster to store. A simulation replays it from the node's seed;
+    /// the wall clock distinguishes runs with the same seed.
+    #[doc(hidden)]
+    pub fn unique_id(&self) -> u64 {
+        (self.random_nonzero() ^ self.wall().unix_ms()).max(1)
+    }
+
     /// The monotonic clock that everything on this node uses.
     #[doc(hidden)]
     pub fn clock(&self) -> Clock {

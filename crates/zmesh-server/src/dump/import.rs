@@ -215,7 +215,8 @@ impl Import {
                     self.keys.push(steps.unwrap_or_default()).await?;
                 }
                 Piece::Element(element) => {
-                    self.keys.stage(staged.get_or_insert_with(Staged::new), element).await?;
+                    let staged = staged.get_or_insert_with(|| self.keys.new_collection());
+                    self.keys.stage(staged, element).await?;
                 }
                 Piece::Expiry { key, .. } if self.expiries.contains_key(&key) => {}
                 Piece::Expiry { key, expires_at } => {

@@ -83,7 +83,7 @@ impl Replacement {
         if let Some(former) = Self::load(target, prefix).await? {
             former.retire(target).await?;
         }
-        let id = uuid::Uuid::new_v4().as_u64_pair().0;
+        let id = target.client().node().unique_id();
         let manifest = Self { id, ..Self::default() }.to_bytes();
         Ok(Step::Operation(Operation::set(manifest_key(prefix), manifest)))
     }

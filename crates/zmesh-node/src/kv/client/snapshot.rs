@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use uuid::Uuid;
-
 use super::{Kv, List, Revision};
 use crate::kv::command::extension::{ExtendedCommand, Pinned};
 use crate::kv::command::{KeyRange, LogTime};
@@ -37,7 +35,7 @@ impl Kv {
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         let (kv, node) = (self.pinned().await?, self.client.node());
         let usage = kv.usage().await?;
-        let id = Uuid::new_v4().as_u64_pair().0;
+        let id = node.unique_id();
         let pinned = if usage.time.now > 0 { kv.pin(id).await } else { None };
         let unpinned = || {
             let now = if usage.time.now > 0 { usage.time.now } else { node.wall().unix_ms() };

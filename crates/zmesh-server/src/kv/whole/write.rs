@@ -11,7 +11,6 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
-use uuid::Uuid;
 
 use super::key::{Key, Part, Value};
 use super::read::View;
@@ -132,11 +131,16 @@ impl Writer {
             Value::String(value) => return Ok(string_steps(name, value.clone(), expires_at)),
             Value::Collection { header, .. } => header.shape(),
         };
-        let (mut elements, mut staged) = (view.elements(key), Staged::new());
+        let (mut elements, mut staged) = (view.elements(key), self.new_collection());
         while let Some(element) = elements.next().await? {
             self.stage(&mut staged, element).await?;
         }
         Ok(staged.publish(name, shape, expires_at))
+    }
+
+    pub(crate) fn new_collection(&self) -> Staged {
+        let id = self.kv.client().node().unique_id();
+        Staged { id, is_first: true, elements: Vec::new(), bytes: 0 }
     }
 
     /// Adds an element to a collection. Sends the earlier ones first if the stage is full.
@@ -169,12 +173,6 @@ impl Writer {
 }
 
 impl Staged {
-    pub(crate) fn new() -> Self {
-        // Each half of a random UUID has fixed bits, in different places.
-        let (high, low) = Uuid::new_v4().as_u64_pair();
-        Self { id: (high ^ low).max(1), is_first: true, elements: Vec::new(), bytes: 0 }
-    }
-
     /// Returns the steps that stage the last elements and give the collection its name.
     pub(crate) fn publish(
         mut self,
