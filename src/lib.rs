@@ -107,7 +107,7 @@ pub use zmesh_node::node::{
 };
 pub use zmesh_node::{publish, replica, site, status};
 #[cfg(feature = "http")]
-pub use zmesh_ports::gateway;
+pub use zmesh_ports::http as gateway;
 #[cfg(feature = "tcp")]
 pub use zmesh_ports::tcp;
 pub use zmesh_protocol::protocol::headers::{Headers, InvalidHeader};

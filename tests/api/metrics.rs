@@ -69,8 +69,8 @@ async fn exchange(address: SocketAddr, request: &str) -> String {
 /// The names of all metrics in the source, so that one without a sample cannot be overlooked.
 fn declared() -> impl Iterator<Item = &'static str> {
     let sources = [
-        include_str!("../../crates/zmesh-ports/src/gateway/metrics.rs"),
-        include_str!("../../crates/zmesh-ports/src/gateway/metrics/mirrors.rs"),
+        include_str!("../../crates/zmesh-ports/src/http/metrics.rs"),
+        include_str!("../../crates/zmesh-ports/src/http/metrics/mirrors.rs"),
     ];
     let strings = sources.into_iter().flat_map(|source| source.split('"'));
     strings.filter(|text| text.starts_with("zmesh_"))

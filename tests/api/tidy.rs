@@ -28,8 +28,10 @@ const LAYERS: &[&[&str]] = &[
     &["document", "service"],
     &["status"],
     &["host", "start"],
-    &["dump", "mirror", "listen", "problem", "tcp"],
-    &["testing", "config", "gateway", "report"],
+    &["dump", "mirror", "port"],
+    &["redis", "simple"],
+    &["tcp"],
+    &["testing", "config", "http", "report"],
     &["former_names"],
     &["cli", "main"],
 ];

@@ -5,13 +5,12 @@
 #![cfg(any(feature = "http", feature = "tcp"))]
 
 #[cfg(feature = "http")]
-pub mod gateway;
-mod listen;
-#[cfg_attr(
-    not(feature = "tcp"),
-    expect(dead_code, reason = "the gateway has its own constructors")
-)]
-mod problem;
+pub mod http;
+mod port;
+#[cfg(feature = "tcp")]
+mod redis;
+#[cfg(feature = "tcp")]
+mod simple;
 #[cfg(feature = "tcp")]
 pub mod tcp;
 

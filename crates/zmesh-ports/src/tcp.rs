@@ -19,22 +19,18 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use crate::host::Host;
-use crate::listen::tokens::Tokens;
-use crate::listen::{ListenError, Listening, host_and_port};
 use crate::node::Node;
+use crate::port::listen::{ListenError, Listening, host_and_port};
+use crate::port::tokens::Tokens;
+use crate::redis;
+use crate::simple::connection::{self, Connections};
 use crate::transport::Address;
 
-mod connection;
-pub mod kv;
-pub mod log;
-mod redis;
-mod wire;
-
-use connection::Connections;
-pub use connection::Traffic;
 #[doc(hidden)]
-pub use redis::Store as RedisStore;
-pub use wire::{Decode, Decoded, Malformed};
+pub use crate::redis::Store as RedisStore;
+pub use crate::simple::connection::Traffic;
+pub use crate::simple::wire::{Decode, Decoded, Malformed};
+pub use crate::simple::{kv, log};
 
 /// A running server for one of the protocols. Dropping it stops the server.
 pub struct Server {

@@ -1,0 +1,104 @@
+//! Handlers for consumer groups, whose consumers share the records of a topic.
+
+use hyper::{Method, Response, StatusCode};
+use serde_json::json;
+
+use crate::http::mesh::Mesh;
+use crate::http::problem::Problem;
+use crate::http::request::{Request, decode_text};
+use crate::http::response::{self, Body};
+use crate::log::groups::{Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
+use crate::log::{NAME_BYTES_MAX, is_name};
+
+/// The maximum number of records per response.
+const FETCHED_MAX: u32 = 100;
+
+/// Returns the consumer group that a path refers to.
+pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Problem> {
+    Ok(mesh
+        .log
+        .topic(decode_text(topic)?)
+        .group(checked("the consumer group", &decode_text(group)?)?))
+}
+
+/// Creates or deletes a consumer group, or returns its status.
+pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
+    match request.method {
+        Method::GET | Method::HEAD => {
+            return Ok(response::json(StatusCode::OK, &group.status().await?));
+        }
+        Method::PUT => create(request, &group).await?,
+        Method::DELETE => {
+            group.delete().await?;
+        }
+        _ => return Err(Problem::method("GET, HEAD, PUT, DELETE")),
+    }
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
+    let parameters = request.query()?;
+    let start = match parameters.get("from")? {
+        None | Some("first") => Start::First,
+        Some("end") => Start::End,
+        Some(_) => Start::Offset(parameters.parsed("from")?.unwrap_or_default()),
+    };
+    let mut options = GroupOptions::default();
+    if let Some(timeout) = parameters.duration("timeout")? {
+        // An HTTP consumer sends no heartbeats while it processes a record.
+        (options.ack_timeout, options.session_timeout) = (timeout, timeout);
+    }
+    options.tries_max = parameters.parsed("tries")?.unwrap_or(options.tries_max);
+    let invalid = |_| Problem::invalid("\"timeout\" must be 1s to 24h, and \"tries\" at least 1");
+    options.check().map_err(invalid)?;
+    Ok(group.create(start, options).await?)
+}
+
+/// Delivers records to a consumer.
+pub(super) async fn fetch(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let member =
+        checked("the parameter \"member\"", parameters.get("member")?.unwrap_or_default())?;
+    let limit = parameters.parsed("limit")?.unwrap_or(1).clamp(1, FETCHED_MAX);
+    let fetched =
+        group.fetch_as(member, limit, parameters.wait("wait")?.unwrap_or_default()).await?;
+    let path = format!("/v1/topics/{}/groups/{}/deliveries", group.topic().name(), group.name());
+    let records = fetched.iter().map(|fetched| {
+        let mut json = fetched.record.to_json_with(&fetched.headers);
+        json["tries"] = fetched.tries.into();
+        json["delivery"] = format!("{path}/{}", fetched.receipt).into();
+        json
+    });
+    Ok(response::json(StatusCode::OK, &json!({ "records": records.collect::<Vec<_>>() })))
+}
+
+/// Settles a delivery with the consumer's verdict.
+pub(super) async fn settle(
+    request: &Request,
+    group: Group,
+    delivery: &str,
+) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let verdict = match (parameters.get("verdict")?.unwrap_or("ack"), parameters.duration("after")?)
+    {
+        ("ack", None) => Verdict::Ack,
+        ("bury", None) => Verdict::Bury,
+        ("extend", None) => Verdict::Extend,
+        ("nack", after) if after <= Some(TIMEOUT_MAX) => {
+            Verdict::Again { after: after.unwrap_or_default() }
+        }
+        _ => {
+            let message = "\"verdict\" must be ack, nack, extend or bury; only nack accepts \"after\" (max 24h)";
+            return Err(Problem::invalid(message));
+        }
+    };
+    let unknown = || Problem::invalid("invalid delivery URL");
+    group.settle(Receipt::parse(&decode_text(delivery)?).ok_or_else(unknown)?, verdict).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+fn checked<'a>(what: &str, name: &'a str) -> Result<&'a str, Problem> {
+    let rule =
+        || format!("{what} needs a name of 1 to {NAME_BYTES_MAX} letters, digits, - _ and .");
+    if is_name(name.as_bytes()) { Ok(name) } else { Err(Problem::invalid(rule())) }
+}

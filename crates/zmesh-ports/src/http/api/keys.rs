@@ -1,0 +1,225 @@
+//! Handlers for the key-value store: single keys, listings and transactions.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::{Method, Response, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use serde_json::{Value, json};
+
+use super::conditional::{Guarded, in_one_cluster, tagged};
+use super::idempotency;
+use super::watches::watch;
+use crate::error::{Effect, ErrorCode};
+use crate::http::conditions::Preconditions;
+use crate::http::entries::{entry, milliseconds, with_attributes};
+use crate::http::mesh::Mesh;
+use crate::http::problem::Problem;
+use crate::http::request::{Form, Request, decode_bytes};
+use crate::http::response::{self, BYTES, Body};
+use crate::http::ttl_leases::revoke_if_empty;
+use crate::http::watchers::Keys;
+use crate::kv::script;
+use crate::kv::{
+    Clear, Error, Failure, KeyRange, Kind, Kv, Revision, Set, Settled, StepResult, Written,
+};
+use crate::protocol::json::Coding;
+
+/// The response headers with a key's type and its remaining TTL.
+const TYPE: HeaderName = HeaderName::from_static("zmesh-type");
+const TTL: HeaderName = HeaderName::from_static("zmesh-ttl-ms");
+
+/// The default number of keys per page.
+const PAGE_SIZE: u32 = 1_000;
+
+/// The JSON body of a request that sets a key.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SetBody {
+    value: String,
+    #[serde(default)]
+    encoding: Coding,
+}
+
+/// Lists or watches the keys with a prefix.
+pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+    if request.form() == Form::Events {
+        let parameters = request.query()?;
+        let keys = Keys::Prefix(parameters.bytes("prefix").unwrap_or_default());
+        return watch(mesh, request, keys, parameters.parsed("after")?).await;
+    }
+    let parameters = request.query()?;
+    let prefix = parameters.bytes("prefix").unwrap_or_default();
+    let mut range = KeyRange::prefix(prefix.clone());
+    if let Some(from) = parameters.bytes("from") {
+        range = range.starting_at(&from, false);
+    }
+    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
+    if limit == 0 {
+        return Err(Problem::invalid("\"limit\" must not be 0"));
+    }
+    let keys_only = parameters.flag("keys_only")?;
+    let mut list = mesh.kv.list(range).limit(limit);
+    if let Some(at) = parameters.parsed::<Revision>("at")? {
+        list = list.at(at);
+    }
+    if keys_only {
+        list = list.keys_only();
+    }
+    let (page, attributes) = list.with_attributes().await?;
+    let next = page.next.as_ref().map(|next| {
+        let at = Revision { cluster: mesh.kv.client().cluster(), number: page.revision };
+        let (prefix, next) = (quoted(&prefix), quoted(next));
+        format!("/v1/keys?prefix={prefix}&from={next}&at={at}&limit={limit}&keys_only={keys_only}")
+    });
+    let keys = page.entries.iter().zip(&attributes);
+    let keys: Vec<_> = keys.map(|(found, it)| with_attributes(found, it, keys_only)).collect();
+    let page = json!({ "revision": page.revision, "keys": keys, "next": next });
+    Ok(response::json(StatusCode::OK, &page))
+}
+
+/// Gets, watches, sets or deletes one key.
+pub(super) async fn one(
+    mesh: &Mesh,
+    request: &Request,
+    key: &str,
+) -> Result<Response<Body>, Problem> {
+    let key = &decode_bytes(key);
+    match request.method {
+        Method::GET | Method::HEAD if request.form() == Form::Events => {
+            let after = request.query()?.parsed("after")?;
+            watch(mesh, request, Keys::One(key.clone()), after).await
+        }
+        Method::GET | Method::HEAD => in_one_cluster(&mesh.kv, |kv| get(kv, request, key)).await,
+        Method::PUT => in_one_cluster(&mesh.kv, |kv| put(mesh, kv, request, key)).await,
+        Method::DELETE => in_one_cluster(&mesh.kv, |kv| delete(kv, request, key)).await,
+        _ => Err(Problem::method("GET, HEAD, PUT, DELETE")),
+    }
+}
+
+/// The error for an absent key.
+pub(super) fn not_found() -> Problem {
+    Problem::new(ErrorCode::NotFound, Effect::None, "key not found")
+}
+
+async fn get(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, Problem> {
+    let at = request.query()?.parsed::<Revision>("at")?;
+    let preconditions = Preconditions::of(request, kv.client().cluster())?;
+    let get = at.into_iter().fold(kv.get(key.clone()), |get, at| get.at(at));
+    let (found, attributes) = get.with_attributes().await?.ok_or_else(not_found)?;
+    if attributes.kind != Kind::String {
+        return Err(Error::from(Failure::WrongType { kind: attributes.kind }).into());
+    }
+    let is_unmodified = preconditions.is_unmodified(found.revision)?;
+    let mut response = match request.form() {
+        _ if is_unmodified => response::empty(StatusCode::NOT_MODIFIED),
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value.clone()),
+        Form::Events | Form::Json => {
+            response::json(StatusCode::OK, &with_attributes(&found, &attributes, false))
+        }
+    };
+    response.headers_mut().insert(TYPE, HeaderValue::from_static(attributes.kind.name()));
+    if let Some(ttl) = attributes.ttl {
+        response.headers_mut().insert(TTL, milliseconds(ttl).into());
+    }
+    Ok(tagged(response, &kv, found.revision))
+}
+
+async fn put(
+    mesh: &Mesh,
+    kv: Kv,
+    request: &Request,
+    key: &Bytes,
+) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let (ttl, lease) = (parameters.duration("ttl")?, parameters.parsed::<Revision>("lease")?);
+    if ttl.is_some() && lease.is_some() {
+        return Err(Problem::invalid("specify a ttl or a lease, not both"));
+    }
+    let value: Bytes = if request.is_json() {
+        let SetBody { value, encoding } = request.json()?;
+        encoding.decode(&value).map_err(Problem::invalid)?.into()
+    } else {
+        request.body.clone()
+    };
+    let kv = lease.into_iter().fold(kv, |kv, lease| kv.of_revision(lease));
+    let guarded = Guarded::new(&kv, request, key)?;
+    let set = |ttl: Option<Duration>, lease: Option<u64>| {
+        let value = value.clone();
+        guarded.run(move |kv, conditions| {
+            let set = conditions.into_iter().fold(kv.set(key.clone(), value.clone()), Set::when);
+            lease.into_iter().fold(ttl.into_iter().fold(set, Set::ttl), Set::lease).into_future()
+        })
+    };
+    let ttl = match ttl {
+        Some(ttl) if mesh.ttl_leases.are_needed(&kv).await? => ttl,
+        ttl => return Ok(written(&kv, &set(ttl, lease.map(|it| it.number)).await?)),
+    };
+    // Even if the lease may have been granted, the key was not written.
+    let lease = guarded.granting().grant(ttl).await.map_err(|it| Problem::from(it).of_read())?.id;
+    let result = set(None, Some(lease)).await;
+    match &result {
+        Ok(_) => mesh.ttl_leases.replace(&kv, key, lease).await,
+        // If this fails too, the lease remains until it expires.
+        Err(problem) if problem.effect == Effect::None => drop(revoke_if_empty(&kv, lease).await),
+        Err(_) => {}
+    }
+    Ok(written(&kv, &result?))
+}
+
+async fn delete(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, Problem> {
+    let guarded = Guarded::new(&kv, request, key)?;
+    let clear = guarded.run(|kv, conditions| {
+        conditions.into_iter().fold(kv.clear(key.clone()), Clear::when).into_future()
+    });
+    Ok(written(&kv, &clear.await?))
+}
+
+fn written(kv: &Kv, Written { revision, .. }: &Written) -> Response<Body> {
+    tagged(response::json(StatusCode::OK, &json!({ "revision": revision })), kv, *revision)
+}
+
+/// Runs a transaction.
+pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+    let script = script::Script::parse(&request.body)
+        .map_err(|error| Problem::invalid(format!("invalid transaction: {error}")))?;
+    let has_else = script.has_else();
+    let kv = idempotency::store(mesh, request)?;
+    let settled = script.txn(&kv).await?;
+    if let (Some(unmet), false) = (settled.unmet, has_else) {
+        let message = format!(
+            "condition {} does not hold: the key is at revision {} (0 means absent)",
+            u32::from(unmet.condition) + 1,
+            unmet.current
+        );
+        return Err(Problem::new(ErrorCode::CasFailed, Effect::None, message));
+    }
+    Ok(response::json(StatusCode::OK, &script.condense(report(&settled))))
+}
+
+fn report(settled: &Settled) -> Value {
+    let results = settled.results.iter().map(|result| match result {
+        StepResult::Added(number) => json!({ "number": number }),
+        StepResult::Cleared { was_there, .. } => json!({ "cleared": u8::from(*was_there) }),
+        StepResult::ClearedRange { cleared, has_more } => {
+            json!({ "cleared": cleared, "more": has_more })
+        }
+        StepResult::Got(found) => {
+            json!({ "entry": found.as_ref().map(|found| entry(found, false)) })
+        }
+        StepResult::Listed(page) => {
+            let entries = page.entries.iter().map(|found| entry(found, false));
+            json!({ "entries": entries.collect::<Vec<_>>() })
+        }
+        StepResult::Set { .. } => json!({ "set": true }),
+    });
+    let results: Vec<_> = results.collect();
+    json!({
+        "succeeded": settled.unmet.is_none(), "revision": settled.revision, "results": results,
+    })
+}
+
+fn quoted(bytes: &[u8]) -> String {
+    percent_encode(bytes, NON_ALPHANUMERIC).to_string()
+}

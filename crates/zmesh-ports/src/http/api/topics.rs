@@ -1,0 +1,280 @@
+//! Handlers for topics: listing them, and reading, tailing and appending records.
+
+use bytes::Bytes;
+use hyper::{Method, Response, StatusCode};
+use serde_json::{Value, json};
+
+use super::events::{self, EventSender, last_event_id};
+use super::idempotency;
+use crate::error::{Effect, ErrorCode};
+use crate::http::mesh::Mesh;
+use crate::http::problem::Problem;
+use crate::http::request::{Form, Request, decode_text};
+use crate::http::response::{self, BYTES, Body};
+use crate::log::{
+    Bookmark, Error, PAGE_ROWS_MAX, ReadLimits, Record, Start, Tail, Topic, TopicView, WithHeaders,
+};
+use crate::protocol::headers::Headers;
+use crate::protocol::json::Coding;
+
+/// The default number of records per page.
+const PAGE_SIZE: u32 = 1_000;
+/// The read-ahead size of a stream, in bytes. A stream buffers up to twice this amount.
+const READ_AHEAD_BYTES: u32 = 256 << 10;
+
+/// A record in a JSON request body.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RecordBody {
+    key: Option<String>,
+    #[serde(default)]
+    key_encoding: Coding,
+    value: String,
+    #[serde(default)]
+    encoding: Coding,
+    #[serde(default)]
+    headers: Headers,
+}
+
+/// One record, or a batch that is appended atomically.
+#[derive(serde::Deserialize)]
+#[serde(untagged)]
+enum Batch {
+    Many(Vec<RecordBody>),
+    One(RecordBody),
+}
+
+/// The position to start reading from.
+#[derive(Clone, Copy, Debug)]
+enum ReadFrom {
+    Bookmark(Bookmark),
+    Start(Start),
+}
+
+/// Lists topics.
+pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let prefix = parameters.get("prefix")?.unwrap_or_default();
+    let after = parameters.get("after")?.unwrap_or_default();
+    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
+    let topics = mesh.log.topics(prefix, after, limit).await?;
+    // Topic names contain no characters that are special in URLs.
+    let next = topics.last().filter(|_| topics.len() == usize::from(limit));
+    let next =
+        next.map(|(last, _)| format!("/v1/topics?prefix={prefix}&after={last}&limit={limit}"));
+    let topics: Vec<_> = topics.iter().map(|(name, found)| view(name, found)).collect();
+    Ok(response::json(StatusCode::OK, &json!({ "topics": topics, "next": next })))
+}
+
+/// Describes one topic.
+pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, Problem> {
+    let topic = mesh.log.topic(decode_text(name)?);
+    let mut found = view(topic.name(), &topic.view().await?);
+    let cursors = topic.cursors("", PAGE_ROWS_MAX).await?;
+    let cursors =
+        cursors.into_iter().map(|(name, offset)| json!({ "name": name, "offset": offset }));
+    found["cursors"] = cursors.collect();
+    let groups = topic.groups().await?;
+    let groups = groups.iter().map(|group| {
+        json!({
+            "name": group.name, "lag": group.lag, "in_flight": group.in_flight,
+            "dead": group.dead, "members": group.members,
+        })
+    });
+    found["groups"] = groups.collect();
+    Ok(response::json(StatusCode::OK, &found))
+}
+
+/// Reads, tails or appends to a topic.
+pub(super) async fn records(
+    mesh: &Mesh,
+    request: &Request,
+    name: &str,
+) -> Result<Response<Body>, Problem> {
+    let topic = mesh.log.topic(decode_text(name)?);
+    match request.method {
+        Method::GET | Method::HEAD if request.form() == Form::Events => {
+            tail(mesh, request, topic).await
+        }
+        Method::GET | Method::HEAD => read(request, &topic).await,
+        Method::POST => append(request, &topic).await,
+        _ => Err(Problem::method("GET, HEAD, POST")),
+    }
+}
+
+/// Reads one record.
+pub(super) async fn record(
+    mesh: &Mesh,
+    request: &Request,
+    name: &str,
+    offset: &str,
+) -> Result<Response<Body>, Problem> {
+    let offset: u64 = offset
+        .parse()
+        .map_err(|_| Problem::invalid(format!("the offset must be a number, not {offset:?}")))?;
+    let topic = mesh.log.topic(decode_text(name)?);
+    let limits = ReadLimits { records: 1, ..ReadLimits::default() };
+    let (page, headers) = topic.read_with_headers(offset, limits).await?;
+    let found = page.records.first().zip(headers.first());
+    let Some((found, headers)) = found.filter(|(found, _)| found.offset == offset) else {
+        let message = format!("no record at offset {offset}; the end offset is {}", page.end);
+        return Err(Problem::new(ErrorCode::NotFound, Effect::None, message));
+    };
+    Ok(match request.form() {
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value().clone()),
+        Form::Events | Form::Json => response::json(StatusCode::OK, &found.to_json_with(headers)),
+    })
+}
+
+async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let key = parameters.bytes("key");
+    // Forward trace headers only if all members support record headers. Otherwise they would cause
+    // the record to be rejected.
+    let headers = match topic.takes_headers().await? {
+        true => request.forwarded_headers()?,
+        false => request.message_headers()?,
+    };
+    let record = |given| record_of(given, &headers);
+    let records = if request.is_json() {
+        if key.is_some() {
+            return Err(Problem::invalid("with a JSON body, put the key in the record"));
+        }
+        match request.json()? {
+            Batch::Many(records) => records.into_iter().map(record).collect::<Result<_, _>>()?,
+            Batch::One(one) => vec![record(one)?],
+        }
+    } else {
+        vec![Record { key, value: request.body.clone() }.with_headers(headers)]
+    };
+    let appended = match (idempotency::key(request)?, parameters.parsed("at")?) {
+        (Some(key), at) => topic.append_once(key, at, &records).await?,
+        (None, Some(at)) => topic.append_at(at, &records).await?,
+        (None, None) => topic.append_batch(records).await?,
+    };
+    let next = appended.first + appended.count;
+    let appended = json!({ "first": appended.first, "count": appended.count, "end": next });
+    Ok(response::json(StatusCode::CREATED, &appended))
+}
+
+/// Builds a record. Its own headers override the request-wide `headers`.
+fn record_of(given: RecordBody, headers: &Headers) -> Result<WithHeaders, Problem> {
+    let bytes = |coding: Coding, text: String| {
+        coding.decode(&text).map(Bytes::from).map_err(Problem::invalid)
+    };
+    let key = given.key.map(|key| bytes(given.key_encoding, key)).transpose()?;
+    let value = bytes(given.encoding, given.value)?;
+    let all = headers.iter().chain(given.headers.iter());
+    let all = Headers::from_pairs(all).map_err(|error| Problem::invalid(error.to_string()))?;
+    Ok(Record { key, value }.with_headers(all))
+}
+
+async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
+    if limit == 0 {
+        return Err(Problem::invalid("\"limit\" must not be 0"));
+    }
+    let limits = ReadLimits { records: limit, ..ReadLimits::default() };
+    let (mut page, headers) = match parse_position(parameters.get("from")?.unwrap_or("first"))? {
+        ReadFrom::Bookmark(bookmark) => topic.read_at_with_headers(&bookmark, limits).await?,
+        ReadFrom::Start(start) => {
+            let from = match start {
+                Start::Offset(offset) => offset,
+                Start::End => topic.view().await?.next,
+                Start::First => topic.view().await?.first,
+            };
+            topic.read_with_headers(from, limits).await?
+        }
+    };
+    // A read returns whole batches, so it can exceed the limit.
+    page.records.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+    let next = page.records.last().map(|last| last.offset + 1);
+    let next = next.and_then(|next| topic.bookmark(next));
+    let next =
+        next.map(|next| format!("/v1/topics/{}/records?from={next}&limit={limit}", topic.name()));
+    let records = page.records.iter().zip(&headers);
+    let records: Vec<_> = records.map(|(found, headers)| found.to_json_with(headers)).collect();
+    let page = json!({ "records": records, "first": page.first, "end": page.end, "next": next });
+    Ok(response::json(StatusCode::OK, &page))
+}
+
+async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let from = last_event_id(request).or(parameters.get("from")?).unwrap_or("end");
+    let (tail, id) = match start_position(&topic, from).await? {
+        Some(begin) => (topic.tail_at(&begin), begin.to_string()),
+        None => (topic.tail(Start::First), "0".to_owned()),
+    };
+    let tail = tail.with_limits(ReadLimits { bytes: READ_AHEAD_BYTES, ..ReadLimits::default() });
+    events::respond(mesh, &mesh.tails, request, |out| follow(tail, id, out))
+}
+
+/// Resolves a stream's start position. Returns `None` if the topic does not exist yet.
+pub(super) async fn start_position(topic: &Topic, from: &str) -> Result<Option<Bookmark>, Problem> {
+    // Read once, so that an invalid position fails immediately with an HTTP status.
+    let limits = ReadLimits { records: 1, bytes: 1 };
+    Ok(match parse_position(from)? {
+        ReadFrom::Bookmark(bookmark) => {
+            topic.read_at(&bookmark, limits).await?;
+            Some(bookmark)
+        }
+        ReadFrom::Start(start) => match topic.view().await {
+            Ok(view) => {
+                let from = match start {
+                    Start::End => view.next,
+                    Start::First => view.first,
+                    Start::Offset(offset) => offset,
+                };
+                topic.read(from, limits).await?;
+                topic.bookmark(from)
+            }
+            // The topic may be created later, and then all its records are new.
+            Err(error) if error.code() == ErrorCode::TopicUnknown => None,
+            Err(error) => return Err(error.into()),
+        },
+    })
+}
+
+async fn follow(mut tail: Tail, mut id: String, out: EventSender) {
+    // A client that disconnects before the first record resumes from this id.
+    while out.heartbeat(&id).await {
+        // Available records are sent without heartbeats in between.
+        while let Some(next) = out.wait(tail.next()).await {
+            match next {
+                Ok(record) => {
+                    if let Some(next) = tail.bookmark() {
+                        id = next.to_string();
+                    }
+                    if !out.send(Some(&id), &record.to_json_with(tail.headers())).await {
+                        return;
+                    }
+                }
+                // Keep the stream open after a transient error.
+                Err(Error::Client(error)) if error.is_retryable() => out.back_off().await,
+                Err(error) => return out.fail(&Problem::from(error).of_read()).await,
+            }
+        }
+    }
+}
+
+fn parse_position(text: &str) -> Result<ReadFrom, Problem> {
+    match text.trim() {
+        "first" => return Ok(ReadFrom::Start(Start::First)),
+        "end" => return Ok(ReadFrom::Start(Start::End)),
+        _ => {}
+    }
+    let offset = text.trim().parse().map(|offset| ReadFrom::Start(Start::Offset(offset)));
+    offset.or_else(|_| text.trim().parse().map(ReadFrom::Bookmark)).map_err(|_| {
+        Problem::invalid(format!(
+            "the position must be an offset, first, end or an event id, not {text:?}"
+        ))
+    })
+}
+
+fn view(name: &str, found: &TopicView) -> Value {
+    json!({
+        "topic": name, "first": found.first, "end": found.next, "bytes": found.bytes,
+        "timestamp": found.timestamp,
+    })
+}

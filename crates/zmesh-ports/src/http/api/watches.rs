@@ -1,0 +1,121 @@
+//! Shell: Serves watches on keys as event streams.
+
+use std::sync::Arc;
+
+use hyper::Response;
+use tokio::sync::Semaphore;
+
+use super::events::{self, EventSender, event, last_event_id};
+use crate::http::entries::change;
+use crate::http::feed::{WatcherHandle, current_revision, page};
+use crate::http::mesh::Mesh;
+use crate::http::problem::Problem;
+use crate::http::request::Request;
+use crate::http::response::Body;
+use crate::http::watchers::{BACKLOG_BYTES_MAX, Change, Keys};
+use crate::kv::{Error, KeyRange, Kv, Position, Query, Revision};
+
+/// One client's watch.
+struct Watch {
+    kv: Kv,
+    range: KeyRange,
+    /// The position of the first change not yet sent to the client.
+    next: Position,
+    catching_up: Arc<Semaphore>,
+}
+
+/// Responds with a stream of the changes to `keys`, in order.
+pub(super) async fn watch(
+    mesh: &Mesh,
+    request: &Request,
+    keys: Keys,
+    after: Option<Revision>,
+) -> Result<Response<Body>, Problem> {
+    let resumed = last_event_id(request).map(str::parse::<Revision>).transpose();
+    let resumed = resumed.map_err(|error| Problem::invalid(format!("Last-Event-ID: {error}")))?;
+    let after = match resumed.or(after) {
+        // Reading any key at that revision checks that its history has not been compacted.
+        Some(after) => mesh.kv.get("-").at(after).await.map(|_| after)?,
+        None => current_revision(&mesh.kv).await?,
+    };
+    let (range, next) = (keys.range(), Position::after(after.number));
+    // Reject overlong keys before they reach the shared feed.
+    Query::Events(page(range.clone(), next, 0)).encode().map_err(Error::from)?;
+    let kv = mesh.kv.of_revision(after).pinned().await?;
+    let watch = Watch { kv, range, next, catching_up: Arc::clone(&mesh.catching_up) };
+    events::respond(mesh, &mesh.streams, request, |out| watch.follow(mesh.feed.watch(keys), out))
+}
+
+impl Watch {
+    async fn follow(mut self, watcher: WatcherHandle, out: EventSender) {
+        // A client that disconnects before the first change resumes from this id.
+        let mut text = self.text(&[]);
+        while out.put(text).await {
+            out.wait(watcher.changed()).await;
+            let mut changes = Vec::new();
+            if let Some((backlog, seen)) = watcher.take() {
+                // If the feed and this watch follow different clusters, one of the clusters has
+                // been replaced. Query the store: the query fails if this watch's cluster is the
+                // old one.
+                let is_ours = seen.cluster == self.kv.client().cluster();
+                if !self
+                    .catch_up(if is_ours { backlog.from } else { self.next.revision }, &out)
+                    .await
+                {
+                    return;
+                }
+                if is_ours {
+                    changes = backlog.changes;
+                    changes.retain(|(revision, _)| *revision >= self.next.revision);
+                    self.next = self.next.max(Position::after(seen.number));
+                }
+            }
+            text = self.text(&changes);
+        }
+    }
+
+    /// Queries the store and sends the changes up to at least `revision`, never stopping in the
+    /// middle of a revision. Returns whether the stream can continue.
+    async fn catch_up(&mut self, revision: u64, out: &EventSender) -> bool {
+        while self.next.revision <= revision || self.next.ordinal > 0 {
+            let before = self.next;
+            let text = match self.next_page().await {
+                Ok(text) => text,
+                // Keep the stream open after a transient error.
+                Err(error) if error.is_retryable() => self.text(&[]),
+                Err(error) => {
+                    out.fail(&Problem::from(error).of_read()).await;
+                    return false;
+                }
+            };
+            if !out.put(text).await {
+                return false;
+            }
+            if self.next == before {
+                out.back_off().await;
+            }
+        }
+        true
+    }
+
+    async fn next_page(&mut self) -> Result<String, Error> {
+        let _permit = self.catching_up.acquire().await;
+        let found = self.kv.changes(page(self.range.clone(), self.next, BACKLOG_BYTES_MAX)).await?;
+        self.next = found.next;
+        let changes = found.events.iter().map(|it| (it.revision, change(it).to_string().into()));
+        Ok(self.text(&changes.collect::<Vec<_>>()))
+    }
+
+    /// Formats `changes` as events, followed by a heartbeat with the resume position. The changes
+    /// must end just before `self.next`.
+    fn text(&self, changes: &[Change]) -> String {
+        let id = |number| Revision { cluster: self.kv.client().cluster(), number }.to_string();
+        let later =
+            changes.iter().skip(1).map(|(revision, _)| *revision).chain([self.next.revision]);
+        // The changes of one transaction share a revision, so only the last one carries the id.
+        let events = changes.iter().zip(later).map(|((revision, data), later)| {
+            event((*revision < later).then(|| id(*revision)).as_deref(), data)
+        });
+        events.chain([events::heartbeat(&id(self.next.revision.saturating_sub(1)))]).collect()
+    }
+}

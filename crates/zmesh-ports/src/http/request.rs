@@ -1,0 +1,354 @@
+//! A parsed HTTP request: its path, query parameters and body.
+//!
+//! Pure. Unknown parameters are rejected, so that a misspelled one is not silently ignored.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::header::{ACCEPT, AsHeaderName, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::{Method, Uri};
+use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
+use zeroize::Zeroizing;
+
+use super::problem::Problem;
+use super::response::{BYTES, JSON};
+use crate::port::tokens::Tokens;
+use crate::protocol::headers::Headers;
+use crate::protocol::json;
+
+/// The media type of an event stream.
+pub(super) const EVENTS: &str = "text/event-stream";
+
+/// The name prefix of headers that are forwarded to a message's recipients.
+const FORWARDED_PREFIX: &str = "zmesh-header-";
+/// The trace context headers, which are forwarded under their own names.
+const TRACE_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
+
+/// The longest wait that a client may request.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// A request with its complete body.
+#[derive(Clone, Debug)]
+pub(super) struct Request {
+    pub(super) method: Method,
+    pub(super) uri: Uri,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+    pub(super) credentials: Credentials,
+}
+
+/// The client's token, or nothing if no token is required.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Credentials(Option<(Arc<Tokens>, Zeroizing<Vec<u8>>)>);
+
+impl Credentials {
+    /// Creates credentials that are valid as long as `token` is in `tokens`.
+    pub(super) fn new(tokens: &Arc<Tokens>, token: &[u8]) -> Self {
+        Self(Some((Arc::clone(tokens), Zeroizing::new(token.to_vec()))))
+    }
+
+    /// Returns the token, which is empty if none is required.
+    pub(super) fn token(&self) -> &[u8] {
+        self.0.as_ref().map_or(&[], |(_, token)| token)
+    }
+
+    /// Returns whether the client is still authorized.
+    pub(super) fn is_valid(&self) -> bool {
+        self.0.as_ref().is_none_or(|(tokens, token)| tokens.has(token))
+    }
+}
+
+/// The response format that the client wants.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Form {
+    Bytes,
+    Events,
+    Json,
+}
+
+impl Request {
+    /// Returns whether the method is `GET` or `HEAD`.
+    pub(super) fn is_read(&self) -> bool {
+        matches!(self.method, Method::GET | Method::HEAD)
+    }
+
+    /// Returns the first supported format in `Accept`, or JSON by default.
+    pub(super) fn form(&self) -> Form {
+        let accepted = self.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+        let kinds = accepted.flat_map(|value| value.split(','));
+        let form = |kind: &str| match essence(kind).as_str() {
+            BYTES => Some(Form::Bytes),
+            EVENTS => Some(Form::Events),
+            JSON => Some(Form::Json),
+            _ => None,
+        };
+        kinds.filter_map(form).next().unwrap_or(Form::Json)
+    }
+
+    /// Returns whether the content type is raw bytes.
+    pub(super) fn is_bytes(&self) -> bool {
+        self.text(CONTENT_TYPE).is_some_and(|kind| essence(kind) == BYTES)
+    }
+
+    /// Returns whether the content type is JSON.
+    pub(super) fn is_json(&self) -> bool {
+        self.text(CONTENT_TYPE).is_some_and(|kind| essence(kind) == JSON)
+    }
+
+    /// Parses the body as JSON.
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        // Some editors prepend a byte order mark, which is meaningless in UTF-8.
+        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
+        json::parse(body)
+            .map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
+    }
+
+    /// Returns the value of a header that must not be misread: it is an error if the header is not
+    /// ASCII, or is repeated with another value.
+    pub(super) fn single(&self, name: &str) -> Result<Option<&str>, Problem> {
+        let mut values = self.headers.get_all(name).iter();
+        let Some(value) = values.next() else { return Ok(None) };
+        if values.any(|other| other != value) {
+            let problem = Problem::invalid(format!("the header {name} has several values"));
+            return Err(problem.next("send the header once"));
+        }
+        value.to_str().map(|text| Some(text.trim())).map_err(|_| {
+            let value = value.as_bytes().escape_ascii();
+            Problem::invalid(format!("the header {name} is not ASCII: {value}"))
+                .next("check the header for typographic quotes and spaces")
+        })
+    }
+
+    /// Returns a header's value, if it is present and valid text. Only for headers that are safe to
+    /// ignore, or that the [contract](super::contract) has checked.
+    pub(super) fn text(&self, name: impl AsHeaderName) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok().map(str::trim)
+    }
+
+    /// Returns the headers meant for the message's recipients: `Zmesh-Header-Tenant` becomes
+    /// `Tenant`.
+    pub(super) fn message_headers(&self) -> Result<Headers, Problem> {
+        let mut own = Headers::new();
+        for (name, value) in &self.headers {
+            if let Some(name) = name.as_str().strip_prefix(FORWARDED_PREFIX) {
+                add(&mut own, name, value).map_err(Problem::invalid)?;
+            }
+        }
+        Ok(own)
+    }
+
+    /// Returns the recipients' headers plus the trace context.
+    pub(super) fn forwarded_headers(&self) -> Result<Headers, Problem> {
+        let mut forwarded = self.message_headers()?;
+        add_trace(&mut forwarded, &self.headers);
+        Ok(forwarded)
+    }
+
+    /// Parses the query parameters, which must all be in `known`.
+    pub(super) fn parameters(&self, known: &[&str]) -> Result<Parameters, Problem> {
+        let given = self.query()?;
+        let Some(name) = given.0.keys().find(|name| !known.contains(&name.as_str())) else {
+            return Ok(given);
+        };
+        let known = match known {
+            [] => "this route has no parameters".to_owned(),
+            known => format!("expected one of {}", known.join(", ")),
+        };
+        Err(Problem::invalid(format!("unknown parameter {name:?}: {known}")))
+    }
+
+    /// Parses the query parameters. The route's [contract](super::contract) limits their names.
+    pub(super) fn query(&self) -> Result<Parameters, Problem> {
+        let mut given = BTreeMap::new();
+        for pair in self.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let (name, value) = (decode_text(name)?, decode_bytes(&value.replace('+', " ")));
+            if given.contains_key(&name) {
+                return Err(Problem::invalid(format!("duplicate parameter {name:?}")));
+            }
+            given.insert(name, value);
+        }
+        Ok(Parameters(given))
+    }
+}
+
+/// Extracts the trace context headers.
+pub(super) fn trace_headers(given: &HeaderMap) -> Headers {
+    let mut headers = Headers::new();
+    add_trace(&mut headers, given);
+    headers
+}
+
+fn add_trace(headers: &mut Headers, given: &HeaderMap) {
+    for name in TRACE_HEADERS {
+        for value in given.get_all(name) {
+            // Ignore an invalid trace header: the client may be unaware of it, and nothing depends
+            // on it.
+            let _ignored = add(headers, name, value);
+        }
+    }
+}
+
+/// Adds an HTTP header. Repeated headers are joined into one list, as HTTP specifies.
+fn add(headers: &mut Headers, name: &str, value: &HeaderValue) -> Result<(), String> {
+    let value =
+        str::from_utf8(value.as_bytes()).map_err(|_| format!("header {name:?} is not UTF-8"))?;
+    let value = match headers.get(name) {
+        Some(before) => Cow::from(format!("{before}, {value}")),
+        None => Cow::from(value),
+    };
+    headers.insert(name, &value).map_err(|error| error.to_string())
+}
+
+/// The query parameters of a request, without duplicates.
+#[derive(Clone, Debug)]
+pub(super) struct Parameters(BTreeMap<String, Bytes>);
+
+impl Parameters {
+    /// Returns a parameter as raw bytes.
+    pub(super) fn bytes(&self, name: &str) -> Option<Bytes> {
+        self.0.get(name).cloned()
+    }
+
+    /// Returns a parameter as text.
+    pub(super) fn get(&self, name: &str) -> Result<Option<&str>, Problem> {
+        let text = self.0.get(name).map(|value| std::str::from_utf8(value)).transpose();
+        text.map_err(|_| Problem::invalid(format!("parameter {name:?} is not UTF-8")))
+    }
+
+    /// Parses a parameter with [`FromStr`].
+    pub(super) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>, Problem> {
+        let Some(text) = self.get(name)? else { return Ok(None) };
+        let wrong = |_| Problem::invalid(format!("parameter {name:?} cannot be {text:?}"));
+        text.trim().parse().map(Some).map_err(wrong)
+    }
+
+    /// Parses a boolean parameter. A parameter without a value is `true`.
+    pub(super) fn flag(&self, name: &str) -> Result<bool, Problem> {
+        match self.get(name)? {
+            None | Some("false") => Ok(false),
+            Some("" | "true") => Ok(true),
+            Some(other) => {
+                Err(Problem::invalid(format!("{name:?} must be true or false, not {other:?}")))
+            }
+        }
+    }
+
+    /// Parses a wait time of at most [`WAIT_MAX`].
+    pub(super) fn wait(&self, name: &str) -> Result<Option<Duration>, Problem> {
+        match self.duration(name)? {
+            Some(wait) if wait > WAIT_MAX => {
+                Err(Problem::invalid(format!("{name:?} must be at most {WAIT_MAX:?}")))
+            }
+            wait => Ok(wait),
+        }
+    }
+
+    /// Parses a duration such as `30s`. A plain number is in seconds.
+    pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, Problem> {
+        let Some(text) = self.get(name)?.map(str::trim) else { return Ok(None) };
+        let seconds = text.parse().map(Duration::from_secs).ok();
+        match seconds.or_else(|| humantime::parse_duration(text).ok()) {
+            Some(Duration::ZERO) => Err(Problem::invalid(format!("{name:?} must not be 0"))),
+            Some(duration) => Ok(Some(duration)),
+            None => Err(Problem::invalid(format!(
+                "{name:?} must be a duration such as 30s, not {text:?}"
+            ))),
+        }
+    }
+}
+
+/// Percent-decodes a path segment to bytes.
+pub(super) fn decode_bytes(part: &str) -> Bytes {
+    match Cow::from(percent_decode_str(part)) {
+        Cow::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
+        Cow::Owned(bytes) => Bytes::from(bytes),
+    }
+}
+
+/// Percent-decodes a path segment to text.
+pub(super) fn decode_text(part: &str) -> Result<String, Problem> {
+    let text = percent_decode_str(part).decode_utf8();
+    text.map(Cow::into_owned).map_err(|_| Problem::invalid("a name in the path is not UTF-8"))
+}
+
+/// Strips the parameters from a media type.
+fn essence(kind: &str) -> String {
+    kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(uri: &str, headers: &[(&'static str, &str)]) -> Request {
+        let headers = headers.iter().map(|(name, value)| {
+            (hyper::header::HeaderName::from_static(name), value.parse().unwrap())
+        });
+        let (uri, headers) = (uri.parse().unwrap(), headers.collect());
+        Request {
+            method: Method::GET,
+            uri,
+            headers,
+            body: Bytes::new(),
+            credentials: Credentials::default(),
+        }
+    }
+
+    #[test]
+    fn unknown_and_duplicate_parameters_are_rejected() {
+        let known = ["prefix", "limit", "ttl"];
+        let found = request("/?prefix=a%2Fb+c&limit=7&ttl=30", &[]).parameters(&known).unwrap();
+        assert_eq!(found.get("prefix"), Ok(Some("a/b c")));
+        assert_eq!(found.parsed("limit"), Ok(Some(7)));
+        assert_eq!(found.duration("ttl"), Ok(Some(Duration::from_secs(30))));
+        for wrong in ["/?limt=7", "/?limit=7&limit=8"] {
+            request(wrong, &[]).parameters(&known).unwrap_err();
+        }
+        let found = request("/?prefix=%ff", &[]).parameters(&known).unwrap();
+        assert_eq!(found.bytes("prefix").as_deref(), Some(&b"\xff"[..]));
+        found.get("prefix").unwrap_err();
+        let found = request("/?limit=-1&ttl=0s", &[]).parameters(&known).unwrap();
+        found.parsed::<u32>("limit").unwrap_err();
+        found.duration("ttl").unwrap_err();
+    }
+
+    /// An invalid `Zmesh-Header-*` header fails the request; an invalid trace header is ignored.
+    #[test]
+    fn message_headers_are_forwarded() {
+        let given = [
+            ("zmesh-header-tenant", "a"),
+            ("traceparent", "00-1-2-01"),
+            ("tracestate", "a=1"),
+            ("authorization", "Bearer x"),
+        ];
+        let mut request = request("/", &given);
+        request.headers.append("tracestate", HeaderValue::from_static("b=2"));
+        let forwarded = request.forwarded_headers().unwrap();
+        let expected = [("tenant", "a"), ("traceparent", "00-1-2-01"), ("tracestate", "a=1, b=2")];
+        assert_eq!(forwarded.iter().collect::<Vec<_>>(), expected);
+        let long = "x".repeat(9_000);
+        request.headers.insert("baggage", long.parse().unwrap());
+        assert_eq!(request.forwarded_headers(), Ok(forwarded));
+        request.headers.insert("zmesh-header-tenant", long.parse().unwrap());
+        request.forwarded_headers().unwrap_err();
+    }
+
+    #[test]
+    fn first_supported_format_is_chosen() {
+        for (accept, form) in [
+            ("*/*", Form::Json),
+            ("text/html, Application/Octet-Stream;q=0.9, application/json", Form::Bytes),
+            ("text/event-stream", Form::Events),
+            ("application/json", Form::Json),
+        ] {
+            assert_eq!(request("/", &[("accept", accept)]).form(), form, "{accept}");
+        }
+        assert_eq!(request("/", &[]).form(), Form::Json);
+    }
+}

@@ -1,0 +1,22 @@
+//! Shell: The Redis port. docs/reference/redis.md describes what it supports.
+//!
+//! A [`session`] reads commands from its [`socket`]. Key commands go to the [`store`] in batches
+//! and run on every replica; commands for [`topics`] and [`channels`] go to the log and the mesh;
+//! the rest are handled locally.
+
+mod channels;
+mod clients;
+mod decoder;
+mod introspection;
+mod port;
+mod request;
+mod scripts;
+mod session;
+mod socket;
+mod store;
+mod topics;
+mod waiters;
+
+pub(crate) use port::Port;
+pub(crate) use session::serve;
+pub use store::Store;

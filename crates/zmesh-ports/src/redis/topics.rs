@@ -1,0 +1,326 @@
+//! Shell: Exposes topics as Redis streams. The key `zmesh:NAME` is the topic `NAME`.
+//!
+//! A record's id is `OFFSET-1`. Its fields are `key`, if it has one, and `value`. Any other set of
+//! fields is stored as a JSON array, marked by a header.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use crate::kv::VALUE_BYTES_MAX;
+use crate::kv::redis::args::Args;
+use crate::kv::redis::commands::stream_id::{Id, Reading, interval};
+use crate::kv::redis::reply::{Error, OK, Reply, require};
+use crate::log::groups::{self, Group, GroupError, GroupOptions, Receipt, Start, Verdict};
+use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, WithHeaders};
+use crate::port::problem::Problem;
+use crate::protocol::headers::Headers;
+
+const PREFIX: &[u8] = b"zmesh:";
+const FIELDS: (&str, &str) = ("content-type", "application/redis-fields+json");
+/// The maximum number of deliveries awaiting `XACK`. Beyond it, the oldest receipt is discarded and
+/// its record is redelivered.
+const RECEIPTS_MAX: usize = 65_536;
+/// The maximum number of records per read: `FETCHED_MAX` in a consumer group, `READ_MAX` otherwise.
+const FETCHED_MAX: u32 = 100;
+const READ_MAX: usize = 1_000;
+
+/// Returns whether this is a stream command that names a topic.
+pub(super) fn targets_topic(name: &str, words: &[Bytes]) -> bool {
+    let keys = match name {
+        "xread" | "xreadgroup" => Reading::read(&mut Args::new(words)).ok().map(|it| it.keys),
+        "xgroup" | "xinfo" => words.get(2..3),
+        _ => words.get(1..2).filter(|_| name.starts_with('x')),
+    };
+    keys.unwrap_or_default().iter().any(|key| key.starts_with(PREFIX))
+}
+
+/// The port's handle to the log.
+pub(super) struct Topics {
+    log: Log,
+    /// The receipts by delivery, and the deliveries from oldest to newest.
+    receipts: Mutex<(BTreeMap<Delivery, Receipt>, VecDeque<Delivery>)>,
+}
+
+/// The topic, consumer group and id of a record.
+type Delivery = (String, String, Id);
+
+fn delivery(group: &Group, id: Id) -> Delivery {
+    (group.topic().name().to_owned(), group.name().to_owned(), id)
+}
+
+impl Topics {
+    pub(super) fn new(log: Log) -> Self {
+        Self { log, receipts: Mutex::default() }
+    }
+
+    fn topic(&self, key: &[u8]) -> Answer<Topic> {
+        let name = key.strip_prefix(PREFIX).filter(|name| log::is_name(name));
+        Ok(self.log.topic(String::from_utf8_lossy(
+            name.ok_or("ERR a topic is zmesh: and a name of letters, digits, - _ and .")?,
+        )))
+    }
+
+    fn group(&self, key: &[u8], name: &[u8]) -> Answer<Group> {
+        Ok(self.topic(key)?.group(String::from_utf8_lossy(name)))
+    }
+
+    pub(super) async fn run(&self, name: &str, args: &mut Args<'_>) -> Result<Reply, Error> {
+        self.execute(name, args).await.map_err(|Failure(error)| error)
+    }
+
+    async fn execute(&self, name: &str, args: &mut Args<'_>) -> Answer {
+        match name {
+            "xadd" => add(&self.topic(args.word()?)?, args).await,
+            "xlen" => {
+                offsets(&self.topic(args.word()?)?).await.map(|all| (all.end - all.start).into())
+            }
+            "xtrim" => trim(&self.topic(args.word()?)?, args).await,
+            "xrange" | "xrevrange" => {
+                range(&self.topic(args.word()?)?, args, name == "xrevrange").await
+            }
+            "xread" | "xreadgroup" => self.read(&Reading::read(args)?).await,
+            "xack" => self.acknowledge(&self.group(args.word()?, args.word()?)?, args.rest()).await,
+            "xgroup" if args.flag("CREATE") => {
+                create(&self.group(args.word()?, args.word()?)?, args.word()?).await
+            }
+            "xgroup" if args.flag("DESTROY") => {
+                let group = self.group(args.word()?, args.word()?)?;
+                Ok((exists(&group).await? && group.delete().await.map(|()| true)?).into())
+            }
+            _ => Err("ERR topics do not have this command: see `zmesh log groups --help`".into()),
+        }
+    }
+
+    async fn read(&self, reading: &Reading<'_>) -> Answer {
+        let ([key], [id]) = (reading.keys, reading.ids) else {
+            return Err("ERR a topic is read by itself".into());
+        };
+        let wait = match reading.timeout {
+            Some(0) => Duration::MAX,
+            millis => Duration::from_millis(millis.unwrap_or(0)),
+        };
+        let entries = match reading.group {
+            None => follow(&self.topic(key)?, id, reading.count.min(READ_MAX), wait).await?,
+            Some((group, consumer)) if id == ">" => {
+                self.fetch(&self.group(key, group)?, consumer, reading, wait).await?
+            }
+            // Clients need not request pending records: the consumer group redelivers them.
+            Some(_) => return Ok(Reply::Streams(vec![(key.into(), Reply::Array(Vec::new()))])),
+        };
+        Ok(if entries.is_empty() {
+            Reply::NullArray
+        } else {
+            Reply::Streams(vec![(key.into(), Reply::Array(entries))])
+        })
+    }
+
+    async fn fetch(
+        &self,
+        group: &Group,
+        consumer: &[u8],
+        reading: &Reading<'_>,
+        wait: Duration,
+    ) -> Answer<Vec<Reply>> {
+        require(exists(group).await?, "NOGROUP No such key or consumer group")?;
+        let count = reading.count.try_into().unwrap_or(u32::MAX).min(FETCHED_MAX);
+        let fetched = group.fetch_as(&String::from_utf8_lossy(consumer), count, wait).await?;
+        for one in &fetched {
+            if !reading.needs_ack {
+                // On failure, still return the records: an error reply would lose those already
+                // acknowledged. The unacknowledged ones are redelivered.
+                if group.settle(one.receipt, Verdict::Ack).await.is_err() {
+                    break;
+                }
+                continue;
+            }
+            let (receipts, order) = &mut *self.receipts.lock();
+            if order.len() == RECEIPTS_MAX {
+                order.pop_front().map(|oldest| receipts.remove(&oldest));
+            }
+            let delivery = delivery(group, id_of(one.record.offset));
+            receipts.insert(delivery.clone(), one.receipt);
+            order.push_back(delivery);
+        }
+        Ok(fetched.iter().map(|it| entry(&it.record, &it.headers)).collect())
+    }
+
+    async fn acknowledge(&self, group: &Group, ids: &[Bytes]) -> Answer {
+        let mut settled = 0_usize;
+        for id in ids.iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()? {
+            let Some(receipt) = self.receipts.lock().0.get(&delivery(group, id)).copied() else {
+                continue;
+            };
+            match group.settle(receipt, Verdict::Ack).await {
+                Ok(()) => settled += 1,
+                Err(GroupError::Stale { .. } | GroupError::Refused(groups::Refusal::NotMember)) => {
+                }
+                Err(error) if settled > 0 => return Err(Problem::from(error).in_part().into()),
+                Err(error) => return Err(error.into()),
+            }
+            self.receipts.lock().0.remove(&delivery(group, id));
+        }
+        Ok(settled.into())
+    }
+}
+
+fn id_of(offset: u64) -> Id {
+    Id { time: offset, sequence: 1 }
+}
+
+/// Returns the first offset whose id is greater than `id`.
+fn after(id: Id) -> u64 {
+    id.time.saturating_add((id.sequence > 0).into())
+}
+
+/// Returns the first offset whose id is at least `id`.
+fn from(id: Id) -> u64 {
+    id.plus(-1).map_or(0, after)
+}
+
+fn record(fields: &[Bytes]) -> Answer<WithHeaders> {
+    match fields {
+        [name, value] if name == "value" => Ok(Record::new(value.clone()).into()),
+        [one, key, other, value] if one == "key" && other == "value" => {
+            Ok(Record::with_key(key.clone(), value.clone()).into())
+        }
+        fields => {
+            let texts: Result<serde_json::Value, _> =
+                fields.iter().map(|it| str::from_utf8(it)).collect();
+            let texts =
+                texts.map_err(|_| "ERR in a topic, only the fields key and value may be binary")?;
+            Ok(Record::new(texts.to_string())
+                .with_headers(Headers::from_pairs([FIELDS]).unwrap_or_default()))
+        }
+    }
+}
+
+fn entry(stored: &Stored, headers: &Headers) -> Reply {
+    let is_json = headers.get(FIELDS.0) == Some(FIELDS.1);
+    let fields = match (
+        is_json.then(|| serde_json::from_slice::<Vec<String>>(stored.value())),
+        stored.key(),
+    ) {
+        (Some(Ok(fields)), _) if fields.len() % 2 == 0 => Reply::array(fields),
+        (_, Some(key)) => {
+            Reply::Array(vec!["key".into(), key.into(), "value".into(), stored.value().into()])
+        }
+        (_, None) => Reply::pair("value", stored.value()),
+    };
+    Reply::pair(id_of(stored.offset), fields)
+}
+
+async fn offsets(topic: &Topic) -> Answer<std::ops::Range<u64>> {
+    match topic.view().await {
+        Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(0..0),
+        view => Ok(view.map(|view| view.first..view.next)?),
+    }
+}
+
+async fn add(topic: &Topic, args: &mut Args<'_>) -> Answer {
+    require(
+        args.flag("*"),
+        "ERR a topic gives its own ids, and has its own limits: use * without options",
+    )?;
+    Ok(id_of(topic.append(record(args.pairs()?.as_flattened())?).await?.first).into())
+}
+
+async fn trim(topic: &Topic, args: &mut Args<'_>) -> Answer {
+    let (all, by, _) =
+        (offsets(topic).await?, args.option(&["MAXLEN", "MINID"]), args.option(&["~", "="]));
+    let before = match by.ok_or(Error::SYNTAX)? {
+        "MAXLEN" => all.end.saturating_sub(args.count()? as u64),
+        _ => from(Id::parse(args.word()?)?).min(all.end),
+    };
+    args.end()?;
+    Ok(if before > all.start { topic.trim(before).await?.saturating_sub(all.start) } else { 0 }
+        .into())
+}
+
+async fn range(topic: &Topic, args: &mut Args<'_>, is_reverse: bool) -> Answer {
+    let ((first, last, count), all) = (interval(args, is_reverse)?, offsets(topic).await?);
+    let (mut next, end) = (from(first).max(all.start), after(last).min(all.end));
+    if is_reverse {
+        next = next.max(end.saturating_sub(count as u64));
+    }
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    while next < end && entries.len() < count {
+        require(bytes < VALUE_BYTES_MAX, "ERR the reply would exceed 8 MiB: use COUNT")?;
+        let page = page(topic, next, count - entries.len()).await?;
+        next = page.last().map_or(end, |(stored, _)| stored.offset + 1);
+        for (stored, headers) in page.iter().filter(|(stored, _)| stored.offset < end) {
+            bytes += stored.record.bytes() + size_of::<Reply>();
+            entries.push(entry(stored, headers));
+        }
+    }
+    Ok(if is_reverse { Reply::array(entries.into_iter().rev()) } else { Reply::Array(entries) })
+}
+
+async fn page(topic: &Topic, from: u64, count: usize) -> Answer<Vec<(Stored, Headers)>> {
+    let limits = ReadLimits {
+        records: count.min(READ_MAX).try_into().unwrap_or(1),
+        ..ReadLimits::default()
+    };
+    let (page, headers) = topic.read_with_headers(from, limits).await?;
+    Ok(page.records.into_iter().zip(headers).take(count).collect())
+}
+
+async fn follow(topic: &Topic, id: &[u8], count: usize, wait: Duration) -> Answer<Vec<Reply>> {
+    let all = offsets(topic).await?;
+    let next = if id == b"$" { all.end } else { after(Id::parse(id)?).max(all.start) };
+    if next < all.end {
+        return Ok(page(topic, next, count)
+            .await?
+            .iter()
+            .map(|(stored, headers)| entry(stored, headers))
+            .collect());
+    }
+    let mut tail = topic.tail(Start::Offset(next));
+    let Ok(stored) = timeout(wait, tail.next()).await else { return Ok(Vec::new()) };
+    Ok(vec![entry(&stored?, tail.headers())])
+}
+
+async fn exists(group: &Group) -> Answer<bool> {
+    match group.status().await {
+        Err(
+            GroupError::Refused(groups::Refusal::NoGroup)
+            | GroupError::Log(log::Error::Refused(Refusal::TopicUnknown)),
+        ) => Ok(false),
+        status => Ok(status.map(|_| true)?),
+    }
+}
+
+async fn create(group: &Group, id: &[u8]) -> Answer {
+    let start = match (id != b"$").then(|| Id::parse(id)).transpose()?.map(after) {
+        None => Start::End,
+        Some(0) => Start::First,
+        Some(offset) => Start::Offset(offset),
+    };
+    require(!exists(group).await?, "BUSYGROUP Consumer Group name already exists")?;
+    // A Redis consumer sends no heartbeats while it processes a record, so its session must last as
+    // long as the acknowledgement timeout.
+    let options = GroupOptions::default();
+    group.create(start, GroupOptions { session_timeout: options.ack_timeout, ..options }).await?;
+    Ok(OK)
+}
+
+/// An error reply. Unlike [`Error`], it also converts from log errors with `?`.
+struct Failure(Error);
+
+type Answer<T = Reply> = Result<T, Failure>;
+
+macro_rules! failure_from {
+    ($($error:ty $(=> $through:ty)?),+) => {
+        $(impl From<$error> for Failure {
+            fn from(error: $error) -> Self {
+                $(let error = <$through>::from(error);)?
+                Self(error.into())
+            }
+        })+
+    };
+}
+
+failure_from!(Error, &'static str, Problem, log::Error => Problem, GroupError => Problem);

@@ -1,0 +1,85 @@
+//! Shell: Serves SET, GET, CLEAR and PING over the key-value protocol in docs/reference/tcp.md.
+
+use bytes::{Bytes, BytesMut};
+
+mod wire;
+
+pub use wire::{Decoder, Replies, Request};
+
+use super::connection::Protocol;
+use crate::kv::Kv;
+use crate::port::problem::Problem;
+
+/// The error text for a missing key.
+const NOT_FOUND: &str = "Key not found";
+
+/// Serves the store over this protocol.
+pub(crate) struct Service {
+    kv: Kv,
+    replies: Replies,
+}
+
+impl Service {
+    pub(crate) fn new(kv: Kv, replies: Replies) -> Self {
+        Self { kv, replies }
+    }
+
+    async fn set(&self, key: Bytes, value: Bytes) -> Result<Bytes, Problem> {
+        let answer = match self.replies {
+            Replies::Blog => Bytes::from_static(b"OK"),
+            Replies::Code => key.clone(),
+        };
+        self.kv.set(key, value).await?;
+        Ok(answer)
+    }
+
+    async fn clear(&self, key: Bytes) -> Result<Bytes, Problem> {
+        let clear = self.kv.clear(key);
+        match self.replies {
+            Replies::Blog => {
+                clear.await?;
+                Ok(Bytes::from_static(b"OK"))
+            }
+            Replies::Code => {
+                let cleared = clear.with_previous().await?;
+                Ok(cleared.previous.map(|entry| entry.value).unwrap_or_default())
+            }
+        }
+    }
+}
+
+impl Protocol for Service {
+    const NAME: &'static str = "kv";
+    type Decoder = Decoder;
+
+    fn describe(request: &Request) -> (&'static str, bool) {
+        match request {
+            Request::Clear { .. } => ("CLEAR", true),
+            Request::Get { .. } => ("GET", false),
+            Request::Ping { .. } => ("PING", false),
+            Request::Set { .. } => ("SET", true),
+        }
+    }
+
+    async fn answer(&self, request: Request, out: &mut BytesMut) -> Result<&'static str, Problem> {
+        let answer = match request {
+            Request::Clear { key } => self.clear(key).await?,
+            Request::Get { key } => match self.kv.get(key).await? {
+                Some(entry) => entry.value,
+                None => {
+                    self.replies.put(out, Err(NOT_FOUND.as_bytes()));
+                    return Ok("not_found");
+                }
+            },
+            Request::Ping { text } if text.is_empty() => Bytes::from_static(b"PONG"),
+            Request::Ping { text } => text,
+            Request::Set { key, value } => self.set(key, value).await?,
+        };
+        self.replies.put(out, Ok(&answer));
+        Ok("ok")
+    }
+
+    fn refuse(&self, problem: &Problem, out: &mut BytesMut) {
+        self.replies.put(out, Err(problem.to_string().as_bytes()));
+    }
+}
