@@ -369,14 +369,24 @@ impl Node {
     where
         P: Serialize + ?Sized,
     {
-        let (payload, shared) = (self.message_pack(payload), &self.handle.shared);
+        self.send_tick_any(filter, choice, subject, &self.message_pack(payload))
+    }
+
+    fn send_tick_any(
+        &self,
+        filter: &Filter,
+        choice: &Choice,
+        subject: &str,
+        payload: &Encoded,
+    ) -> Result<NodeId, TickError> {
+        let shared = &self.handle.shared;
         let with_self = shared.counts(filter, Some(choice), Verb::Tick, subject);
         let (mut tried, mut refused) = (Vec::new(), TickError::NoNodesMatchFilter);
         let choose = |tried: &[NodeId]| {
             shared.with(|core, now| core.choose(now, filter, choice, tried, with_self))
         };
         while let Some(node) = choose(&tried) {
-            match self.send_tick(node.as_str(), subject, &payload, false) {
+            match self.send_tick(node.as_str(), subject, payload, false) {
                 Ok(()) => return Ok(node),
                 Err(error @ (TickError::Full { .. } | TickError::NoPeer { .. })) => refused = error,
                 Err(error) => return Err(error),
@@ -403,12 +413,34 @@ impl Node {
     where
         P: Serialize + ?Sized,
     {
-        let payload = self.message_pack(payload);
+        self.send_tick_all(filter, subject, &self.message_pack(payload))
+    }
+
+    /// Like [`tick_all`](Self::tick_all), with a payload of raw bytes.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`tick_all`](Self::tick_all).
+    pub fn tick_all_raw(
+        &self,
+        filter: &Filter,
+        subject: &str,
+        payload: impl Into<Bytes>,
+    ) -> Result<usize, TickError> {
+        self.send_tick_all(filter, subject, &self.raw(payload))
+    }
+
+    fn send_tick_all(
+        &self,
+        filter: &Filter,
+        subject: &str,
+        payload: &Encoded,
+    ) -> Result<usize, TickError> {
         let nodes = self.all(filter, Verb::Tick, subject);
         let mut first_error = TickError::NoNodesMatchFilter;
         let mut taken = 0;
         for (position, node) in nodes.iter().enumerate() {
-            match self.send_tick(node.as_str(), subject, &payload, false) {
+            match self.send_tick(node.as_str(), subject, payload, false) {
                 Ok(()) => taken += 1,
                 Err(error) if position == 0 => first_error = error,
                 Err(_counted) => {}

@@ -71,4 +71,13 @@ impl Any {
     {
         self.node.tick_any(&self.filter, &self.choice, subject, payload)
     }
+
+    /// Like [`tick`](Self::tick), with a payload of raw bytes.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Node::tick_any`].
+    pub fn tick_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Result<NodeId, TickError> {
+        self.node.send_tick_any(&self.filter, &self.choice, subject, &self.node.raw(payload))
+    }
 }

@@ -1,21 +1,30 @@
 //! Human-readable payloads: JSON for MessagePack, and text or base64 for raw bytes.
 //!
-//! Every port reads JSON with [`parse()`] and writes it with [`try_to_json`], so that all agree on
-//! what a value is. docs/reference/values.md has the rules.
+//! Every port reads JSON with [`parse()`] and writes it with [`try_to_json`], or with their forms
+//! that build no tree, so that all agree on what a value is. docs/reference/values.md has the
+//! rules.
 //!
 //! Pure. Invariant: a value is converted exactly or refused; no part is rounded or dropped.
 
 mod parse;
 mod render;
+mod shape;
+
+use std::io;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+#[doc(hidden)]
+pub use parse::{Checked, parse_with};
 pub use parse::{InvalidJson, parse};
 pub use render::NoJsonForm;
+#[doc(hidden)]
+pub use shape::Shape;
 
 use super::envelope::Format;
+use super::payload::ELEMENTS_MAX;
 
 /// The maximum number of characters of a value that an error quotes.
 const EXCERPT_CHARS_MAX: usize = 80;
@@ -27,12 +36,28 @@ const EXCERPT_CHARS_MAX: usize = 80;
 /// # Errors
 ///
 /// [`NoJsonForm`]: the value contains NaN or an infinity, two map keys with the same JSON text, or
-/// a compound key within a key.
+/// a compound key that is huge or within a key.
 pub fn try_to_json(format: Format, bytes: &[u8]) -> Result<Value, NoJsonForm> {
-    match format {
-        Format::MessagePack => render::render(bytes),
-        Format::Raw => Ok(of_bytes(bytes)),
-    }
+    render::render(format, bytes, serde_json::value::Serializer)
+        .map_err(|refusal| refusal.expect("a tree accepts every JSON value"))
+}
+
+/// Like [`try_to_json`], but writes the text to `to` and builds no tree. It allocates at most
+/// [`writing_bytes`].
+///
+/// # Errors
+///
+/// `None` if `to` failed, or else as [`try_to_json`]. A part of the text may have been written.
+#[doc(hidden)]
+pub fn write(format: Format, bytes: &[u8], to: impl io::Write) -> Result<(), Option<NoJsonForm>> {
+    render::render(format, bytes, &mut serde_json::Serializer::new(to))
+}
+
+/// Returns the most memory that [`write()`] needs for a payload of this size, besides its output.
+#[doc(hidden)]
+pub fn writing_bytes(payload_bytes: usize) -> usize {
+    // A map entry is two elements of at least one byte. It adds 16 bytes to a half-full B-tree.
+    payload_bytes.min(usize::try_from(ELEMENTS_MAX).unwrap_or(usize::MAX)) / 2 * 40
 }
 
 /// Like [`try_to_json`], for a stream that must continue. A payload without a JSON form becomes an
@@ -47,15 +72,9 @@ pub fn to_base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-fn of_bytes(bytes: &[u8]) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({ "base64": to_base64(bytes) }),
-    }
-}
-
 /// Shortens a part of the input for an error message.
-fn excerpt(text: &str) -> String {
+#[doc(hidden)]
+pub fn excerpt(text: &str) -> String {
     match text.char_indices().nth(EXCERPT_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
@@ -121,6 +140,25 @@ mod tests {
             let last: f64 = last.trim_end_matches(']').parse().unwrap();
             prop_assert_eq!(last.to_bits(), double.to_bits());
         }
+    }
+
+    #[test]
+    fn conversions_without_a_tree_agree_with_those_through_one() {
+        let long = (0..70_000).map(|it| it.to_string()).collect::<Vec<_>>().join(",");
+        let deep = format!("{}{}", "[".repeat(127), "]".repeat(127));
+        let mixed = r#"{"a":[1,-2,0.5,null,true,"x\n"],"b\"":{},"c":{"d":[[]]}}"#;
+        for text in [mixed, &format!("[{long}]"), &deep] {
+            let tree = parse::<Value>(text.as_bytes()).unwrap();
+            let packed = payload::encode(&Checked::new(text.as_bytes()).unwrap()).unwrap();
+            assert_eq!(packed, payload::encode(&tree).unwrap());
+            let mut back = Vec::new();
+            write(Format::MessagePack, &packed, &mut back).unwrap();
+            assert_eq!(back, text.as_bytes());
+        }
+        for wrong in ["[1,", "1 1", r#"{"a":1,"a":1}"#, "1e999", "\"\\ud800\"", &"[".repeat(999)] {
+            Checked::new(wrong.as_bytes()).unwrap_err();
+        }
+        assert_eq!(write(Format::Raw, b"text", &mut [0; 3][..]), Err(None));
     }
 
     #[test]

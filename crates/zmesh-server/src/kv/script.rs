@@ -23,10 +23,11 @@ use serde_json::{Map, Value, json};
 
 use super::command::edit::{Edit, Expiry, Step};
 use super::command::{
-    Comparison, Condition, Field, KEY_BYTES_MAX, KeyRange, Operation, Transaction, VALUE_BYTES_MAX,
+    Comparison, Condition, Field, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
+    VALUE_BYTES_MAX,
 };
 use super::{Fence, Kv, Txn};
-use crate::protocol::json::Coding;
+use crate::protocol::json::{Coding, Shape, excerpt};
 use crate::text;
 
 /// The tests that a condition can apply to its key. Each condition has exactly one.
@@ -34,6 +35,9 @@ const TESTS: [&str; 7] =
     ["absent", "created", "lease", "not_value", "revision", "value", "version"];
 /// The operations. Each is named by the field that holds its key.
 const OPERATIONS: [&str; 7] = ["add", "clear", "clear_prefix", "expire", "get", "persist", "set"];
+/// The maximum number of JSON elements. The longest transaction has fewer, even if every operation
+/// lists all fields that it does not use as `null`.
+const ELEMENTS_MAX: usize = 128 * OPERATIONS_MAX;
 
 /// A parsed transaction, whose operations may also change the TTLs of keys.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -75,6 +79,21 @@ impl Script {
     /// [`InvalidScript`] describes the error and its location.
     pub fn parse(json: &[u8]) -> Result<Self, InvalidScript> {
         parse(json).map_err(InvalidScript)
+    }
+
+    /// Returns the most memory that parsing and sending this script takes. Allocates nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidScript`]: the script is too long.
+    #[doc(hidden)]
+    pub fn bytes_needed(json: &[u8]) -> Result<usize, InvalidScript> {
+        // UTF-16 can be measured only once it is decoded, so assume the worst.
+        if json.iter().take(4).any(|byte| *byte == 0) {
+            return Ok(5 * json.len() + 1024 * json.len().min(ELEMENTS_MAX));
+        }
+        let shape = measure(json).map_err(InvalidScript)?;
+        Ok(shape.bytes + shape.parser_bytes() + shape.tree_bytes())
     }
 
     /// Rejects the whole transaction unless the lock is still held. This becomes the first
@@ -131,9 +150,17 @@ impl Script {
     }
 }
 
+fn measure(json: &[u8]) -> Result<Shape, String> {
+    Shape::of(json, ELEMENTS_MAX).ok_or_else(|| {
+        format!("too long: at most {OPERATIONS_MAX} conditions and operations are allowed")
+    })
+}
+
 fn parse(json: &[u8]) -> Result<Script, String> {
     let text = text::decode(json).map_err(|error| error.to_string())?;
+    measure(text.as_bytes())?;
     let value = crate::protocol::json::parse(text.as_bytes()).map_err(|error| error.to_string())?;
+    drop(text);
     let mut parts = Fields::of(String::new(), value)?;
     parts.check(&["if", "then", "else"])?;
     let conditions = parts.list("if", condition)?;
@@ -290,7 +317,8 @@ impl Fields {
         if let (Some(name), None) = (given.next(), given.next()) {
             return Ok(name);
         }
-        let given = self.fields.keys().map(|name| format!("`{name}`")).collect::<Vec<_>>();
+        let given =
+            self.fields.keys().map(|name| format!("`{}`", excerpt(name))).collect::<Vec<_>>();
         let (given, names) = (given.join(", "), names.join(", "));
         Err(self.error("", &format!("expected one {what}, of {names}; found {given}")))
     }
@@ -299,7 +327,7 @@ impl Fields {
     fn check(&self, known: &[&str]) -> Result<(), String> {
         match self.fields.keys().find(|name| !known.contains(&name.as_str())) {
             Some(name) => {
-                let known = known.join(", ");
+                let (name, known) = (excerpt(name), known.join(", "));
                 Err(self.error("", &format!("unknown field `{name}`, expected {known}")))
             }
             None => Ok(()),
@@ -417,6 +445,15 @@ mod tests {
             let error = parse(text.as_bytes()).unwrap_err();
             assert!(error.starts_with(expected), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn overlong_script_is_refused_before_it_is_parsed() {
+        let script = |count| format!(r#"{{"then":[{}]}}"#, vec![r#"{"get":"a"}"#; count].join(","));
+        Script::parse(script(OPERATIONS_MAX).as_bytes()).unwrap();
+        let error = Script::bytes_needed(script(100_000).as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("at most 128"), "{error}");
+        assert_eq!(Script::parse(script(100_000).as_bytes()), Err(error));
     }
 
     /// Any key or value printed by `--json` can be written back.

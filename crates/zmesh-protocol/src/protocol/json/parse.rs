@@ -8,10 +8,14 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::fmt;
+use std::marker::PhantomData;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
+use serde::{Deserializer, Serialize, Serializer};
 
 use super::excerpt;
+use super::render::transcode;
 
 /// Parses UTF-8 JSON without changing or dropping any part of it.
 ///
@@ -33,11 +37,100 @@ use super::excerpt;
 /// assert!(parse::<f64>(b"1e-999").is_err());
 /// ```
 pub fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, InvalidJson> {
-    let value = serde_json::from_slice(text).map_err(|error| {
+    parse_with(PhantomData, text)
+}
+
+/// Like [`parse()`], with a reader that has state, such as limits to check while it reads.
+///
+/// # Errors
+///
+/// As [`parse()`].
+pub fn parse_with<'de, R: DeserializeSeed<'de>>(
+    reader: R,
+    text: &'de [u8],
+) -> Result<R::Value, InvalidJson> {
+    let mut from = serde_json::Deserializer::from_slice(text);
+    let value = reader.deserialize(&mut from).and_then(|value| from.end().map(|()| value));
+    drop(from);
+    let value = value.map_err(|error| {
         let reason = error.to_string();
         InvalidJson { is_inexact: reason.starts_with("number out of range"), reason }
     })?;
     check(text).map(|()| value)
+}
+
+/// JSON text that [`parse()`] accepts. It serializes as its value, without a tree in between.
+#[derive(Clone, Copy, Debug)]
+pub struct Checked<'a>(&'a [u8]);
+
+impl<'a> Checked<'a> {
+    /// Checks `text`.
+    ///
+    /// # Errors
+    ///
+    /// As [`parse()`].
+    pub fn new(text: &'a [u8]) -> Result<Self, InvalidJson> {
+        parse_with(Discard, text).map(|()| Self(text))
+    }
+}
+
+impl Serialize for Checked<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        transcode(self.0, to)
+    }
+}
+
+/// Reads a value and keeps nothing. Serde's `IgnoredAny` would not check depth, numbers or strings.
+struct Discard;
+
+impl<'de> DeserializeSeed<'de> for Discard {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        from.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Discard {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value")
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_unit<E>(self) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<(), A::Error> {
+        while from.next_element_seed(Self)?.is_some() {}
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<(), A::Error> {
+        while from.next_entry_seed(Self, Self)?.is_some() {}
+        Ok(())
+    }
 }
 
 /// Why JSON text is refused, and at which position.
@@ -90,7 +183,7 @@ fn check(text: &[u8]) -> Result<(), InvalidJson> {
 }
 
 /// Returns the length of the string or number at the start of `text`, or 1 for anything else.
-fn token_length(text: &[u8]) -> usize {
+pub(super) fn token_length(text: &[u8]) -> usize {
     match text.first() {
         Some(b'"') => {
             let mut end = 1;

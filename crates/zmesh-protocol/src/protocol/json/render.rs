@@ -1,15 +1,27 @@
-//! Converts MessagePack to JSON, and refuses a value that JSON cannot express.
+//! Passes a value from a deserializer to a serializer, and refuses what JSON cannot express.
+//!
+//! No tree is built, so a conversion needs little more memory than its output. Map entries keep
+//! their order.
 //!
 //! Pure. Invariant: the size of the JSON is linear in the size of the payload.
 
-use std::fmt;
+use std::borrow::Cow;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::{fmt, io};
 
+use base64::display::Base64Display;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::map::Entry;
-use serde_json::{Map, Number, Value, json};
+use serde::ser::{self, Serialize, SerializeMap, SerializeSeq, Serializer};
 
-use super::{excerpt, of_bytes, to_base64};
+use super::excerpt;
+use crate::protocol::envelope::Format;
 use crate::protocol::payload;
+
+/// The maximum size of the JSON text of a map key that is not a string.
+const KEY_TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// Why a MessagePack value cannot be converted to JSON, and which part of it is the cause.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -20,145 +32,326 @@ pub struct NoJsonForm {
     path: String,
 }
 
-/// Converts one MessagePack value. Bytes that are not MessagePack are returned in base64.
-pub(super) fn render(bytes: &[u8]) -> Result<Value, NoJsonForm> {
-    let mut refusal = None;
-    let value = payload::check(bytes).ok().and_then(|()| {
-        let from = &mut rmp_serde::Deserializer::from_read_ref(bytes);
-        Render { refusal: &mut refusal, is_in_key: false }.deserialize(from).ok()
-    });
-    refusal.map_or_else(|| Ok(value.unwrap_or_else(|| json!({ "base64": to_base64(bytes) }))), Err)
+/// Converts a payload. Bytes that claim to be MessagePack but are not are written in base64. The
+/// error is `None` if the serializer failed.
+pub(super) fn render<S: Serializer>(
+    format: Format,
+    bytes: &[u8],
+    to: S,
+) -> Result<S::Ok, Option<NoJsonForm>> {
+    let refusal = RefCell::new(None);
+    let rendered = match format {
+        Format::MessagePack if payload::check(bytes).is_ok() => {
+            let place = Place { refusal: &refusal, is_in_key: false, checks_keys: true };
+            place.next(&mut rmp_serde::Deserializer::from_read_ref(bytes)).serialize(to)
+        }
+        Format::MessagePack => Binary { bytes, extension: None }.serialize(to),
+        Format::Raw => text_or_binary(bytes, to),
+    };
+    rendered.map_err(|_| refusal.take())
 }
 
-/// Converts the next value.
-struct Render<'a> {
-    /// Holds the refusal while the deserializer unwinds, because serde's errors are only text.
-    refusal: &'a mut Option<NoJsonForm>,
+/// Converts JSON text that has passed [`parse`](super::parse()).
+pub(super) fn transcode<S: Serializer>(text: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    let refusal = RefCell::new(None);
+    let place = Place { refusal: &refusal, is_in_key: false, checks_keys: false };
+    place.next(&mut serde_json::Deserializer::from_slice(text)).serialize(to)
+}
+
+/// Where a conversion is.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    /// Holds the refusal while the conversion unwinds, because serde's errors are only text.
+    refusal: &'a RefCell<Option<NoJsonForm>>,
     /// Whether the value is a map key, or a part of one.
     is_in_key: bool,
+    /// Whether two keys of a map may have the same text.
+    checks_keys: bool,
 }
 
-impl Render<'_> {
-    fn inner(&mut self, is_key: bool) -> Render<'_> {
-        Render { refusal: self.refusal, is_in_key: self.is_in_key || is_key }
+impl<'a> Place<'a> {
+    fn next<D>(self, from: D) -> Next<'a, D> {
+        Next { from: Cell::new(Some(from)), place: self }
     }
 
+    /// Records why the conversion fails, unless a part of the value has already done so.
     fn refuse<E: de::Error>(self, reason: String) -> E {
         let error = E::custom(&reason);
-        *self.refusal = Some(NoJsonForm { reason, path: String::new() });
+        self.refusal.borrow_mut().get_or_insert_with(|| NoJsonForm { reason, path: String::new() });
         error
     }
 
     /// Records that the refused value is inside the element `name`. A key has no path of its own.
-    fn locate(&mut self, name: &str) {
-        if let Some(refusal) = self.refusal.as_mut().filter(|_| !self.is_in_key) {
-            let name = name.replace('~', "~0").replace('/', "~1");
-            refusal.path = format!("/{}{}", excerpt(&name), refusal.path);
+    fn locate(self, name: &str) {
+        if let Some(refusal) = self.refusal.borrow_mut().as_mut().filter(|_| !self.is_in_key) {
+            let name = excerpt(name).replace('~', "~0").replace('/', "~1");
+            refusal.path = format!("/{name}{}", refusal.path);
         }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Render<'_> {
-    type Value = Value;
+/// The next value of a deserializer. It is read when it is serialized.
+struct Next<'a, D> {
+    from: Cell<Option<D>>,
+    place: Place<'a>,
+}
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        from.deserialize_any(self)
+impl<'de, D: Deserializer<'de>> Serialize for Next<'_, D> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let from = self.from.take().expect("a serializer writes each element once");
+        from.deserialize_any(Render { to, place: self.place }).map_err(ser::Error::custom)
     }
 }
 
-impl<'de> Visitor<'de> for Render<'_> {
-    type Value = Value;
+/// Writes what it visits.
+struct Render<'a, S> {
+    to: S,
+    place: Place<'a>,
+}
+
+impl<'de, S: Serializer> Visitor<'de> for Render<'_, S> {
+    type Value = S::Ok;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(Value::Bool(value))
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<S::Ok, E> {
+        self.to.serialize_bool(value).map_err(E::custom)
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(value.into())
+    fn visit_i64<E: de::Error>(self, value: i64) -> Result<S::Ok, E> {
+        self.to.serialize_i64(value).map_err(E::custom)
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<S::Ok, E> {
+        self.to.serialize_u64(value).map_err(E::custom)
     }
 
     /// Also receives a 32-bit float, as the double of the same value.
-    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
-        let number = Number::from_f64(value).map(Value::Number);
-        number.ok_or_else(|| self.refuse(format!("JSON cannot express the number {value}")))
+    fn visit_f64<E: de::Error>(self, value: f64) -> Result<S::Ok, E> {
+        match value.is_finite() {
+            true => self.to.serialize_f64(value).map_err(E::custom),
+            false => Err(self.place.refuse(format!("JSON cannot express the number {value}"))),
+        }
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(value.into())
+    fn visit_str<E: de::Error>(self, value: &str) -> Result<S::Ok, E> {
+        self.to.serialize_str(value).map_err(E::custom)
     }
 
-    fn visit_bytes<E>(self, value: &[u8]) -> Result<Value, E> {
-        Ok(of_bytes(value))
+    fn visit_bytes<E: de::Error>(self, value: &[u8]) -> Result<S::Ok, E> {
+        text_or_binary(value, self.to).map_err(E::custom)
     }
 
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
+    fn visit_unit<E: de::Error>(self) -> Result<S::Ok, E> {
+        self.to.serialize_unit().map_err(E::custom)
     }
 
     /// `rmp_serde` presents an extension as a newtype around its type and data.
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        let (kind, data) = <(i8, &[u8])>::deserialize(from)?;
-        Ok(json!({ "base64": to_base64(data), "ext": kind }))
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<S::Ok, D::Error> {
+        let (kind, bytes) = <(i8, &[u8])>::deserialize(from)?;
+        Binary { bytes, extension: Some(kind) }.serialize(self.to).map_err(de::Error::custom)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut from: A) -> Result<Value, A::Error> {
-        let mut values = Vec::new();
-        loop {
-            let next = from.next_element_seed(self.inner(false));
-            match next.inspect_err(|_| self.locate(&values.len().to_string()))? {
-                Some(value) => values.push(value),
-                None => return Ok(Value::Array(values)),
+    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<S::Ok, A::Error> {
+        let Self { to, place } = self;
+        let mut to = to.serialize_seq(from.size_hint()).map_err(de::Error::custom)?;
+        let mut index = 0_usize;
+        while from
+            .next_element_seed(Element(&mut to, place))
+            .inspect_err(|_| place.locate(&index.to_string()))?
+            .is_some()
+        {
+            index += 1;
+        }
+        to.end().map_err(de::Error::custom)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<S::Ok, A::Error> {
+        let Self { to, place } = self;
+        let mut to = to.serialize_map(from.size_hint()).map_err(de::Error::custom)?;
+        let mut seen = BTreeSet::new();
+        while let Some(key) = from.next_key_seed(Key(place))? {
+            if place.checks_keys && !seen.insert(fingerprint(&key)) {
+                let key = excerpt(&key);
+                return Err(place.refuse(format!("two map keys are both {key:?} in JSON")));
             }
+            to.serialize_key(&*key).map_err(de::Error::custom)?;
+            from.next_value_seed(Field(&mut to, place)).inspect_err(|_| place.locate(&key))?;
+        }
+        to.end().map_err(de::Error::custom)
+    }
+}
+
+/// Writes the next element of an array.
+struct Element<'a, S>(&'a mut S, Place<'a>);
+
+impl<'de, S: SerializeSeq> DeserializeSeed<'de> for Element<'_, S> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        self.0.serialize_element(&self.1.next(from)).map_err(de::Error::custom)
+    }
+}
+
+/// Writes the next value of a map.
+struct Field<'a, S>(&'a mut S, Place<'a>);
+
+impl<'de, S: SerializeMap> DeserializeSeed<'de> for Field<'_, S> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        self.0.serialize_value(&self.1.next(from)).map_err(de::Error::custom)
+    }
+}
+
+/// Reads the next key of a map: a string as it is, and anything else as its JSON text.
+struct Key<'a>(Place<'a>);
+
+type KeyWriter = serde_json::Serializer<KeyText>;
+
+impl Key<'_> {
+    fn scalar<'de, E: de::Error>(
+        self,
+        write: impl FnOnce(Render<'_, &mut KeyWriter>) -> Result<(), E>,
+    ) -> Result<Cow<'de, str>, E> {
+        let mut to = serde_json::Serializer::new(KeyText(Vec::new()));
+        let written = write(Render { to: &mut to, place: Place { is_in_key: true, ..self.0 } });
+        written.map_err(|_| {
+            self.0.refuse::<E>(format!("a map key is more than {KEY_TEXT_BYTES_MAX} bytes of JSON"))
+        })?;
+        String::from_utf8(to.into_inner().0).map(Cow::Owned).map_err(E::custom)
+    }
+
+    fn compound<'de, E: de::Error>(
+        self,
+        write: impl FnOnce(Render<'_, &mut KeyWriter>) -> Result<(), E>,
+    ) -> Result<Cow<'de, str>, E> {
+        // Each level of keys within keys would double the backslashes of the text.
+        let reason = "JSON cannot express a compound key within a map key";
+        if self.0.is_in_key { Err(self.0.refuse(reason.to_owned())) } else { self.scalar(write) }
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Key<'_> {
+    type Value = Cow<'de, str>;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+        from.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Key<'_> {
+    type Value = Cow<'de, str>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a key")
+    }
+
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Self::Value, E> {
+        self.scalar(|to| to.visit_bool(value))
+    }
+
+    fn visit_i64<E: de::Error>(self, value: i64) -> Result<Self::Value, E> {
+        self.scalar(|to| to.visit_i64(value))
+    }
+
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<Self::Value, E> {
+        self.scalar(|to| to.visit_u64(value))
+    }
+
+    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Self::Value, E> {
+        self.scalar(|to| to.visit_f64(value))
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<Self::Value, E> {
+        self.scalar(|to| to.visit_unit())
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<Self::Value, E> {
+        Ok(value.to_owned().into())
+    }
+
+    fn visit_borrowed_str<E>(self, value: &'de str) -> Result<Self::Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_borrowed_bytes<E: de::Error>(self, value: &'de [u8]) -> Result<Self::Value, E> {
+        str::from_utf8(value).map(Cow::from).or_else(|_| self.compound(|to| to.visit_bytes(value)))
+    }
+
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+        self.compound(|to| to.visit_newtype_struct(from))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, from: A) -> Result<Self::Value, A::Error> {
+        self.compound(|to| to.visit_seq(from))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, from: A) -> Result<Self::Value, A::Error> {
+        self.compound(|to| to.visit_map(from))
+    }
+}
+
+/// The JSON text of a key, up to [`KEY_TEXT_BYTES_MAX`].
+struct KeyText(Vec<u8>);
+
+impl io::Write for KeyText {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self.0.len() + bytes.len() <= KEY_TEXT_BYTES_MAX {
+            true => self.0.write(bytes),
+            false => Err(io::ErrorKind::OutOfMemory.into()),
         }
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut from: A) -> Result<Value, A::Error> {
-        let mut object = Map::new();
-        while let Some(key) = from.next_key_seed(self.inner(true))? {
-            let key = match key {
-                Value::String(key) => key,
-                // Each level of keys within keys would double the backslashes of the text.
-                Value::Array(_) | Value::Object(_) if self.is_in_key => {
-                    let reason = "JSON cannot express a compound key within a map key";
-                    return Err(self.refuse(reason.to_owned()));
-                }
-                Value::Array(_)
-                | Value::Bool(_)
-                | Value::Null
-                | Value::Number(_)
-                | Value::Object(_) => key.to_string(),
-            };
-            match object.entry(key) {
-                Entry::Occupied(entry) => {
-                    let key = excerpt(entry.key());
-                    return Err(self.refuse(format!("two map keys are both {key:?} in JSON")));
-                }
-                Entry::Vacant(entry) => {
-                    let value = from.next_value_seed(self.inner(false));
-                    let value = value.inspect_err(|_| self.locate(entry.key()))?;
-                    entry.insert(value);
-                }
-            }
-        }
-        Ok(Value::Object(object))
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
+}
+
+/// Returns a 128-bit hash, which stands in for a key so that the keys of a map need not be kept.
+fn fingerprint(key: &str) -> [u64; 2] {
+    [0_u8, 1].map(|half| {
+        let mut hasher = DefaultHasher::new();
+        (half, key).hash(&mut hasher);
+        hasher.finish()
+    })
+}
+
+fn text_or_binary<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    match str::from_utf8(bytes) {
+        Ok(text) => to.serialize_str(text),
+        Err(_) => Binary { bytes, extension: None }.serialize(to),
+    }
+}
+
+/// Bytes as an object with the field `base64`.
+#[derive(serde::Serialize)]
+struct Binary<'a> {
+    #[serde(rename = "base64", serialize_with = "in_base64")]
+    bytes: &'a [u8],
+    #[serde(rename = "ext", skip_serializing_if = "Option::is_none")]
+    extension: Option<i8>,
+}
+
+fn in_base64<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(&Base64Display::new(bytes, &STANDARD))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
+    use serde_json::{Value, json};
+
     use super::*;
 
-    fn rendered(value: &impl serde::Serialize) -> Result<Value, String> {
+    fn render(bytes: &[u8]) -> Result<Value, NoJsonForm> {
+        super::super::try_to_json(Format::MessagePack, bytes)
+    }
+
+    fn rendered(value: &impl Serialize) -> Result<Value, String> {
         render(&payload::encode(value).unwrap()).map_err(|refusal| refusal.to_string())
     }
 
@@ -198,6 +391,14 @@ mod tests {
             let bytes = [level.repeat(30), b"\xa1\"".to_vec(), vec![0; 30]].concat();
             assert!(render(&bytes).unwrap_err().to_string().contains("compound key"));
         }
+    }
+
+    #[test]
+    fn only_a_string_key_may_be_huge() {
+        let huge = "k".repeat(KEY_TEXT_BYTES_MAX);
+        assert!(rendered(&BTreeMap::from([(&huge, 1)])).is_ok());
+        let refusal = rendered(&[BTreeMap::from([([&huge], 1)])]).unwrap_err();
+        assert_eq!(refusal, "a map key is more than 65536 bytes of JSON at /0");
     }
 
     #[test]
