@@ -94,6 +94,7 @@ pub mod log;
 #[doc(hidden)]
 pub mod report;
 
+pub use zmesh_base::memory;
 pub use zmesh_base::{
     Clock, Effect, ErrorCode, Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId,
 };

@@ -5,6 +5,7 @@
 pub mod error;
 pub mod id;
 pub mod member;
+pub mod memory;
 mod mutant;
 pub mod platform;
 pub mod text;

@@ -83,6 +83,7 @@ use crate::keys::AllowList;
 use crate::link::greeting::{PeerInfo, labels_within_limits};
 use crate::link::send_queue::SendQueue;
 use crate::link::trust::NotDialed;
+use crate::memory::Budget;
 use crate::protocol::handlers::Verb;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::PARTS_LABEL;
@@ -130,6 +131,7 @@ struct Handle {
     address: Option<Address>,
     request_timeout: Duration,
     wall: Wall,
+    budget: Budget,
     encrypted: bool,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `site` and `publish` modules.
@@ -161,6 +163,12 @@ impl Node {
     /// The address at which peers can dial the node; `None` if it does not listen.
     pub fn address(&self) -> Option<&Address> {
         self.handle.address.as_ref()
+    }
+
+    /// The node's memory budget, from which its ports and replicas reserve memory for requests and
+    /// replies. [`Builder::memory_max`] sets its size.
+    pub fn budget(&self) -> &Budget {
+        &self.handle.budget
     }
 
     /// Returns another handle to this node that adds `headers` to every request, tick and published

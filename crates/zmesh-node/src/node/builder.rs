@@ -18,6 +18,7 @@ use crate::keys::{AllowList, KeyPair};
 use crate::link::greeting::{Heartbeat, Identity};
 use crate::link::send_queue::QueueLimits;
 use crate::link::trust::Trust;
+use crate::memory::Budget;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, Labels};
@@ -101,6 +102,7 @@ pub struct Builder {
     request_timeout: Duration,
     payload_bytes_max: usize,
     queue: QueueLimits,
+    memory_max: Option<usize>,
     in_flight_max: usize,
     peers_max: usize,
     peer_rate: Option<NonZeroU32>,
@@ -134,6 +136,7 @@ impl Builder {
                 bytes_max: 64 << 20,
                 total_bytes_max: 1 << 30,
             },
+            memory_max: None,
             in_flight_max: 65_536,
             peers_max: 4_096,
             peer_rate: None,
@@ -241,6 +244,13 @@ impl Builder {
     /// sooner.
     pub fn queue_total(mut self, bytes_max: usize) -> Self {
         self.queue.total_bytes_max = bytes_max;
+        self
+    }
+
+    /// The memory that the node may use for messages, in bytes [default: 1 GiB for its
+    /// [budget](Node::budget), in addition to the limits of its queues].
+    pub fn memory_max(mut self, bytes: usize) -> Self {
+        self.memory_max = Some(bytes);
         self
     }
 
@@ -380,6 +390,7 @@ impl Builder {
             address,
             request_timeout,
             wall: self.wall,
+            budget: Budget::new(self.memory_max.unwrap_or(1 << 30)),
             encrypted: self.keys.is_some(),
             finished,
             attached: <[OnceLock<_>; 2]>::default(),

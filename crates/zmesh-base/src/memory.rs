@@ -1,0 +1,336 @@
+//! A node's memory budget: memory is reserved before it is allocated.
+//!
+//! Each [`Priority`] has a fixed share of the budget, so no kind of load takes memory from another.
+//! A task that holds a request reservation can therefore wait for a reply reservation without a
+//! deadlock. It must not wait for a priority that it already holds: use [`Reservation::try_grow`].
+//!
+//! Small reservations do not wait behind large ones, and the last part of each share is kept for
+//! them, so that a burst of large messages does not stop ordinary traffic.
+
+// Shell: waits on the runtime. Reserving and releasing take no lock unless a task is waiting.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use bytes::Bytes;
+use tokio::sync::{Mutex, Notify};
+
+/// The memory that a node may spend on requests and replies. Clones refer to the same budget.
+#[derive(Clone, Debug)]
+pub struct Budget {
+    /// Indexed by [`Priority`].
+    shares: [Arc<Share>; 3],
+}
+
+impl Budget {
+    /// A budget of `bytes`: half for replies, 1/32 for unauthenticated clients, and the rest for
+    /// requests.
+    pub fn new(bytes: usize) -> Self {
+        let (anonymous, reply) = (bytes / 32, bytes / 2);
+        let share = |priority, limit| Arc::new(Share::new(priority, limit));
+        let shares = [
+            share(Priority::Anonymous, anonymous),
+            share(Priority::Request, bytes - anonymous - reply),
+            share(Priority::Reply, reply),
+        ];
+        Self { shares }
+    }
+
+    /// Reserves `bytes` if they are free now. Zero bytes are always free.
+    ///
+    /// # Errors
+    ///
+    /// [`Exhausted`]: they are not free, or the reservation is large and others wait before it.
+    pub fn try_reserve(&self, bytes: usize, priority: Priority) -> Result<Reservation, Exhausted> {
+        let share = self.share(priority);
+        match share.take_in_turn(bytes) {
+            true => Ok(Reservation { share: Arc::clone(share), bytes }),
+            false => Err(share.refuse(bytes)),
+        }
+    }
+
+    /// Reserves `bytes`, and waits in order of arrival until they are free. The caller adds a
+    /// deadline.
+    ///
+    /// # Errors
+    ///
+    /// [`Exhausted`], immediately: `bytes` is more than [`Budget::largest`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future reserves nothing, and counts as a refusal.
+    pub async fn reserve(
+        &self,
+        bytes: usize,
+        priority: Priority,
+    ) -> Result<Reservation, Exhausted> {
+        let share = self.share(priority);
+        if !share.take_in_turn(bytes) {
+            if bytes > share.ceiling(bytes) {
+                return Err(share.refuse(bytes));
+            }
+            share.wait_and_take(bytes).await;
+        }
+        Ok(Reservation { share: Arc::clone(share), bytes })
+    }
+
+    /// The size of the whole budget, in bytes.
+    pub fn limit(&self) -> usize {
+        self.shares.iter().map(|share| share.limit).sum()
+    }
+
+    /// The largest reservation of this priority that can ever succeed, in bytes.
+    pub fn largest(&self, priority: Priority) -> usize {
+        self.share(priority).largest()
+    }
+
+    /// The current state of one priority's share.
+    pub fn usage(&self, priority: Priority) -> Usage {
+        let share = self.share(priority);
+        Usage {
+            limit: share.limit,
+            used: share.used.load(Relaxed),
+            waiting: share.waiting.load(Relaxed),
+            refused: share.refused.load(Relaxed),
+        }
+    }
+
+    fn share(&self, priority: Priority) -> &Arc<Share> {
+        &self.shares[priority as usize]
+    }
+}
+
+/// What a reservation is for, which selects its share of the [`Budget`].
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[non_exhaustive]
+pub enum Priority {
+    /// Anything for a client that must authenticate and has not.
+    Anonymous,
+    /// Input from an admitted client: request bodies and their parsed forms.
+    Request,
+    /// Output to an admitted client: replies, and the messages of subscriptions.
+    Reply,
+}
+
+impl Priority {
+    /// Every priority.
+    pub const ALL: &'static [Self] = &[Self::Anonymous, Self::Request, Self::Reply];
+
+    /// The name in metrics and log output.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Anonymous => "anonymous",
+            Self::Reply => "reply",
+            Self::Request => "request",
+        }
+    }
+}
+
+/// Reserved memory. Dropping it returns the memory to the [`Budget`].
+#[derive(Debug)]
+#[must_use = "dropping a reservation releases it"]
+pub struct Reservation {
+    share: Arc<Share>,
+    bytes: usize,
+}
+
+impl Reservation {
+    /// Reserves `additional` bytes more. It does not queue behind waiting tasks, since a holder
+    /// that finishes frees memory for them.
+    ///
+    /// # Errors
+    ///
+    /// [`Exhausted`]: they are not free. The reservation is unchanged.
+    pub fn try_grow(&mut self, additional: usize) -> Result<(), Exhausted> {
+        let total = self.bytes.saturating_add(additional);
+        if !self.share.take(additional, total) {
+            return Err(self.share.refuse(total));
+        }
+        self.bytes = total;
+        Ok(())
+    }
+
+    /// Releases all but `bytes`. A smaller reservation is unchanged.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        let released = self.bytes.saturating_sub(bytes);
+        self.bytes -= released;
+        self.share.release(released);
+    }
+
+    /// Ties the reservation to `bytes`, without a copy: it is released when the last clone or slice
+    /// of the result is dropped. This costs one small allocation.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(Attached { bytes, _reservation: self })
+    }
+
+    /// The number of reserved bytes.
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.share.release(self.bytes);
+    }
+}
+
+/// The [`Budget`] has too little free memory. Nothing was reserved.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Exhausted {
+    /// The size of the refused reservation, in bytes.
+    pub wanted: usize,
+    /// The largest reservation of this priority that can ever succeed, in bytes.
+    pub largest: usize,
+    /// The share that was asked.
+    pub priority: Priority,
+}
+
+impl Exhausted {
+    /// Whether the same reservation can succeed later, when others have been released.
+    pub const fn is_temporary(&self) -> bool {
+        self.wanted <= self.largest
+    }
+}
+
+impl fmt::Display for Exhausted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { wanted, largest, priority } = self;
+        let what = match priority {
+            Priority::Anonymous => "unauthenticated clients",
+            Priority::Reply => "replies",
+            Priority::Request => "requests",
+        };
+        write!(f, "the node's memory budget for {what} ")?;
+        match self.is_temporary() {
+            true => write!(f, "does not have {wanted} bytes free: try again later"),
+            false => write!(
+                f,
+                "allows {largest} bytes at a time, but {wanted} are needed: use smaller messages, \
+                 or raise the node's memory-max"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for Exhausted {}
+
+/// The state of one priority's share of a [`Budget`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The size of the share, in bytes.
+    pub limit: usize,
+    /// The bytes that are reserved.
+    pub used: usize,
+    /// The tasks that wait for a reservation.
+    pub waiting: usize,
+    /// The reservations that were refused, or abandoned while they waited.
+    pub refused: u64,
+}
+
+#[derive(Debug)]
+struct Share {
+    priority: Priority,
+    limit: usize,
+    used: AtomicUsize,
+    waiting: AtomicUsize,
+    refused: AtomicU64,
+    /// The queues of large and of small reservations. The lock is fair, and its holder is next.
+    queues: [Mutex<()>; 2],
+    released: Notify,
+}
+
+impl Share {
+    fn new(priority: Priority, limit: usize) -> Self {
+        Self {
+            priority,
+            limit,
+            used: AtomicUsize::new(0),
+            waiting: AtomicUsize::new(0),
+            refused: AtomicU64::new(0),
+            queues: Default::default(),
+            released: Notify::new(),
+        }
+    }
+
+    /// How far a reservation of this size may fill the share.
+    const fn ceiling(&self, bytes: usize) -> usize {
+        if bytes <= SMALL_BYTES_MAX { self.limit } else { self.limit - self.limit / 8 }
+    }
+
+    fn largest(&self) -> usize {
+        self.ceiling(usize::MAX).max(self.limit.min(SMALL_BYTES_MAX))
+    }
+
+    /// Takes `bytes` for a reservation that then has `total` bytes.
+    fn take(&self, bytes: usize, total: usize) -> bool {
+        let ceiling = self.ceiling(total);
+        let add = |used: usize| used.checked_add(bytes).filter(|&used| used <= ceiling);
+        bytes == 0 || self.used.fetch_update(SeqCst, SeqCst, add).is_ok()
+    }
+
+    fn take_in_turn(&self, bytes: usize) -> bool {
+        (bytes <= SMALL_BYTES_MAX || self.waiting.load(SeqCst) == 0) && self.take(bytes, bytes)
+    }
+
+    async fn wait_and_take(&self, bytes: usize) {
+        self.waiting.fetch_add(1, SeqCst);
+        let mut waiter = Waiter { share: self, is_served: false };
+        let _first = self.queues[usize::from(bytes <= SMALL_BYTES_MAX)].lock().await;
+        while !waiter.is_served {
+            // Created before the attempt, so that no release is missed.
+            let released = self.released.notified();
+            waiter.is_served = self.take(bytes, bytes);
+            if !waiter.is_served {
+                released.await;
+            }
+        }
+    }
+
+    fn release(&self, bytes: usize) {
+        if bytes == 0 {
+            return;
+        }
+        let used = self.used.fetch_sub(bytes, SeqCst);
+        debug_assert!(used >= bytes, "only reserved bytes are released");
+        if self.waiting.load(SeqCst) > 0 {
+            self.released.notify_waiters();
+        }
+    }
+
+    fn refuse(&self, wanted: usize) -> Exhausted {
+        self.refused.fetch_add(1, Relaxed);
+        Exhausted { wanted, largest: self.largest(), priority: self.priority }
+    }
+}
+
+/// Counts a task as waiting, and as refused if it gives up.
+struct Waiter<'a> {
+    share: &'a Share,
+    is_served: bool,
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.share.waiting.fetch_sub(1, SeqCst);
+        self.share.refused.fetch_add(u64::from(!self.is_served), Relaxed);
+    }
+}
+
+struct Attached {
+    bytes: Bytes,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for Attached {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// The largest reservation that counts as small.
+const SMALL_BYTES_MAX: usize = 64 * 1024;
