@@ -127,6 +127,9 @@ pub use crate::former_names::{client, discovery, presence, server, trust};
 pub use zmesh_base::{Time, Wall, earliest, text};
 #[doc(hidden)]
 pub use zmesh_node::node;
+#[cfg(any(feature = "http", feature = "tcp"))]
+#[doc(hidden)]
+pub use zmesh_ports::Listening;
 #[doc(hidden)]
 pub use zmesh_protocol::{link, protocol};
 #[cfg(feature = "replica")]

@@ -43,11 +43,10 @@ use zmesh::{Address, Call, ErrorCode, Node, NodeId, Outcome, StartError, consens
 
 use super::config::ConfigArgs;
 use super::failure::{Exit, Failure};
-use super::http::Http;
 use super::keyring::{self, Keyring};
 use super::otlp::Exporter;
 use super::output::Output;
-use super::tcp::Tcp;
+use super::ports::Ports;
 use super::{Context, logging, print, process, version};
 
 /// The subject of the echo handler.
@@ -124,10 +123,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     // Replicas open their directories when their tasks first run. Yield so that a node whose
     // directory is rejected never reports ready.
     tokio::task::yield_now().await;
-    let http = Http::start(&node, host.as_ref(), &config, build(&config))?;
-    let tcp = Tcp::start(&node, host.as_ref(), &config, &http)?;
-    let http_address = http.address().map(|address| ("http", address));
-    let addresses = http_address.into_iter().chain(tcp.addresses()).collect();
+    let ports = Ports::start(&node, host.as_ref(), &config, &build(&config))?;
+    let addresses = ports.addresses();
     let running = async {
         serve(&node, host.as_ref(), &config, args.print.as_deref(), context.out, &addresses)?;
         notify_systemd(NotifyState::Ready);
@@ -141,8 +138,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         ended = ended(&node, host.as_ref(), config.replica.as_ref()) => Err(ended),
         ended = running => ended,
     };
-    http.stop().await;
-    tcp.stop().await;
+    ports.stop().await;
     if ended.is_ok() {
         node.finish(DRAIN_TIMEOUT).await;
     }

@@ -38,7 +38,7 @@ mod watchers;
 
 use crate::port::tokens::Tokens;
 use mesh::Mesh;
-use server::{CONNECTIONS_MAX, Server};
+use server::Server;
 use tls::Certificate;
 
 /// The configuration of a [`Gateway`].
@@ -59,8 +59,7 @@ pub struct Options {
 /// A running HTTP gateway. Dropping it stops the gateway.
 pub struct Gateway {
     listening: Listening,
-    #[cfg(feature = "tcp")]
-    tcp: Arc<parking_lot::Mutex<Vec<crate::tcp::Traffic>>>,
+    tcp: Arc<parking_lot::Mutex<Vec<crate::port::traffic::Traffic>>>,
 }
 
 /// An error starting the gateway.
@@ -106,28 +105,29 @@ impl Gateway {
         let certificate = tls.map(|files| Certificate::open(files, clock));
         let certificate = certificate.transpose().map_err(GatewayError::Certificate)?;
         let mesh = Mesh::new(node, host, build, data_dir);
-        #[cfg(feature = "tcp")]
         let tcp = Arc::clone(&mesh.tcp);
-        let server = Arc::new(Server::new(mesh, tokens.transpose()?, certificate));
-        let serve = move |stream, quota, stop| Arc::clone(&server).accept(stream, quota, stop);
-        let listening = Listening::start("zmesh-http", &address, CONNECTIONS_MAX, serve);
+        let server = Server::new(mesh, certificate);
+        let listening = Listening::start(server, node, &address, tokens.transpose()?);
         let listening = listening.map_err(|error| match error {
             ListenError::Bind(source) => {
                 GatewayError::Bind { address: host_and_port(&address), source }
             }
             ListenError::Start(source) => GatewayError::Start(source),
         })?;
-        Ok(Self {
-            listening,
-            #[cfg(feature = "tcp")]
-            tcp,
-        })
+        Ok(Self { listening, tcp })
     }
 
     /// Adds the metrics of a TCP server on this node to the gateway's metrics.
     #[cfg(feature = "tcp")]
     pub fn measure(&self, server: &crate::tcp::Server) {
         self.tcp.lock().push(server.traffic().clone());
+    }
+
+    /// Exports the metrics of `others`, and returns the handle that all ports have in common.
+    #[doc(hidden)]
+    pub fn into_listening<'a>(self, others: impl Iterator<Item = &'a Listening>) -> Listening {
+        self.tcp.lock().extend(others.map(|port| port.traffic().clone()));
+        self.listening
     }
 
     /// Returns the listen address.

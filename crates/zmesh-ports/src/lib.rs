@@ -6,6 +6,10 @@
 
 #[cfg(feature = "http")]
 pub mod http;
+#[cfg_attr(
+    not(all(feature = "http", feature = "tcp")),
+    allow(dead_code, unreachable_pub, reason = "no port uses all of it")
+)]
 mod port;
 #[cfg(feature = "tcp")]
 mod redis;
@@ -14,9 +18,11 @@ mod simple;
 #[cfg(feature = "tcp")]
 pub mod tcp;
 
-use zmesh_base::{error, text, time};
+pub use port::listen::Listening;
+
+use zmesh_base::{error, memory, text, time};
 use zmesh_node::{node, publish, replica};
-use zmesh_protocol::protocol;
+use zmesh_protocol::{codec, protocol};
 use zmesh_server::{host, kv, log};
 use zmesh_transport::transport;
 #[cfg(feature = "http")]

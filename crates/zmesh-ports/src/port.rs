@@ -1,12 +1,69 @@
-//! What all ports share: listening, tokens, timeouts, metrics and errors.
+//! Shell: The [`Port`] interface, and what all ports share. See docs/internals/ports.md.
+//!
+//! A port implements a protocol for one [`Connection`]. [`listen`] accepts the connections and
+//! limits their number. The [`Caller`] authenticates, and reserves memory. A port that does its own
+//! framing reads and writes through a [`socket::Socket`].
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+pub(crate) mod caller;
+pub(crate) mod charge;
+mod input;
 pub(crate) mod listen;
-#[cfg_attr(
-    not(feature = "tcp"),
-    expect(dead_code, reason = "the gateway has its own constructors")
-)]
+mod output;
 pub(crate) mod problem;
+mod sharing;
+mod slots;
+pub(crate) mod socket;
 pub(crate) mod tokens;
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the gateway reads the counters"))]
 pub(crate) mod traffic;
 pub(crate) mod write_timeout;
+
+use caller::Caller;
+use problem::Problem;
+use write_timeout::WriteTimeout;
+
+/// A protocol for clients without a zmesh node.
+pub(crate) trait Port: Send + Sync + Sized + 'static {
+    /// The protocol's name in metrics.
+    const NAME: &'static str;
+    /// The name of the port's thread, of at most 15 bytes.
+    const THREAD: &'static str;
+    /// The maximum number of authenticated connections.
+    const CONNECTIONS_MAX: usize = 10_000;
+
+    /// Serves a connection until it should close. The port calls [`Caller::authenticate`] before it
+    /// runs a request, even if no token is required. Until then, the future may be dropped in favor
+    /// of a newer connection.
+    fn serve(&self, connection: Connection<'_>) -> impl Future<Output = ()> + Send;
+
+    /// Encodes an error for a client that is disconnected before it has authenticated.
+    fn refusal(&self, problem: &Problem) -> Bytes;
+
+    /// Returns work that runs on the port's thread while it listens on an address.
+    fn background(self: Arc<Self>, _: SocketAddr) -> impl Future<Output = ()> + Send + 'static {
+        async {}
+    }
+}
+
+/// An accepted connection.
+pub(crate) struct Connection<'a> {
+    pub(crate) stream: &'a mut Stream,
+    pub(crate) caller: &'a Caller,
+    /// Changes when the port stops. Requests in flight then have a second to finish.
+    pub(crate) stop: watch::Receiver<()>,
+}
+
+/// A client's stream. Writes fail if the client reads nothing for [`WRITE_TIMEOUT`].
+pub(crate) type Stream = WriteTimeout<TcpStream>;
+
+/// The timeout for receiving a request, from its first byte to its last.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client may go without reading any of its response.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);

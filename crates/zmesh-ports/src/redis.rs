@@ -12,11 +12,12 @@ mod port;
 mod request;
 mod scripts;
 mod session;
+mod shared;
 mod socket;
 mod store;
 mod topics;
 mod waiters;
 
-pub(crate) use port::Port;
-pub(crate) use session::serve;
+pub use decoder::{Decoder, Scanned};
+pub(crate) use port::Redis;
 pub use store::Store;

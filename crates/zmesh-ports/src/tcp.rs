@@ -14,33 +14,24 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use tokio::task::JoinSet;
 
 use crate::host::Host;
 use crate::node::Node;
+use crate::port::Port;
 use crate::port::listen::{ListenError, Listening, host_and_port};
 use crate::port::tokens::Tokens;
-use crate::redis;
-use crate::simple::connection::{self, Connections};
+use crate::redis::Redis;
+use crate::simple::connection::Simple;
 use crate::transport::Address;
 
+pub use crate::port::traffic::Traffic;
 #[doc(hidden)]
-pub use crate::redis::Store as RedisStore;
-pub use crate::simple::connection::Traffic;
+pub use crate::redis::{Decoder as RedisDecoder, Scanned, Store as RedisStore};
 pub use crate::simple::wire::{Decode, Decoded, Malformed};
 pub use crate::simple::{kv, log};
 
 /// A running server for one of the protocols. Dropping it stops the server.
-pub struct Server {
-    listening: Listening,
-    traffic: Traffic,
-    /// Advertises this server, so that other nodes can redirect clients to it.
-    label: Option<log::AddressLabel>,
-    /// Background tasks.
-    tasks: JoinSet<()>,
-}
+pub struct Server(Listening);
 
 /// An error starting a server.
 #[derive(Debug, thiserror::Error)]
@@ -80,7 +71,7 @@ impl Server {
         replies: kv::Replies,
     ) -> Result<Self, ServerError> {
         let (store, _) = Host::clients(host, node);
-        Self::start("zmesh-tcp-kv", node, address, kv::Service::new(store, replies))
+        Self::start(Simple(kv::Service::new(store, replies)), node, address, None)
     }
 
     /// Serves a topic on a TCP address. `host` holds the replicas of `node`, if it runs any.
@@ -95,10 +86,7 @@ impl Server {
         options: log::Options,
     ) -> Result<Self, ServerError> {
         let (_, log) = Host::clients(host, node);
-        let service = log::Service::new(node, host, &log, options);
-        let server = Self::start("zmesh-tcp-log", node, address, service)?;
-        let label = log::AddressLabel::new(node, server.address());
-        Ok(Self { label: Some(label), ..server })
+        Self::start(Simple(log::Service::new(node, host, &log, options)), node, address, None)
     }
 
     /// Serves Redis clients on a TCP address. If `password_file` is given, clients must
@@ -107,10 +95,6 @@ impl Server {
     /// # Errors
     ///
     /// Returns a [`ServerError`] if the server could not start.
-    ///
-    /// # Panics
-    ///
-    /// Panics if called outside a tokio runtime.
     pub fn redis(
         node: &Node,
         host: Option<&Host>,
@@ -121,53 +105,38 @@ impl Server {
             Tokens::open(path, node.clock())
                 .map_err(|source| ServerError::Passwords { path: path.to_owned(), source })
         });
-        let (traffic, clients) = (Traffic::new("redis"), Host::clients(host, node));
-        let port =
-            Arc::new(redis::Port::new(node, clients, passwords.transpose()?, traffic.clone()));
-        let maintain = Arc::clone(&port).maintain();
-        let serve = move |stream, quota, stop| redis::serve(Arc::clone(&port), stream, quota, stop);
-        let listening =
-            Listening::start("zmesh-redis", address, connection::CONNECTIONS_MAX, serve);
-        let mut server = Self::started(listening, address, traffic)?;
-        server.tasks.spawn(maintain);
-        Ok(server)
+        let port = Redis::new(node, Host::clients(host, node));
+        Self::start(port, node, address, passwords.transpose()?)
     }
 
-    fn start<P: connection::Protocol>(
-        name: &'static str,
+    fn start(
+        port: impl Port,
         node: &Node,
         address: &Address,
-        protocol: P,
+        tokens: Option<Tokens>,
     ) -> Result<Self, ServerError> {
-        let traffic = Traffic::new(P::NAME);
-        let connections = Arc::new(Connections::new(protocol, node.clock(), traffic.clone()));
-        let serve = move |stream, quota, stop| Arc::clone(&connections).serve(stream, quota, stop);
-        let listening = Listening::start(name, address, connection::CONNECTIONS_MAX, serve);
-        Self::started(listening, address, traffic)
-    }
-
-    fn started(
-        listening: Result<Listening, ListenError>,
-        address: &Address,
-        traffic: Traffic,
-    ) -> Result<Self, ServerError> {
-        let listening = listening.map_err(|error| match error {
+        Listening::start(port, node, address, tokens).map(Self).map_err(|error| match error {
             ListenError::Bind(source) => {
                 ServerError::Bind { address: host_and_port(address), source }
             }
             ListenError::Start(source) => ServerError::Start(source),
-        })?;
-        Ok(Self { listening, traffic, label: None, tasks: JoinSet::new() })
+        })
+    }
+
+    /// Returns the handle that all ports have in common.
+    #[doc(hidden)]
+    pub fn into_listening(self) -> Listening {
+        self.0
     }
 
     /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
-        self.listening.address()
+        self.0.address()
     }
 
     /// Returns the server's counters.
     pub fn traffic(&self) -> &Traffic {
-        &self.traffic
+        self.0.traffic()
     }
 
     /// Stops accepting connections and waits up to one second for in-flight requests.
@@ -176,8 +145,7 @@ impl Server {
     ///
     /// The server stops even if the future is dropped.
     pub async fn stop(self) {
-        drop(self.label);
-        self.listening.stop().await;
+        self.0.stop().await;
     }
 }
 

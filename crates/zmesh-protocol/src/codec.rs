@@ -87,6 +87,29 @@ pub trait Reader: Buf + Sized {
 
 impl<B: Buf> Reader for B {}
 
+/// Receives an encoded message piece by piece, so that large values need not be copied.
+pub trait Sink {
+    /// Appends a copy of `bytes`.
+    fn copy(&mut self, bytes: &[u8]);
+
+    /// Appends `bytes`, which the sink may keep instead of copying.
+    fn share(&mut self, bytes: &Bytes);
+}
+
+impl Sink for BytesMut {
+    #[inline]
+    fn copy(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+
+    #[inline]
+    fn share(&mut self, bytes: &Bytes) {
+        // Leave space for a terminator, which would otherwise double the buffer.
+        self.reserve(bytes.len() + 16);
+        self.extend_from_slice(bytes);
+    }
+}
+
 /// Appends fields to a buffer.
 pub trait Writer {
     /// Appends a name of at most 255 bytes.

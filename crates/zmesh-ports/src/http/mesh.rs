@@ -29,7 +29,7 @@ const CATCHING_UP_MAX: usize = 16;
 const UNSENT_BYTES_MAX: usize = 256 << 20;
 
 /// Request metrics by method, route and response status.
-pub(super) type Traffic = traffic::Traffic<(&'static str, &'static str, u16)>;
+pub(super) type Traffic = traffic::Latencies<(&'static str, &'static str, u16)>;
 
 /// A node and the services reachable through it.
 #[derive(Clone, Debug)]
@@ -49,8 +49,7 @@ pub(super) struct Mesh {
     pub(super) catching_up: Arc<Semaphore>,
     pub(super) unsent: Arc<Semaphore>,
     /// The counters of this node's TCP servers.
-    #[cfg(feature = "tcp")]
-    pub(super) tcp: Arc<parking_lot::Mutex<Vec<crate::tcp::Traffic>>>,
+    pub(super) tcp: Arc<parking_lot::Mutex<Vec<traffic::Traffic>>>,
 }
 
 impl Mesh {
@@ -77,7 +76,6 @@ impl Mesh {
             tails,
             catching_up,
             unsent,
-            #[cfg(feature = "tcp")]
             tcp: Arc::default(),
         }
     }

@@ -64,7 +64,6 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     mirrors::mirrors(&numbers.mirrors, &mut text);
     durations(mesh, &mut text);
     requests(traffic, &mut text);
-    #[cfg(feature = "tcp")]
     tcp(&mesh.tcp.lock(), &mut text);
     text.finish()
 }
@@ -290,8 +289,7 @@ fn requests(traffic: &Traffic, text: &mut Text) {
 }
 
 /// Writes the metrics of the plain TCP servers.
-#[cfg(feature = "tcp")]
-fn tcp(servers: &[crate::tcp::Traffic], text: &mut Text) {
+fn tcp(servers: &[crate::port::traffic::Traffic], text: &mut Text) {
     if servers.is_empty() {
         return;
     }

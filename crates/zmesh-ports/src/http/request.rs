@@ -5,7 +5,6 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,11 +12,10 @@ use hyper::header::{ACCEPT, AsHeaderName, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Uri};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
-use zeroize::Zeroizing;
 
 use super::problem::Problem;
 use super::response::{BYTES, JSON};
-use crate::port::tokens::Tokens;
+use crate::port::tokens::Credentials;
 use crate::protocol::headers::Headers;
 use crate::protocol::json;
 
@@ -40,27 +38,6 @@ pub(super) struct Request {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
     pub(super) credentials: Credentials,
-}
-
-/// The client's token, or nothing if no token is required.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Credentials(Option<(Arc<Tokens>, Zeroizing<Vec<u8>>)>);
-
-impl Credentials {
-    /// Creates credentials that are valid as long as `token` is in `tokens`.
-    pub(super) fn new(tokens: &Arc<Tokens>, token: &[u8]) -> Self {
-        Self(Some((Arc::clone(tokens), Zeroizing::new(token.to_vec()))))
-    }
-
-    /// Returns the token, which is empty if none is required.
-    pub(super) fn token(&self) -> &[u8] {
-        self.0.as_ref().map_or(&[], |(_, token)| token)
-    }
-
-    /// Returns whether the client is still authorized.
-    pub(super) fn is_valid(&self) -> bool {
-        self.0.as_ref().is_none_or(|(tokens, token)| tokens.has(token))
-    }
 }
 
 /// The response format that the client wants.

@@ -1,10 +1,9 @@
 //! Shell: Serves HTTP connections and requests within resource limits.
 //!
-//! There are at most [`CONNECTIONS_MAX`] connections. A request body is at most [`BODY_BYTES_MAX`],
-//! and all bodies share a budget of [`BODIES_BYTES_MAX`]. All responses share a budget of
-//! [`RESPONSES_BYTES_MAX`]. The timeouts below limit how long a client can hold these resources. A
-//! few spare connections beyond the limit serve only health probes, so that a saturated gateway is
-//! not mistaken for a dead node.
+//! A request body is at most [`BODY_BYTES_MAX`], and all bodies share a budget of
+//! [`BODIES_BYTES_MAX`]. All responses share a budget of [`RESPONSES_BYTES_MAX`]. The timeouts below
+//! limit how long a client can hold these resources. Health probes do not authenticate, so they are
+//! answered at the connection limit too: a saturated gateway is not mistaken for a dead node.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -20,7 +19,6 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
@@ -29,18 +27,16 @@ use super::api;
 use super::contract;
 use super::mesh::{Mesh, Traffic};
 use super::problem::Problem;
-use super::request::{self, Credentials};
-use super::response::Body;
+use super::request;
+use super::response::{Body, JSON};
 use super::routes::Route;
 use super::tls::Certificate;
 use crate::error::{Effect, ErrorCode};
 use crate::node::trace::Span;
-use crate::port::listen::Quota;
-use crate::port::tokens::Tokens;
-use crate::port::write_timeout::WriteTimeout;
+use crate::port::caller::{Caller, Denied};
+use crate::port::tokens::Credentials;
+use crate::port::{self, Connection, Port};
 
-/// The maximum number of concurrent connections. Spare connections beyond it serve only probes.
-pub(super) const CONNECTIONS_MAX: usize = 2_048;
 /// The maximum size of the URL and headers. A much larger request is not read in full.
 const HEADER_BYTES_MAX: usize = 32 << 10;
 /// The maximum size of a request body: the largest value in base64, plus a margin.
@@ -55,66 +51,65 @@ const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client may go without reading any of its response.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state shared by all connections.
 pub(super) struct Server {
     mesh: Mesh,
-    tokens: Option<Arc<Tokens>>,
     certificate: Option<Certificate>,
     traffic: Traffic,
     bodies: Arc<Semaphore>,
     responses: Arc<Semaphore>,
 }
 
-impl Server {
-    pub(super) fn new(
-        mesh: Mesh,
-        tokens: Option<Tokens>,
-        certificate: Option<Certificate>,
-    ) -> Self {
-        let bodies = Arc::new(Semaphore::new(BODIES_BYTES_MAX));
-        let responses = Arc::new(Semaphore::new(RESPONSES_BYTES_MAX));
-        let tokens = tokens.map(Arc::new);
-        Self { mesh, tokens, certificate, traffic: Traffic::default(), bodies, responses }
-    }
+impl Port for Server {
+    const NAME: &'static str = "http";
+    const THREAD: &'static str = "zmesh-http";
+    const CONNECTIONS_MAX: usize = 2_048;
 
-    /// Serves a connection until it closes.
-    pub(super) async fn accept(
-        self: Arc<Self>,
-        stream: TcpStream,
-        quota: Quota,
-        stop: watch::Receiver<()>,
-    ) {
-        let stream = WriteTimeout::new(stream, WRITE_TIMEOUT);
+    async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
         let Some(certificate) = &self.certificate else {
-            return self.serve(stream, quota, stop).await;
+            return self.serve_requests(stream, caller, stop).await;
         };
         let handshake = timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(stream));
         match handshake.await {
-            Ok(Ok(stream)) => self.serve(stream, quota, stop).await,
+            Ok(Ok(stream)) => self.serve_requests(stream, caller, stop).await,
             Ok(Err(error)) => tracing::debug!(%error, "HTTP: TLS handshake failed"),
             Err(_late) => {}
         }
     }
 
-    async fn serve(
-        self: Arc<Self>,
+    fn refusal(&self, problem: &port::problem::Problem) -> Bytes {
+        if self.certificate.is_some() {
+            return Bytes::new();
+        }
+        let body = Problem::from(problem.clone()).to_json().to_string();
+        let head = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1";
+        let length = body.len();
+        format!("{head}\r\ncontent-type: {JSON}\r\ncontent-length: {length}\r\n\r\n{body}").into()
+    }
+}
+
+impl Server {
+    pub(super) fn new(mesh: Mesh, certificate: Option<Certificate>) -> Self {
+        let bodies = Arc::new(Semaphore::new(BODIES_BYTES_MAX));
+        let responses = Arc::new(Semaphore::new(RESPONSES_BYTES_MAX));
+        Self { mesh, certificate, traffic: Traffic::default(), bodies, responses }
+    }
+
+    async fn serve_requests(
+        &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
-        quota: Quota,
+        caller: &Caller,
         mut stop: watch::Receiver<()>,
     ) {
-        let service = service_fn(|request| {
-            let server = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(server.respond(request, quota).await) }
+        let service = service_fn(|request| async move {
+            Ok::<_, Infallible>(self.respond(request, caller).await)
         });
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADERS_TIMEOUT)
                 .max_buf_size(HEADER_BYTES_MAX)
-                .keep_alive(quota == Quota::Regular)
                 .serve_connection(TokioIo::new(stream), service)
         );
         let ended = tokio::select! {
@@ -129,7 +124,7 @@ impl Server {
         }
     }
 
-    async fn respond(&self, request: Request<Incoming>, quota: Quota) -> Response<Body> {
+    async fn respond(&self, request: Request<Incoming>, caller: &Caller) -> Response<Body> {
         let clock = self.mesh.node.clock();
         let started = clock.now();
         let path = request.uri().path().to_owned();
@@ -138,7 +133,7 @@ impl Server {
         let pattern = route.as_ref().map_or("other", |route| route.pattern());
         let span = Span::http(method, pattern, || request::trace_headers(request.headers()));
         let response = match route {
-            Ok(route) => span.run(self.reply(request, route, quota)).await,
+            Ok(route) => span.run(self.reply(request, route, caller)).await,
             Err(problem) => Err(problem),
         };
         let mut response = response.unwrap_or_else(|problem| problem.to_response());
@@ -161,7 +156,7 @@ impl Server {
         &self,
         request: Request<Incoming>,
         route: Route<'_>,
-        quota: Quota,
+        caller: &Caller,
     ) -> Result<Response<Body>, Problem> {
         let (head, body) = request.into_parts();
         let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
@@ -172,16 +167,14 @@ impl Server {
         }
         let mut credentials = Credentials::default();
         if !route.is_probe() {
-            if quota == Quota::Spare {
-                return Err(Problem::busy(format!("{CONNECTIONS_MAX} connections are open")));
-            }
-            access::check_site(&head.method, &head.headers, self.tokens.is_none())?;
-            if let Some(tokens) = self.tokens.as_ref().filter(|_| route.needs_token()) {
+            access::check_site(&head.method, &head.headers, !caller.needs_token())?;
+            if route.needs_token() {
                 let token = access::token(&head.headers);
-                credentials = Credentials::new(tokens, token.unwrap_or_default());
-                if !credentials.is_valid() {
-                    return Err(access::unauthorized(token.is_some()));
-                }
+                credentials = match caller.authenticate(token.unwrap_or_default()) {
+                    Ok(credentials) => credentials,
+                    Err(Denied::Full(problem)) => return Err(problem.into()),
+                    Err(Denied::Token) => return Err(access::unauthorized(token.is_some())),
+                };
             }
         }
         let (body, _held) = self.read(body).await?;

@@ -1,39 +1,50 @@
-//! Shell: Accepts TCP connections from clients without a zmesh node, on a dedicated thread and up
-//! to a connection limit.
+//! Shell: Accepts the connections of a [`Port`], and closes them.
 //!
-//! The HTTP gateway and the plain TCP protocols share this code. Each has its own thread, so client
-//! load never delays the node's heartbeats.
+//! Each port has its own thread, so client load never delays the node's heartbeats.
 
-use std::io;
+use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::io::Errno;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
+use super::caller::{Caller, Gate};
+use super::problem::Problem;
+use super::tokens::Tokens;
+use super::traffic::Traffic;
+use super::{Connection, Port, Stream, WRITE_TIMEOUT};
+use crate::node::Node;
 use crate::transport::Address;
 
 /// The listen backlog. If it is full, a client's TCP stack retries only after a second.
 const BACKLOG: i32 = 4_096;
-/// The number of connections allowed beyond the limit. They get only a short response.
-const SPARE_MAX: usize = 16;
+/// The idle time before TCP keepalive probes start.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
+/// How long input is discarded before closing, so that the client can read the last response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same at shutdown, which idle clients must not delay.
+const SHUTDOWN_LINGER_TIMEOUT: Duration = Duration::from_millis(20);
 /// The grace period for in-flight responses at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
-/// The delay after `accept` fails, for example for lack of file descriptors.
+/// The delay after `accept` fails.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A running listener. Dropping it stops the listener.
+/// A running port of any protocol. Dropping it stops the port.
 #[derive(Debug)]
-pub(crate) struct Listening {
+pub struct Listening {
     address: SocketAddr,
+    traffic: Traffic,
     stop: watch::Sender<()>,
     stopped: oneshot::Receiver<()>,
 }
 
-/// An error starting a listener.
+/// An error starting a port.
 #[derive(Debug)]
 pub(crate) enum ListenError {
     /// The address is in use, not permitted, or not local.
@@ -42,25 +53,14 @@ pub(crate) enum ListenError {
     Start(io::Error),
 }
 
-/// Whether a connection is within the limit.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Quota {
-    Regular,
-    Spare,
-}
-
 impl Listening {
-    /// Accepts up to `connections_max` concurrent connections on a thread called `name`. `serve`
-    /// gets each connection, and a receiver that changes or closes at shutdown.
-    pub(crate) fn start<F>(
-        name: &'static str,
+    /// Serves `port` on `address`. If there are `tokens`, clients must present one of them.
+    pub(crate) fn start<P: Port>(
+        port: P,
+        node: &Node,
         address: &Address,
-        connections_max: usize,
-        serve: impl Fn(TcpStream, Quota, watch::Receiver<()>) -> F + Send + 'static,
-    ) -> Result<Self, ListenError>
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
+        tokens: Option<Tokens>,
+    ) -> Result<Self, ListenError> {
         let bound = addresses(address).and_then(|all| TcpListener::bind(&*all));
         let listener = bound.map_err(ListenError::Bind)?;
         rustix::net::listen(&listener, BACKLOG).map_err(|error| ListenError::Bind(error.into()))?;
@@ -68,83 +68,121 @@ impl Listening {
         let address = listener.local_addr().map_err(ListenError::Bind)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(ListenError::Start)?;
+        let (port, traffic, budget) =
+            (Arc::new(port), Traffic::new(P::NAME), node.budget().clone());
+        let gate = Gate::new(P::CONNECTIONS_MAX, tokens, budget, node.clock(), traffic.clone());
+        let background = Arc::clone(&port).background(address);
         let (stop, stopping) = watch::channel(());
         let (ended, stopped) = oneshot::channel();
         let run = move || {
+            runtime.spawn(background);
             runtime.block_on(async {
                 match tokio::net::TcpListener::from_std(listener) {
-                    Ok(listener) => accept(listener, connections_max, stopping, serve).await,
-                    Err(error) => tracing::error!(%error, name, "cannot start the listener"),
+                    Ok(listener) => accept(listener, port, gate, stopping).await,
+                    Err(error) => tracing::error!(%error, port = P::NAME, "cannot start listening"),
                 }
             });
             drop(runtime);
             // The receiver may have been dropped.
             let _ = ended.send(());
         };
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+        let thread = std::thread::Builder::new().name(P::THREAD.to_owned()).spawn(run);
         thread.map_err(ListenError::Start)?;
-        Ok(Self { address, stop, stopped })
+        Ok(Self { address, traffic, stop, stopped })
     }
 
     /// Returns the listen address.
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns the port's counters.
+    pub(crate) fn traffic(&self) -> &Traffic {
+        &self.traffic
     }
 
     /// Stops accepting connections and waits up to one second for in-flight requests.
     ///
     /// # Cancel safety
     ///
-    /// The listener stops even if the future is dropped.
-    pub(crate) async fn stop(self) {
+    /// The port stops even if the future is dropped.
+    pub async fn stop(self) {
         let Self { stop, stopped, .. } = self;
         drop(stop);
         let _ended = stopped.await;
     }
 }
 
-/// Accepts connections until `stop` changes or its sender is dropped.
-async fn accept<F>(
+/// Accepts connections until the sender of `stop` is dropped.
+async fn accept<P: Port>(
     listener: tokio::net::TcpListener,
-    connections_max: usize,
+    port: Arc<P>,
+    gate: Arc<Gate>,
     mut stop: watch::Receiver<()>,
-    serve: impl Fn(TcpStream, Quota, watch::Receiver<()>) -> F,
-) where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let regular = Arc::new(Semaphore::new(connections_max));
-    let spare = Arc::new(Semaphore::new(SPARE_MAX));
+) {
     let mut connections = JoinSet::new();
     loop {
-        let stream = tokio::select! {
+        let accepted = tokio::select! {
             _ = stop.changed() => break,
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    sleep(RETRY_DELAY).await;
-                    continue;
-                }
-            },
+            accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
         };
-        // Responses are written whole, so Nagle's algorithm would only delay them.
-        let _best_effort = stream.set_nodelay(true);
-        let permit = Arc::clone(&regular).try_acquire_owned().map(|it| (Quota::Regular, it));
-        let permit = permit.or_else(|_| {
-            Arc::clone(&spare).try_acquire_owned().map(|permit| (Quota::Spare, permit))
-        });
-        // If the spare slots are also in use, close the connection.
-        let Ok((quota, permit)) = permit else { continue };
-        let served = serve(stream, quota, stop.clone());
-        connections.spawn(async move {
-            served.await;
-            drop(permit);
-        });
+        match accepted {
+            Ok((stream, _)) => {
+                let (caller, evicted) = gate.enter();
+                connections.spawn(serve(Arc::clone(&port), stream, caller, evicted, stop.clone()));
+            }
+            Err(error) if lacks_descriptors(&error) && gate.evict() => {}
+            Err(error) => {
+                tracing::warn!(%error, port = P::NAME, "cannot accept a connection");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+        // Otherwise a flood could evict a connection before its first request is read.
+        yield_now().await;
     }
     drop(listener);
     let all = async { while connections.join_next().await.is_some() {} };
     let _late = timeout(SHUTDOWN_GRACE, all).await;
+}
+
+fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// Serves a connection until it ends or is evicted.
+async fn serve<P: Port>(
+    port: Arc<P>,
+    stream: TcpStream,
+    caller: Caller,
+    evicted: oneshot::Receiver<()>,
+    stop: watch::Receiver<()>,
+) {
+    // Responses are written whole, so Nagle's algorithm would only delay them.
+    let _best_effort = stream.set_nodelay(true);
+    // Pooled connections, subscribers and blocked clients may stay idle indefinitely.
+    let _best_effort = rustix::net::sockopt::set_socket_keepalive(&stream, true)
+        .and_then(|()| rustix::net::sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE));
+    let mut stream = Stream::new(stream, WRITE_TIMEOUT);
+    let served = async {
+        port.serve(Connection { stream: &mut stream, caller: &caller, stop: stop.clone() }).await;
+        let is_stopping = stop.has_changed().is_err();
+        let linger = if is_stopping { SHUTDOWN_LINGER_TIMEOUT } else { LINGER_TIMEOUT };
+        // Closing with unread input resets the connection and discards unsent output.
+        if stream.shutdown().await.is_ok() {
+            let _late = timeout(linger, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        Ok(()) = evicted => {}
+        () = served => return,
+    }
+    // The slot is already taken, so there is no time to wait for the client.
+    if let Some(Ok(mut stream)) = stream.into_unblocked().map(TcpStream::into_std) {
+        let problem = Problem::busy("too many connections are open: connect again");
+        let _best_effort = stream.write(&port.refusal(&problem));
+    }
 }
 
 /// Resolves an address. The host `*` means every interface.

@@ -6,6 +6,7 @@
 use std::fmt;
 
 use crate::error::{Effect, ErrorCode};
+use crate::memory::Exhausted;
 use crate::node::{RequestError, TickError};
 use crate::publish::PublishError;
 use crate::{kv, log};
@@ -39,7 +40,7 @@ impl Problem {
         Self::new(ErrorCode::InvalidPayload, Effect::None, message)
     }
 
-    /// Marks this as the error of a partially applied operation.
+    /// Marks this as the error of an operation that may have been applied, at least in part.
     pub(crate) fn in_part(self) -> Self {
         Self { effect: Effect::Unknown, ..self }
     }
@@ -81,6 +82,13 @@ impl From<RequestError> for Problem {
             return Self::new(code, effect, format!("{peer}: {message}"));
         }
         Self::new(code, effect, error.to_string())
+    }
+}
+
+impl From<Exhausted> for Problem {
+    fn from(error: Exhausted) -> Self {
+        let code = if error.is_temporary() { ErrorCode::Busy } else { ErrorCode::PayloadTooLarge };
+        Self::new(code, Effect::None, error.to_string())
     }
 }
 

@@ -1,25 +1,83 @@
-//! Request counts and latencies, by kind of request.
+//! The metrics of a port: its connections, and latencies by kind of request.
 //!
 //! Pure. Kinds are made of static names, never of client input, so their number is bounded.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::time::histogram::{Durations, Histogram};
 
+/// A server's counters. Clones share the same counters.
+#[derive(Clone, Debug)]
+pub struct Traffic(Arc<Counters>);
+
+#[derive(Debug)]
+struct Counters {
+    protocol: &'static str,
+    open: AtomicU64,
+    refused: AtomicU64,
+    /// By request name and outcome.
+    requests: Latencies<(&'static str, &'static str)>,
+}
+
+impl Traffic {
+    pub(super) fn new(protocol: &'static str) -> Self {
+        let (open, refused, requests) = Default::default();
+        Self(Arc::new(Counters { protocol, open, refused, requests }))
+    }
+
+    pub(super) fn count_opened(&self) {
+        self.0.open.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_closed(&self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_refused(&self) {
+        self.0.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count(&self, request: &'static str, outcome: &'static str, took: Duration) {
+        self.0.requests.count((request, outcome), took);
+    }
+
+    /// Returns the name of the protocol.
+    pub fn protocol(&self) -> &'static str {
+        self.0.protocol
+    }
+
+    /// Returns the number of open connections.
+    pub fn connections(&self) -> u64 {
+        self.0.open.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of connections rejected or evicted at the limit since startup.
+    pub fn refused(&self) -> u64 {
+        self.0.refused.load(Ordering::Relaxed)
+    }
+
+    /// Returns the request latencies so far, by request name and outcome.
+    pub(crate) fn requests(&self) -> BTreeMap<(&'static str, &'static str), Durations> {
+        self.0.requests.totals()
+    }
+}
+
 /// A latency histogram per kind of request, since startup.
 #[derive(Debug)]
-pub(crate) struct Traffic<K>(Mutex<BTreeMap<K, Histogram>>);
+pub(crate) struct Latencies<K>(Mutex<BTreeMap<K, Histogram>>);
 
-impl<K> Default for Traffic<K> {
+impl<K> Default for Latencies<K> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: Copy + Ord> Traffic<K> {
+impl<K: Copy + Ord> Latencies<K> {
     /// Records a request. `took` is the time until its response started.
     pub(crate) fn count(&self, kind: K, took: Duration) {
         self.0.lock().entry(kind).or_default().record(took);
@@ -37,11 +95,11 @@ mod tests {
 
     #[test]
     fn each_kind_is_counted_separately() {
-        let traffic = Traffic::default();
+        let latencies = Latencies::default();
         for (kind, millis) in [("GET", 1), ("PUT", 5), ("GET", 60_000)] {
-            traffic.count(kind, Duration::from_millis(millis));
+            latencies.count(kind, Duration::from_millis(millis));
         }
-        let sums = traffic.totals().into_iter().map(|(kind, found)| (kind, found.sum));
+        let sums = latencies.totals().into_iter().map(|(kind, found)| (kind, found.sum));
         assert_eq!(sums.collect::<Vec<_>>(), [("GET", 60.001), ("PUT", 0.005)]);
     }
 }

@@ -24,6 +24,15 @@ impl<S> WriteTimeout<S> {
         Self { stream, limit, waiting: None }
     }
 
+    pub(crate) fn get_ref(&self) -> &S {
+        &self.stream
+    }
+
+    /// Returns the stream, unless a write is waiting for the client.
+    pub(crate) fn into_unblocked(self) -> Option<S> {
+        self.waiting.is_none().then_some(self.stream)
+    }
+
     fn check<T>(
         &mut self,
         cx: &mut Context<'_>,

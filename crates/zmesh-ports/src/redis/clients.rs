@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
+
 use crate::kv::redis::args::Args;
 use crate::kv::redis::reply::{Answer, Error, OK, require};
 
@@ -27,17 +29,28 @@ pub(super) struct Client {
     pub(super) is_blocked: bool,
 }
 
+/// A client's entry in the registry. Dropping it removes the entry.
+pub(super) struct Registered<'a> {
+    clients: &'a Mutex<Clients>,
+    pub(super) id: u64,
+}
+
+impl<'a> Registered<'a> {
+    pub(super) fn new(clients: &'a Mutex<Clients>, address: String) -> Self {
+        let Clients { all, total } = &mut *clients.lock();
+        *total += 1;
+        all.insert(*total, Client { address, ..Client::default() });
+        Self { clients, id: *total }
+    }
+}
+
+impl Drop for Registered<'_> {
+    fn drop(&mut self) {
+        self.clients.lock().all.remove(&self.id);
+    }
+}
+
 impl Clients {
-    pub(super) fn add(&mut self, address: String) -> u64 {
-        self.total += 1;
-        self.all.insert(self.total, Client { address, ..Client::default() });
-        self.total
-    }
-
-    pub(super) fn remove(&mut self, id: u64) {
-        self.all.remove(&id);
-    }
-
     pub(super) fn get(&mut self, id: u64) -> &mut Client {
         self.all.entry(id).or_default()
     }

@@ -1,6 +1,9 @@
 //! Decodes Redis commands: RESP arrays and inline commands.
 //!
-//! Pure. No memory is reserved on the basis of a declared length, and no argument is parsed twice.
+//! A command stays in the input until it is complete. Scanning it allocates nothing and checks each
+//! count as it arrives, so the caller knows what the words will cost before they exist.
+//!
+//! Pure.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -8,82 +11,141 @@ use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::{integer, parsed};
 use crate::kv::redis::reply::{Answer, Error, shown};
 
-/// The maximum size of a command or transaction, as [counted in a batch](batch::size). It fits the
-/// largest value and its key.
+/// The maximum size of a command or transaction, as
+/// [counted in a batch](crate::kv::redis::batch::size). It fits the largest value and its key.
 pub(super) const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + 6_000;
 const WORDS_MAX: i64 = 1 << 18;
-const LINE_BYTES_MAX: usize = 16 << 10;
+/// The maximum size of an inline command, as in Redis.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a line with a count or a length.
+const HEADER_BYTES_MAX: usize = 32;
 
-/// The state of a partially received command.
+/// The progress through the command at the front of the input. It is public for the fuzzer.
 #[derive(Debug, Default)]
-pub(super) struct Decoder {
-    words: Vec<Bytes>,
-    missing: i64,
+pub struct Decoder {
+    /// The number of bytes that are scanned.
+    at: usize,
+    /// The number of words in an array, and how many of them are not scanned yet.
+    words: usize,
+    missing: usize,
+    /// The size of the scanned words in a batch.
     bytes: usize,
 }
 
+/// The state of the command at the front of the input.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Scanned {
+    /// It is complete.
+    Command {
+        /// An upper bound of the bytes that its decoded form takes in addition to the input.
+        memory: usize,
+    },
+    /// It needs at least this many bytes in total.
+    Wants(usize),
+}
+
 impl Decoder {
-    /// Returns the memory held by the partial command, or 0 if there is none.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes + self.words.len() * size_of::<Bytes>()
+    /// Scans the input that has arrived since the last call.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reply to a protocol error. The connection must then be closed.
+    pub fn scan(&mut self, input: &[u8]) -> Answer<Scanned> {
+        if input.first() != Some(&b'*') {
+            return self.scan_inline(input);
+        }
+        let more = Ok(Scanned::Wants(input.len() + 1));
+        if self.at == 0 {
+            let invalid = || protocol_error("invalid multibulk length");
+            let Some((count, end)) = header(input, 0, invalid)? else { return more };
+            let count = integer(count).ok().filter(|count| *count <= WORDS_MAX);
+            self.words = count.ok_or_else(invalid)?.try_into().unwrap_or(0);
+            (self.at, self.missing) = (end, self.words);
+        }
+        while self.missing > 0 {
+            if let Some(other) = input.get(self.at).filter(|byte| **byte != b'$') {
+                return Err(protocol_error(&format!("expected '$', got '{}'", shown(&[*other]))));
+            }
+            let Some((start, end)) = bulk(input, self.at, self.bytes)? else { return more };
+            match input.get(end..end + 2) {
+                None => return Ok(Scanned::Wants(end + 2)),
+                Some(b"\r\n") => self.at = end + 2,
+                Some(_) => return Err(protocol_error("invalid CRLF in request")),
+            }
+            self.missing -= 1;
+            self.bytes += size_of::<u32>() + end - start;
+        }
+        Ok(Scanned::Command { memory: memory(self.words) })
     }
 
-    /// Decodes the next command, which has at least one word. After an error, the connection must
-    /// be closed.
-    pub(super) fn decode(&mut self, input: &mut BytesMut) -> Answer<Option<Vec<Bytes>>> {
-        while self.missing > 0 || self.words.is_empty() {
-            let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n')
-            else {
-                return if input.len() < LINE_BYTES_MAX {
-                    Ok(None)
-                } else {
-                    Err(protocol_error("too big inline request"))
-                };
-            };
-            match (input[..end].trim_ascii_end(), self.missing) {
-                ([b'*', count @ ..], 0) => {
-                    let count = integer(count).ok().filter(|count| *count <= WORDS_MAX);
-                    self.missing =
-                        count.ok_or_else(|| protocol_error("invalid multibulk length"))?.max(0);
-                }
-                (line, 0) => {
-                    self.words = inline(line)
-                        .ok_or_else(|| protocol_error("unbalanced quotes in request"))?
-                }
-                ([b'$', length @ ..], _) => {
-                    let length = parsed(length)
-                        .filter(|it| *it < COMMAND_BYTES_MAX.saturating_sub(self.bytes));
-                    let length: usize = length.ok_or_else(|| {
-                        protocol_error("invalid bulk length: a command has at most 8 MiB")
-                    })?;
-                    match input.get(end + 1 + length..end + 3 + length) {
-                        None => return Ok(None),
-                        Some(b"\r\n") => input.advance(end + 1),
-                        Some(_) => return Err(protocol_error("invalid CRLF in request")),
-                    }
-                    self.words.push(input.split_to(length).freeze());
-                    (self.missing, self.bytes) =
-                        (self.missing - 1, self.bytes + length + size_of::<u32>());
-                    input.advance(2);
-                    continue;
-                }
-                _ => {
-                    return Err(protocol_error(&format!(
-                        "expected '$', got '{}'",
-                        shown(&input[..1])
-                    )));
-                }
+    /// Removes the command that [`scan`](Self::scan) found complete, and returns its words. An
+    /// empty command has none.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reply to a protocol error. The connection must then be closed.
+    pub fn take(&mut self, input: &mut BytesMut) -> Answer<Vec<Bytes>> {
+        let Self { at, words: count, .. } = std::mem::take(self);
+        let mut words = Vec::with_capacity(count);
+        if input.first() == Some(&b'*') {
+            let command = input.split_to(at).freeze();
+            let mut next = command.iter().position(|byte| *byte == b'$').unwrap_or(at);
+            while let Some((start, end)) = bulk(&command, next, 0)? {
+                words.push(command.slice(start..end));
+                next = end + 2;
             }
-            input.advance(end + 1);
+        } else {
+            words = inline(input[..at].trim_ascii_end())
+                .ok_or_else(|| protocol_error("unbalanced quotes in request"))?;
+            input.advance(at + 1);
         }
-        let Self { words, .. } = std::mem::take(self);
         // Reject HTTP, because any web page can make a browser send a POST request to a loopback
         // port.
-        match [&b"POST"[..], b"Host:"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
+        let is_http = |word: &Bytes| {
+            word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:")
+        };
+        match words.first().is_some_and(is_http) {
             true => Err(protocol_error("this port is for Redis, not for HTTP")),
-            false => Ok(Some(words)),
+            false => Ok(words),
         }
     }
+
+    fn scan_inline(&mut self, input: &[u8]) -> Answer<Scanned> {
+        let rest = &input[self.at..input.len().min(INLINE_BYTES_MAX)];
+        self.at += rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
+        if self.at == INLINE_BYTES_MAX {
+            return Err(protocol_error("too big inline request"));
+        }
+        if self.at == input.len() {
+            return Ok(Scanned::Wants(input.len() + 1));
+        }
+        let words = input[..self.at].split(|byte| matches!(byte, b' ' | b'\t')).count();
+        Ok(Scanned::Command { memory: memory(words) + 2 * self.at })
+    }
+}
+
+/// Returns an upper bound of the memory that a command takes in addition to the text of its words.
+pub(super) fn memory(words: usize) -> usize {
+    128 + words * 2 * size_of::<Bytes>()
+}
+
+/// Returns the text of the header line at `at` and the position after it, if it is complete.
+fn header(input: &[u8], at: usize, invalid: impl Fn() -> Error) -> Answer<Option<(&[u8], usize)>> {
+    let rest = input.get(at + 1..).unwrap_or_default();
+    match rest.iter().take(HEADER_BYTES_MAX).position(|byte| *byte == b'\n') {
+        Some(end) => Ok(Some((rest[..end].trim_ascii_end(), at + end + 2))),
+        None if rest.len() < HEADER_BYTES_MAX => Ok(None),
+        None => Err(invalid()),
+    }
+}
+
+/// Returns the start and end of the word whose header is at `at`, if that is complete. The earlier
+/// words of its command have `bytes` bytes.
+fn bulk(input: &[u8], at: usize, bytes: usize) -> Answer<Option<(usize, usize)>> {
+    let invalid = || protocol_error("invalid bulk length: a command has at most 8 MiB");
+    let Some((length, start)) = header(input, at, invalid)? else { return Ok(None) };
+    let length = parsed::<usize>(length).filter(|it| *it < COMMAND_BYTES_MAX.saturating_sub(bytes));
+    Ok(Some((start, start + length.ok_or_else(invalid)?)))
 }
 
 fn protocol_error(what: &str) -> Error {
@@ -98,6 +160,9 @@ fn inline(mut line: &[u8]) -> Option<Vec<Bytes>> {
             (b' ' | b'\t', None) => words.extend(word.take()),
             (b'"' | b'\'', None) => (quote, word) = (Some(byte), Some(word.unwrap_or_default())),
             _ if Some(byte) == quote => quote = None,
+            (b'\\', Some(b'\'')) if line.starts_with(b"'") => {
+                word.get_or_insert_default().push(*line.split_off_first()?)
+            }
             (b'\\', Some(b'"')) => {
                 word.get_or_insert_default().push(match line.split_off_first()? {
                     b'n' => b'\n',
@@ -124,8 +189,8 @@ mod tests {
         let (mut decoder, mut input, mut all) = (Decoder::default(), BytesMut::new(), Vec::new());
         for piece in bytes.chunks(piece) {
             input.extend_from_slice(piece);
-            while let Some(words) = decoder.decode(&mut input)? {
-                all.push(words);
+            while let Scanned::Command { .. } = decoder.scan(&input)? {
+                all.extend(Some(decoder.take(&mut input)?).filter(|words| !words.is_empty()));
             }
         }
         Ok(all)
@@ -141,6 +206,24 @@ mod tests {
         {
             assert!(decode(wrong.as_bytes(), 99).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn inline_commands_are_read_as_by_redis() {
+        assert_eq!(decode(b"echo 'it\\'s \\n'\n", 1).unwrap(), [vec!["echo", r"it's \n"]]);
+        let line = |bytes| decode(format!("{}\n", "a".repeat(bytes)).as_bytes(), 1_000);
+        assert!(line(INLINE_BYTES_MAX - 1).is_ok() && line(INLINE_BYTES_MAX).is_err());
+    }
+
+    /// Padding would let a command of few and short words take any amount of memory.
+    #[test]
+    fn limits_are_checked_before_the_command_is_complete() {
+        let padded = format!("*2\r\n$1{}", " ".repeat(HEADER_BYTES_MAX));
+        for wrong in [&padded, "*262145\r\n", "*2\r\n$8400000\r\n", "*1\r\n*"] {
+            assert!(Decoder::default().scan(wrong.as_bytes()).is_err(), "{wrong}");
+        }
+        let scanned = Decoder::default().scan(b"*9\r\n$8000000\r\n");
+        assert_eq!(scanned, Ok(Scanned::Wants(8_000_016)));
     }
 
     proptest! {

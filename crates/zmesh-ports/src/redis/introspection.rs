@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::port::Port;
 use super::request::PORT_COMMANDS;
+use super::shared::{CONNECTIONS_MAX, Shared};
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
@@ -15,7 +15,7 @@ use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
 use crate::kv::{Eviction, Usage};
 use crate::port::problem::Problem;
-use crate::simple::connection::CONNECTIONS_MAX;
+use crate::port::traffic::Traffic;
 
 /// The Redis version that the port reports. Client libraries use it to decide which commands to
 /// send.
@@ -39,7 +39,7 @@ pub(super) fn hello(id: u64, is_resp3: bool) -> Reply {
     ])
 }
 
-pub(super) async fn info(port: &Port, requested: &[Bytes]) -> Reply {
+pub(super) async fn info(port: &Shared, traffic: &Traffic, requested: &[Bytes]) -> Reply {
     let is_requested =
         |name: &str| requested.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
     let is_all =
@@ -56,7 +56,7 @@ pub(super) async fn info(port: &Port, requested: &[Bytes]) -> Reply {
         "Keyspace",
     ] {
         if is_all || is_requested(name) {
-            let lines = timeout(STORE_TIMEOUT, section(port, name))
+            let lines = timeout(STORE_TIMEOUT, section(port, traffic, name))
                 .await
                 .ok()
                 .flatten()
@@ -67,7 +67,7 @@ pub(super) async fn info(port: &Port, requested: &[Bytes]) -> Reply {
     sections.join("\n").replace('\n', "\r\n").into()
 }
 
-async fn section(port: &Port, name: &str) -> Option<String> {
+async fn section(port: &Shared, traffic: &Traffic, name: &str) -> Option<String> {
     Some(match name {
         "Server" => format!(
             "redis_version:{REDIS_VERSION}\nredis_mode:standalone\nserver_name:zmesh\nzmesh_version:{}\n\
@@ -80,7 +80,7 @@ async fn section(port: &Port, name: &str) -> Option<String> {
         ),
         "Clients" => format!(
             "connected_clients:{}\nblocked_clients:{}\nmaxclients:{CONNECTIONS_MAX}\n",
-            port.traffic.connections(),
+            traffic.connections(),
             port.clients.lock().blocked(),
         ),
         "Memory" => {
@@ -98,7 +98,7 @@ async fn section(port: &Port, name: &str) -> Option<String> {
             format!(
                 "total_connections_received:{}\nrejected_connections:{}\nevicted_keys:{evicted}\n",
                 port.clients.lock().total,
-                port.traffic.refused(),
+                traffic.refused(),
             )
         }
         // Every node accepts writes, so clients need not know the other nodes.
@@ -116,7 +116,7 @@ fn policy(usage: &Usage) -> &'static str {
     if usage.eviction == Eviction::Off { "noeviction" } else { "volatile-lru" }
 }
 
-pub(super) async fn config(port: &Port, args: &mut Args<'_>) -> Answer {
+pub(super) async fn config(port: &Shared, args: &mut Args<'_>) -> Answer {
     // Clients ask for the other settings when they connect, so only the policy waits for the store.
     let names_policy = args.clone().rest().iter().any(|word| {
         let glob = Glob::new(&word.to_ascii_lowercase());

@@ -1,46 +1,46 @@
-//! Shell: The state shared by all connections of a Redis port.
+//! Shell: The Redis protocol as a [`Port`].
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use bytes::{Bytes, BytesMut};
 
-use super::clients::Clients;
-use super::socket::Memory;
-use super::store::Store;
-use super::topics::Topics;
-use super::waiters::Waiters;
+use super::session::{self, NO_SLOT};
+use super::shared::{CONNECTIONS_MAX, Shared};
 use crate::kv::Kv;
+use crate::kv::redis::reply::Reply;
 use crate::log::Log;
 use crate::node::Node;
-use crate::port::tokens::Tokens;
-use crate::simple::connection::Traffic;
+use crate::port::problem::Problem;
+use crate::port::{Connection, Port};
 
-/// The handles, registries and limits that every session uses.
-pub(crate) struct Port {
-    pub(super) node: Node,
-    pub(super) store: Store,
-    pub(super) topics: Topics,
-    pub(super) waiters: Waiters,
-    pub(super) clients: Mutex<Clients>,
-    pub(super) memory: Memory,
-    pub(super) passwords: Option<Tokens>,
-    pub(super) traffic: Traffic,
+/// The Redis port.
+pub(crate) struct Redis(Shared);
+
+impl Redis {
+    pub(crate) fn new(node: &Node, clients: (Kv, Log)) -> Self {
+        Self(Shared::new(node, clients))
+    }
 }
 
-impl Port {
-    pub(crate) fn new(
-        node: &Node,
-        (kv, log): (Kv, Log),
-        passwords: Option<Tokens>,
-        traffic: Traffic,
-    ) -> Self {
-        let (node, store, topics) = (node.clone(), Store::new(kv), Topics::new(log));
-        let (waiters, clients, memory) = Default::default();
-        Self { node, store, topics, waiters, clients, memory, passwords, traffic }
+impl Port for Redis {
+    const NAME: &'static str = "redis";
+    const THREAD: &'static str = "zmesh-redis";
+    const CONNECTIONS_MAX: usize = CONNECTIONS_MAX;
+
+    async fn serve(&self, connection: Connection<'_>) {
+        session::serve(&self.0, connection).await;
     }
 
-    /// Deletes expired keys and wakes blocked clients until the future is dropped.
-    pub(crate) async fn maintain(self: Arc<Self>) {
-        tokio::join!(self.store.sweep(), self.waiters.watch(&self.store.kv));
+    fn refusal(&self, _: &Problem) -> Bytes {
+        let mut out = BytesMut::new();
+        Reply::from(NO_SLOT).write(false, &mut out);
+        out.freeze()
+    }
+
+    /// Deletes expired keys and wakes blocked clients.
+    async fn background(self: Arc<Self>, _: SocketAddr) {
+        let Shared { store, waiters, .. } = &self.0;
+        tokio::join!(store.sweep(), waiters.watch(&store.kv));
     }
 }

@@ -3,63 +3,64 @@
 //! Store commands that arrive together run as one batch. No later command starts before that batch
 //! completes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::channels::{self, Channels};
-use super::decoder::COMMAND_BYTES_MAX;
-use super::port::Port;
+use super::clients::Registered;
+use super::decoder::{self, COMMAND_BYTES_MAX};
 use super::request::{Executor, Request};
+use super::shared::Shared;
 use super::socket::{Closed, Socket};
 use super::{clients, introspection, scripts};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
-use crate::port::listen::Quota;
+use crate::memory::Priority;
+use crate::port::caller::{Caller, Denied};
+use crate::port::charge::{Charge, FREE_BYTES};
 use crate::port::problem::Problem;
-use crate::simple::connection::{REQUEST_TIMEOUT, SMALL_BYTES};
+use crate::port::tokens::Credentials;
+use crate::port::{Connection, REQUEST_TIMEOUT};
 use crate::time::Time;
 
-/// The size at which a command batch is full, and at which buffered replies are flushed.
+/// The size at which a command batch is full.
 const BATCH_BYTES: usize = 64 << 10;
+/// The maximum size of a command from a client that has not authenticated, as in Redis.
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
+const WRONG_PASSWORD: Error =
+    Error::new("WRONGPASS invalid username-password pair or user is disabled.");
+const NO_MEMORY: Error = Error::new("UNCERTAIN the replies exceed the node's memory budget");
+/// The error at the connection limit, in the words of Redis.
+pub(super) const NO_SLOT: Error = Error::new("ERR max number of clients reached");
 
 /// Serves a connection until it closes.
-pub(crate) async fn serve(
-    port: Arc<Port>,
-    stream: TcpStream,
-    quota: Quota,
-    stop: watch::Receiver<()>,
-) {
-    let address = stream.peer_addr().map(|it| it.to_string()).unwrap_or_default();
-    let socket = Socket::new(stream, &port.memory, port.node.clock());
-    let Some(_open) = port.traffic.admit(quota) else {
-        return socket.close(Error::new("ERR max number of clients reached").into()).await;
-    };
-    let id = port.clients.lock().add(address);
+pub(super) async fn serve(port: &Shared, Connection { stream, caller, stop }: Connection<'_>) {
+    let address = stream.get_ref().peer_addr().map(|it| it.to_string()).unwrap_or_default();
+    let registered = Registered::new(&port.clients, address);
     let mut session = Session {
-        port: &port,
-        id,
-        socket,
+        port,
+        caller,
+        id: registered.id,
+        socket: Socket::new(stream, caller),
         stop,
         state: State::default(),
         batch: Vec::new(),
         batch_bytes: 0,
     };
     let Err(closed) = session.serve_requests().await;
-    port.clients.lock().remove(id);
-    drop(session.state);
+    drop((registered, session.state));
     session.socket.close(closed).await;
 }
 
 struct Session<'a> {
-    port: &'a Port,
+    port: &'a Shared,
+    caller: &'a Caller,
     id: u64,
     socket: Socket<'a>,
     stop: watch::Receiver<()>,
@@ -73,7 +74,7 @@ struct Session<'a> {
 #[derive(Default)]
 struct State {
     is_resp3: bool,
-    password: Option<zeroize::Zeroizing<Vec<u8>>>,
+    credentials: Option<Credentials>,
     transaction: Transaction,
     channels: Channels,
 }
@@ -87,16 +88,31 @@ struct Transaction {
     queued: Option<Vec<Request>>,
     has_failed: bool,
     bytes: usize,
+    /// The memory of the queued commands and watched keys, and its reservation.
+    memory: usize,
+    charge: Charge,
 }
 
 impl Transaction {
-    /// Counts command arguments against the transaction's size limit, and copies them so that they
-    /// do not pin the input buffer until `EXEC`.
-    fn keep(&mut self, words: &[Bytes]) -> Answer<Vec<Bytes>> {
+    /// Counts command arguments against the transaction's size limit and the memory budget, and
+    /// copies them so that they do not pin the input buffer until `EXEC`.
+    fn keep(&mut self, caller: &Caller, words: &[Bytes]) -> Answer<Vec<Bytes>> {
         self.bytes += batch::size(words) + size_of_val(words);
         require(self.bytes <= COMMAND_BYTES_MAX, "ERR a transaction has at most 8 MiB")?;
+        self.reserve(caller, memory_of(words))?;
         Ok(words.iter().map(|word| Bytes::copy_from_slice(word)).collect())
     }
+
+    fn reserve(&mut self, caller: &Caller, bytes: usize) -> Answer<()> {
+        self.charge.set(caller, Priority::Request, self.memory + bytes)?;
+        self.memory += bytes;
+        Ok(())
+    }
+}
+
+/// Returns the memory of a command that outlives the input buffer: a copy, and its form in a batch.
+fn memory_of(words: &[Bytes]) -> usize {
+    2 * (batch::size(words) + decoder::memory(words.len()))
 }
 
 impl Session<'_> {
@@ -111,24 +127,25 @@ impl Session<'_> {
                 unauthenticated_since.map_or(Duration::ZERO, |since| self.now() - since),
             );
             require(!left.is_zero(), NO_AUTH)?;
-            let next = self.socket.command();
+            let next = self.socket.command(self.batch.is_empty());
+            self.enter(matches!(next, Ok(Some(_))) || self.socket.wants > FREE_BYTES)?;
             if let Ok(Some(words)) = next {
                 self.dispatch(words).await?;
                 continue;
             }
             self.run_batch().await?;
             next?;
-            if !self.socket.out.is_empty() {
+            if self.socket.has_output() {
                 // Flushing may also read further commands, so check the input again.
                 self.socket.flush().await?;
                 continue;
             }
             require(
                 is_authenticated
-                    || self.socket.unread() < SMALL_BYTES && self.state.channels.len() == 0,
+                    || self.socket.wants <= UNAUTHENTICATED_BYTES_MAX
+                        && self.state.channels.len() == 0,
                 NO_AUTH,
             )?;
-            self.socket.kept = self.state.transaction.bytes.min(COMMAND_BYTES_MAX);
             tokio::select! {
                 filled = self.socket.fill() => filled?,
                 messages = self.state.channels.next() => for message in messages {
@@ -140,12 +157,19 @@ impl Session<'_> {
         }
     }
 
+    /// Admits the client of a port without passwords, once it has sent a command or needs memory
+    /// for one.
+    fn enter(&mut self, is_active: bool) -> Answer<()> {
+        if is_active && self.state.credentials.is_none() && !self.caller.needs_token() {
+            self.state.credentials = Some(self.caller.authenticate(b"").map_err(|_| NO_SLOT)?);
+        }
+        Ok(())
+    }
+
     /// Returns whether the client's password is still valid, or none is required.
     fn is_authenticated(&self) -> bool {
-        self.port
-            .passwords
-            .as_ref()
-            .is_none_or(|all| self.state.password.as_ref().is_some_and(|it| all.has(it)))
+        !self.caller.needs_token()
+            || self.state.credentials.as_ref().is_some_and(|it| it.is_valid())
     }
 
     fn is_only_subscriber(&self) -> bool {
@@ -157,23 +181,22 @@ impl Session<'_> {
     }
 
     fn write(&mut self, reply: &Reply) {
-        reply.write(self.state.is_resp3, &mut self.socket.out);
+        self.socket.write(reply, self.state.is_resp3);
     }
 
-    /// Writes the reply to a command and records its metrics.
-    fn reply(&mut self, name: &'static str, answer: Answer, took: Duration) {
-        let start = self.socket.out.len();
-        self.write(&answer.unwrap_or_else(Reply::from));
-        let outcome = match &self.socket.out[start..] {
-            reply if reply.starts_with(b"-UNCERTAIN") => "unknown",
-            [b'-', ..] => "refused",
-            _ => "ok",
-        };
-        self.port.traffic.count(name, outcome, took);
+    /// Writes the reply to a command and records its metrics. An error replaces a reply that the
+    /// memory budget does not allow.
+    fn reply(&mut self, name: &'static str, is_write: bool, answer: Answer, took: Duration) {
+        let mut reply = answer.unwrap_or_else(Reply::from);
+        if let Err(problem) = self.socket.try_write(&reply, self.state.is_resp3) {
+            reply = Error::from(if is_write { problem.in_part() } else { problem }).into();
+            self.write(&reply);
+        }
+        self.caller.traffic().count(name, outcome_of(&reply), took);
     }
 
     async fn flush_if_full(&mut self) -> Result<(), Closed> {
-        if self.socket.out.len() > BATCH_BYTES { self.socket.flush().await } else { Ok(()) }
+        if self.socket.is_full() { self.socket.flush().await } else { Ok(()) }
     }
 
     /// Resolves a command, and checks that it is allowed in the current state.
@@ -217,13 +240,14 @@ impl Session<'_> {
                 // Box the future, or every idle connection would reserve memory for the largest
                 // command.
                 let answer = Box::pin(self.run(&request)).await?;
-                self.reply(request.name, answer, self.now() - started);
+                let is_write = request.is_write || matches!(request.name, "exec" | "publish");
+                self.reply(request.name, is_write, answer, self.now() - started);
             }
             request => match request.and_then(|request| self.queue(request)) {
                 Ok(()) => self.write(&Reply::Status("QUEUED")),
                 Err(error) => {
                     self.state.transaction.has_failed |= is_queued;
-                    self.reply("invalid", Err(error), Duration::ZERO);
+                    self.reply("invalid", false, Err(error), Duration::ZERO);
                 }
             },
         }
@@ -231,7 +255,7 @@ impl Session<'_> {
     }
 
     fn queue(&mut self, request: Request) -> Answer<()> {
-        let words = self.state.transaction.keep(&request.words)?;
+        let words = self.state.transaction.keep(self.caller, &request.words)?;
         self.state.transaction.queued.get_or_insert_default().push(Request { words, ..request });
         Ok(())
     }
@@ -251,9 +275,9 @@ impl Session<'_> {
                 port.store.run(&mut batch, requests.iter().any(|it| it.is_write), None).await;
             let took = self.now() - started;
             let Ok(Outcome { replies, numbered, end }) = outcome else {
-                requests
-                    .iter()
-                    .for_each(|it| self.reply(it.name, outcome.clone().map(|_| OK), took));
+                requests.iter().for_each(|it| {
+                    self.reply(it.name, it.is_write, outcome.clone().map(|_| OK), took)
+                });
                 break;
             };
             port.store.remember_cursors(&numbered);
@@ -266,7 +290,7 @@ impl Session<'_> {
                         Box::pin(self.wait(blocked, request.is_write)).await?.unwrap_or(answer);
                     port.clients.lock().get(self.id).is_blocked = false;
                 }
-                self.reply(request.name, answer, took);
+                self.reply(request.name, request.is_write, answer, took);
             }
             self.flush_if_full().await?;
         }
@@ -278,9 +302,11 @@ impl Session<'_> {
     async fn wait(&mut self, blocked: &Blocked, is_write: bool) -> Result<Option<Answer>, Closed> {
         self.socket.flush().await?;
         let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
-        self.socket.kept = self.state.transaction.bytes
-            + batch::size(&blocked.words)
-            + 8 * size_of_val(&*blocked.keys);
+        let mut charge = Charge::default();
+        if let Err(problem) = charge.set(self.caller, Priority::Request, memory_of(&blocked.words))
+        {
+            return Ok(Some(Err(problem.into())));
+        }
         let (waiter, mut expired) = (
             port.waiters.join(blocked),
             std::pin::pin!(sleep(Duration::from_millis(blocked.millis))),
@@ -333,7 +359,7 @@ impl Session<'_> {
             "command" => introspection::command(args),
             "config" => introspection::config(port, args).await,
             "hello" => self.hello(args),
-            "info" => Ok(introspection::info(port, args.rest()).await),
+            "info" => Ok(introspection::info(port, self.caller.traffic(), args.rest()).await),
             "ping" if args.len() > 1 => Err(args.wrong_number()),
             "ping" if self.is_only_subscriber() => {
                 Ok(Reply::pair("pong", args.word().cloned().unwrap_or_default()))
@@ -343,6 +369,7 @@ impl Session<'_> {
             "pubsub" => channels::describe(&port.node, args),
             "reset" => {
                 self.state = State::default();
+                port.clients.lock().get(self.id).name.clear();
                 Ok(Reply::Status("RESET"))
             }
             "script" => scripts::manage(args),
@@ -376,7 +403,7 @@ impl Session<'_> {
 
     fn authenticate(&mut self, words: &[Bytes]) -> Answer<()> {
         let (is_default, password) = match words {
-            [_] if self.port.passwords.is_none() => return Err(
+            [_] if !self.caller.needs_token() => return Err(
                 "ERR AUTH <password> called without any password configured for the default user."
                     .into(),
             ),
@@ -384,10 +411,12 @@ impl Session<'_> {
             [user, password] => (user == "default", password),
             _ => return Err(Error::SYNTAX),
         };
-        let is_right =
-            is_default && self.port.passwords.as_ref().is_none_or(|all| all.has(password));
-        require(is_right, "WRONGPASS invalid username-password pair or user is disabled.")?;
-        self.state.password = self.port.passwords.as_ref().map(|_| password.to_vec().into());
+        require(is_default, WRONG_PASSWORD)?;
+        let credentials = self.caller.authenticate(password).map_err(|denied| match denied {
+            Denied::Full(_) => NO_SLOT,
+            Denied::Token => WRONG_PASSWORD,
+        })?;
+        self.state.credentials = Some(credentials);
         Ok(())
     }
 
@@ -431,7 +460,7 @@ impl Session<'_> {
     }
 
     async fn watch(&mut self, words: &[Bytes]) -> Answer {
-        let mut words = self.state.transaction.keep(words)?;
+        let mut words = self.state.transaction.keep(self.caller, words)?;
         words[0] = "_watch".into();
         let (store, mut batch) = (&self.port.store, self.batch_of(vec![words]));
         let transaction = &mut self.state.transaction;
@@ -450,9 +479,12 @@ impl Session<'_> {
     /// afterwards.
     async fn exec(&mut self) -> Answer {
         let queued = self.state.transaction.queued.take().ok_or("ERR EXEC without MULTI")?;
-        let Transaction { watched, cluster, has_failed, .. } =
-            std::mem::take(&mut self.state.transaction);
-        require(!has_failed, "EXECABORT Transaction discarded because of previous errors.")?;
+        let mut transaction = std::mem::take(&mut self.state.transaction);
+        let (watched, cluster) = (std::mem::take(&mut transaction.watched), transaction.cluster);
+        require(
+            !transaction.has_failed,
+            "EXECABORT Transaction discarded because of previous errors.",
+        )?;
         let commands =
             queued.iter().filter(|it| it.executor == Executor::Store).map(|it| it.words.clone());
         let mut batch = Batch { watched: Some(watched), ..self.batch_of(commands.collect()) };
@@ -471,24 +503,35 @@ impl Session<'_> {
                 self.port.store.remember_cursors(&outcome.numbered)
             }
         }
-        let (mut stored, mut out) = (
-            outcome.replies.into_iter(),
-            BytesMut::from(format!("*{}\r\n", queued.len()).as_str()),
-        );
+        let (mut stored, mut replies) = (outcome.replies.into_iter(), Vec::new());
         for request in &queued {
-            let answer = match request.executor {
-                Executor::Store => Ok(stored.next().map(Reply::Encoded).into()),
-                Executor::Log | Executor::Port if out.len() > 2 * COMMAND_BYTES_MAX => {
-                    Err("ERR the replies are too large".into())
-                }
+            replies.push(match request.executor {
+                Executor::Store => stored.next().map(Reply::Encoded).into(),
                 Executor::Log | Executor::Port => {
-                    self.answer(request.name, &mut Args::new(&request.words)).await
+                    let answer = self.answer(request.name, &mut Args::new(&request.words)).await;
+                    let mut out = BytesMut::new();
+                    answer.unwrap_or_else(Reply::from).write(self.state.is_resp3, &mut out);
+                    match transaction.reserve(self.caller, out.capacity()) {
+                        Ok(()) => Reply::Encoded(out.freeze()),
+                        Err(_) => NO_MEMORY.into(),
+                    }
                 }
-            };
-            answer.unwrap_or_else(Reply::from).write(self.state.is_resp3, &mut out);
+            });
         }
-        Ok(Reply::Encoded(out.freeze()))
+        Ok(Reply::Array(replies))
     }
+}
+
+/// Returns the outcome label of a reply in metrics.
+fn outcome_of(reply: &Reply) -> &'static str {
+    let error = if let Reply::Error(error) = reply {
+        Some(error.text().as_bytes())
+    } else if let Reply::Encoded(bytes) = reply {
+        bytes.strip_prefix(b"-")
+    } else {
+        None
+    };
+    error.map_or("ok", |text| if text.starts_with(b"UNCERTAIN") { "unknown" } else { "refused" })
 }
 
 fn only_reply(mut outcome: Outcome) -> Reply {

@@ -1,24 +1,18 @@
-//! Shell: Buffered I/O for one Redis connection, within the port's shared memory budget.
+//! Shell: Reads the commands and writes the replies of one Redis connection.
 
-use std::sync::Arc;
-use std::time::Duration;
+use bytes::Bytes;
 
-use bytes::{Buf, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
-
-use super::decoder::Decoder;
+use super::decoder::{Decoder, Scanned};
 use crate::kv::redis::reply::{Answer, Error, Reply};
-use crate::simple::connection::{
-    LINGER_TIMEOUT, REQUEST_TIMEOUT, REQUESTS_BYTES_MAX, RESPONSES_BYTES_MAX, SMALL_BYTES,
-    WRITE_TIMEOUT,
-};
-use crate::time::{Clock, Time};
+use crate::memory::Priority;
+use crate::port::caller::Caller;
+use crate::port::charge::Charge;
+use crate::port::problem::Problem;
+use crate::port::socket::Ended;
+use crate::port::{self, Stream};
 
-/// The idle time before TCP keepalive probes start.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
+/// The size at which buffered replies should be sent.
+const FLUSH_BYTES: usize = 64 << 10;
 
 /// Signals that the connection must close, with the error to send to the client, if any.
 #[derive(Debug)]
@@ -30,144 +24,110 @@ impl From<Error> for Closed {
     }
 }
 
-/// The memory budgets shared by all connections. Small requests and replies are exempt.
-pub(super) struct Memory {
-    requests: Arc<Semaphore>,
-    replies: Arc<Semaphore>,
-}
-
-impl Default for Memory {
-    fn default() -> Self {
-        let [requests, replies] =
-            [REQUESTS_BYTES_MAX, RESPONSES_BYTES_MAX].map(|bytes| Arc::new(Semaphore::new(bytes)));
-        Self { requests, replies }
+impl From<Ended> for Closed {
+    fn from(ended: Ended) -> Self {
+        match ended {
+            Ended::Gone => Self(None),
+            Ended::Refused(problem) => Self(Some(problem.into())),
+        }
     }
 }
 
-/// Reserves `bytes` from a budget. Fails if too little is left.
-fn take(
-    memory: &Arc<Semaphore>,
-    bytes: usize,
-    error: &'static str,
-) -> Answer<Option<OwnedSemaphorePermit>> {
-    let take = || Arc::clone(memory).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
-    (bytes > SMALL_BYTES).then(take).transpose().map_err(|_| error.into())
-}
-
-/// A client connection and its buffers.
+/// A client connection.
 pub(super) struct Socket<'a> {
-    stream: TcpStream,
-    memory: &'a Memory,
-    held: Option<OwnedSemaphorePermit>,
-    /// The bytes of earlier commands that the session still holds.
-    pub(super) kept: usize,
-    input: BytesMut,
+    socket: port::socket::Socket<'a>,
+    caller: &'a Caller,
     decoder: Decoder,
-    clock: Clock,
-    /// The deadline for receiving the rest of a partial command.
-    deadline: Option<Time>,
-    pub(super) out: BytesMut,
+    /// The least size of the partial command.
+    pub(super) wants: usize,
+    /// The size and the reservation of the decoded commands that have not finished.
+    decoded: (usize, Charge),
+    /// Why a reply was lost. No later reply is sent, since the client would misattribute it.
+    lost: Option<Problem>,
 }
 
 impl<'a> Socket<'a> {
-    pub(super) fn new(stream: TcpStream, memory: &'a Memory, clock: Clock) -> Self {
-        // Pooled connections, subscribers and blocked clients may stay idle indefinitely.
-        let _best_effort = rustix::net::sockopt::set_socket_keepalive(&stream, true)
-            .and_then(|()| rustix::net::sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE));
-        let (input, decoder, out) = Default::default();
-        Self { stream, memory, held: None, kept: 0, input, decoder, clock, deadline: None, out }
+    pub(super) fn new(stream: &'a mut Stream, caller: &'a Caller) -> Self {
+        let (socket, (decoder, decoded)) =
+            (port::socket::Socket::new(stream, caller), Default::default());
+        Self { socket, caller, decoder, wants: 0, decoded, lost: None }
     }
 
-    /// Returns the next command, if it has fully arrived.
-    pub(super) fn command(&mut self) -> Answer<Option<Vec<Bytes>>> {
-        Ok(self.decoder.decode(&mut self.input)?.inspect(|_| self.deadline = None))
-    }
-
-    /// Returns the number of received bytes that do not form a command yet.
-    pub(super) fn unread(&self) -> usize {
-        self.input.len() + self.decoder.bytes()
-    }
-
-    /// Waits for more input. Cancel safe.
-    pub(super) async fn fill(&mut self) -> Result<(), Closed> {
-        if self.unread() == 0 {
-            return self.read().await;
+    /// Returns the next command, if it has fully arrived. `is_first` means that all earlier
+    /// commands have finished.
+    pub(super) fn command(&mut self, is_first: bool) -> Answer<Option<Vec<Bytes>>> {
+        if is_first {
+            self.decoded = Default::default();
         }
-        let deadline = *self.deadline.get_or_insert_with(|| self.clock.now() + REQUEST_TIMEOUT);
-        let read = tokio::time::timeout_at(self.clock.instant(deadline), self.read()).await;
-        read.map_err(|_| {
-            Error::from(format!("ERR the command was not complete within {REQUEST_TIMEOUT:?}"))
-        })?
-    }
-
-    /// Reads until the client disconnects. Cancel safe.
-    pub(super) async fn closed(&mut self) -> Closed {
         loop {
-            if let Err(closed) = self.read().await {
-                return closed;
-            }
-        }
-    }
-
-    async fn read(&mut self) -> Result<(), Closed> {
-        self.reserve_input()?;
-        match self.stream.read_buf(&mut self.input).await {
-            Ok(1..) => Ok(()),
-            Ok(0) | Err(_) => Err(Closed(None)),
-        }
-    }
-
-    fn reserve_input(&mut self) -> Answer<()> {
-        // Free the buffer of a large command.
-        if self.held.take().is_some() && self.input.len() < SMALL_BYTES {
-            self.input = BytesMut::from(&self.input[..]);
-        }
-        let error = "TRYAGAIN too many large commands are under way (nothing was done)";
-        self.held = take(&self.memory.requests, self.unread() + self.kept, error)?;
-        if self.input.capacity() - self.input.len() < SMALL_BYTES / 2 {
-            self.input.reserve(SMALL_BYTES);
-        }
-        Ok(())
-    }
-
-    /// Sends the buffered replies. Keeps reading, because some clients read nothing until their
-    /// whole pipeline is sent.
-    pub(super) async fn flush(&mut self) -> Result<(), Closed> {
-        let mut out = std::mem::take(&mut self.out);
-        let held = take(
-            &self.memory.replies,
-            out.len(),
-            "UNCERTAIN too many replies wait for their clients",
-        )?;
-        let mut may_read = true;
-        while !out.is_empty() {
-            if let Ok(bytes) = self.stream.try_write(&out) {
-                out.advance(bytes);
-                continue;
-            }
-            may_read &= self.reserve_input().is_ok();
-            let (mut reader, mut writer) = self.stream.split();
-            tokio::select! {
-                written = timeout(WRITE_TIMEOUT, writer.write_buf(&mut out)) => {
-                    let Ok(Ok(1..)) = written else { return Err(Closed(None)) };
+            match self.decoder.scan(self.socket.input())? {
+                Scanned::Command { memory } => {
+                    let (bytes, charge) = &mut self.decoded;
+                    charge.set(self.caller, Priority::Request, *bytes + memory)?;
+                    self.socket.end_request();
+                    let words = self.decoder.take(self.socket.input())?;
+                    if !words.is_empty() {
+                        *bytes += memory;
+                        return Ok(Some(words));
+                    }
                 }
-                read = reader.read_buf(&mut self.input), if may_read => may_read = matches!(read, Ok(1..)),
+                Scanned::Wants(bytes) if self.socket.fill_now(bytes) => {}
+                Scanned::Wants(bytes) => {
+                    self.wants = bytes;
+                    return Ok(None);
+                }
             }
         }
-        if held.is_none() {
-            self.out = out;
-        }
-        Ok(())
     }
 
-    /// Sends the remaining replies and closes the connection.
+    /// Waits for more of the next command. Cancel safe.
+    pub(super) async fn fill(&mut self) -> Result<(), Closed> {
+        Ok(self.socket.fill(self.wants).await?)
+    }
+
+    /// Waits until the client disconnects. Further commands are buffered. Cancel safe.
+    pub(super) async fn closed(&mut self) -> Closed {
+        self.socket.closed().await;
+        Closed(None)
+    }
+
+    /// Buffers a reply, unless the memory budget is exhausted.
+    pub(super) fn try_write(&mut self, reply: &Reply, is_resp3: bool) -> Result<(), Problem> {
+        match &self.lost {
+            Some(problem) => Err(problem.clone()),
+            None => self.socket.put(|out| reply.emit(is_resp3, out)),
+        }
+    }
+
+    /// Buffers a reply. If the memory budget is exhausted, the next flush closes the connection.
+    pub(super) fn write(&mut self, reply: &Reply, is_resp3: bool) {
+        self.lost = self.try_write(reply, is_resp3).err();
+    }
+
+    /// Returns whether there is anything to flush.
+    pub(super) fn has_output(&self) -> bool {
+        self.socket.unsent() > 0 || self.lost.is_some()
+    }
+
+    /// Returns whether to flush before buffering more.
+    pub(super) fn is_full(&self) -> bool {
+        self.socket.unsent() > FLUSH_BYTES || self.lost.is_some()
+    }
+
+    /// Sends the buffered replies.
+    pub(super) async fn flush(&mut self) -> Result<(), Closed> {
+        self.socket.flush().await?;
+        self.lost.clone().map_or(Ok(()), |problem| Err(Error::from(problem.in_part()).into()))
+    }
+
+    /// Sends the remaining replies and the reason for closing.
     pub(super) async fn close(mut self, Closed(error): Closed) {
-        error.into_iter().for_each(|error| Reply::from(error).write(false, &mut self.out));
-        if self.flush().await.is_ok() && self.stream.shutdown().await.is_ok() {
-            // Closing with unread input resets the connection and discards unsent output.
-            let _late =
-                timeout(LINGER_TIMEOUT, tokio::io::copy(&mut self.stream, &mut tokio::io::sink()))
-                    .await;
+        let error = self.lost.take().map(|problem| problem.in_part().into()).or(error);
+        if self.socket.flush().await.is_ok()
+            && let Some(error) = error
+        {
+            self.write(&error.into(), false);
+            let _gone = self.socket.flush().await;
         }
     }
 }

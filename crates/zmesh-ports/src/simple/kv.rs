@@ -1,12 +1,13 @@
 //! Shell: Serves SET, GET, CLEAR and PING over the key-value protocol in docs/reference/tcp.md.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 mod wire;
 
 pub use wire::{Decoder, Replies, Request};
 
 use super::connection::Protocol;
+use crate::codec::Sink;
 use crate::kv::Kv;
 use crate::port::problem::Problem;
 
@@ -50,7 +51,10 @@ impl Service {
 
 impl Protocol for Service {
     const NAME: &'static str = "kv";
+    const THREAD: &'static str = "zmesh-tcp-kv";
     type Decoder = Decoder;
+    /// The result or the error text.
+    type Response = Result<Bytes, Bytes>;
 
     fn describe(request: &Request) -> (&'static str, bool) {
         match request {
@@ -61,25 +65,27 @@ impl Protocol for Service {
         }
     }
 
-    async fn answer(&self, request: Request, out: &mut BytesMut) -> Result<&'static str, Problem> {
+    async fn answer(&self, request: Request) -> Result<(&'static str, Self::Response), Problem> {
         let answer = match request {
             Request::Clear { key } => self.clear(key).await?,
             Request::Get { key } => match self.kv.get(key).await? {
                 Some(entry) => entry.value,
-                None => {
-                    self.replies.put(out, Err(NOT_FOUND.as_bytes()));
-                    return Ok("not_found");
-                }
+                None => return Ok(("not_found", Err(NOT_FOUND.into()))),
             },
             Request::Ping { text } if text.is_empty() => Bytes::from_static(b"PONG"),
             Request::Ping { text } => text,
             Request::Set { key, value } => self.set(key, value).await?,
         };
-        self.replies.put(out, Ok(&answer));
-        Ok("ok")
+        Ok(("ok", Ok(answer)))
     }
 
-    fn refuse(&self, problem: &Problem, out: &mut BytesMut) {
-        self.replies.put(out, Err(problem.to_string().as_bytes()));
+    fn refuse(problem: &Problem) -> Self::Response {
+        Err(problem.to_string().into())
+    }
+
+    fn encode(&self, response: &Self::Response, out: &mut dyn Sink) {
+        let (Ok(text) | Err(text)) = response;
+        out.copy(&self.replies.head(response.is_err(), text.len()));
+        out.share(text);
     }
 }

@@ -6,13 +6,12 @@
 
 use std::net::SocketAddr;
 
-use bytes::BytesMut;
-
 mod wire;
 
 pub use wire::{Answer, Code, Decoder, Request};
 
 use super::connection::Protocol;
+use crate::codec::Sink;
 use crate::error::{Effect, ErrorCode};
 use crate::host::Host;
 use crate::log::{Log, ReadLimits, Record, Topic, group_of};
@@ -87,7 +86,9 @@ impl Service {
 
 impl Protocol for Service {
     const NAME: &'static str = "log";
+    const THREAD: &'static str = "zmesh-tcp-log";
     type Decoder = Decoder;
+    type Response = Answer;
 
     fn describe(request: &Request) -> (&'static str, bool) {
         match request {
@@ -97,11 +98,10 @@ impl Protocol for Service {
         }
     }
 
-    async fn answer(&self, request: Request, out: &mut BytesMut) -> Result<&'static str, Problem> {
+    async fn answer(&self, request: Request) -> Result<(&'static str, Answer), Problem> {
         if let Some(leader) = self.remote_leader() {
             // The message is only the address, so that clients need not parse it.
-            Answer::Error { code: Code::NotLeader, message: leader }.put(out);
-            return Ok("sent_on");
+            return Ok(("sent_on", Answer::Error { code: Code::NotLeader, message: leader }));
         }
         let answer = match request {
             Request::Append(record) => {
@@ -110,20 +110,27 @@ impl Protocol for Service {
             Request::Invalid(reason) => return Err(Problem::invalid(reason)),
             Request::Read { offset } => Answer::Found(self.read(offset).await?),
         };
-        answer.put(out);
-        Ok("ok")
+        Ok(("ok", answer))
     }
 
-    fn refuse(&self, problem: &Problem, out: &mut BytesMut) {
-        Answer::from(problem).put(out);
+    fn refuse(problem: &Problem) -> Answer {
+        problem.into()
+    }
+
+    fn encode(&self, answer: &Answer, out: &mut dyn Sink) {
+        answer.emit(out);
+    }
+
+    fn advertise(&self, address: SocketAddr) -> Option<Box<dyn Send>> {
+        Some(Box::new(AddressLabel::new(&self.node, address)))
     }
 }
 
 /// Advertises this server's address to other nodes until it is dropped.
-pub(crate) struct AddressLabel(Node);
+struct AddressLabel(Node);
 
 impl AddressLabel {
-    pub(crate) fn new(node: &Node, address: SocketAddr) -> Self {
+    fn new(node: &Node, address: SocketAddr) -> Self {
         let host = match node.address() {
             // A wildcard address cannot be dialed, so use the host that peers dial.
             Some(Address::Tcp { host, .. }) if address.ip().is_unspecified() => host.clone(),

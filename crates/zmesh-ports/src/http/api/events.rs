@@ -17,8 +17,9 @@ use tokio::time::timeout;
 
 use crate::http::mesh::Mesh;
 use crate::http::problem::Problem;
-use crate::http::request::{Credentials, EVENTS, Request};
+use crate::http::request::{EVENTS, Request};
 use crate::http::response::{self, Body};
+use crate::port::tokens::Credentials;
 
 /// The interval between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);

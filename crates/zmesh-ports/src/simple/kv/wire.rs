@@ -146,18 +146,19 @@ impl Replies {
     ///
     /// Panics if the text is 4 GiB or larger.
     pub fn put(self, out: &mut BytesMut, answer: Result<&[u8], &[u8]>) {
-        let (status, text) = match answer {
-            Ok(text) => (0, text),
-            Err(text) => (1, text),
-        };
-        out.reserve(6 + text.len());
-        out.put_u8(0);
-        out.put_u8(match self {
-            Self::Blog => b'0' + status,
-            Self::Code => status,
-        });
-        out.put_u32(u32::try_from(text.len()).expect("keys and values are limited"));
+        let (Ok(text) | Err(text)) = answer;
+        out.put_slice(&self.head(answer.is_err(), text.len()));
         out.put_slice(text);
+    }
+
+    /// Returns the bytes that precede a text of this length.
+    pub(super) fn head(self, is_error: bool, length: usize) -> [u8; 6] {
+        let status = match self {
+            Self::Blog => b'0' + u8::from(is_error),
+            Self::Code => u8::from(is_error),
+        };
+        let [a, b, c, d] = u32::try_from(length).expect("values are limited").to_be_bytes();
+        [0, status, a, b, c, d]
     }
 }
 

@@ -12,8 +12,9 @@
 //!
 //! Integers are little-endian. Pure.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
+use crate::codec::Sink;
 use crate::error::{Effect, ErrorCode};
 use crate::log::Record;
 use crate::port::problem::Problem;
@@ -27,6 +28,8 @@ const APPENDED: u8 = 0x02;
 const READ: u8 = 0x03;
 const FOUND: u8 = 0x04;
 const ERROR: u8 = 0xff;
+/// The key length of a record without a key.
+const NO_KEY: [u8; 4] = (-1_i32).to_le_bytes();
 /// The packet types that Zue uses for replication.
 const REPLICATION: std::ops::RangeInclusive<u8> = 0x10..=0x31;
 
@@ -140,36 +143,38 @@ impl Answer {
     ///
     /// Panics if a key, value or message is 2 GiB or larger.
     pub fn put(&self, out: &mut BytesMut) {
-        let begin = out.len();
-        out.put_u32_le(0);
+        self.emit(out);
+    }
+
+    pub(super) fn emit(&self, out: &mut dyn Sink) {
+        let mut begin = |kind: u8, payload_bytes: usize| {
+            out.copy(&length(1 + payload_bytes));
+            out.copy(&[kind]);
+        };
         match self {
             Self::Appended { offset } => {
-                out.put_u8(APPENDED);
-                out.put_u64_le(*offset);
+                begin(APPENDED, 8);
+                out.copy(&offset.to_le_bytes());
             }
             Self::Error { code, message } => {
-                out.put_u8(ERROR);
-                out.put_u8(*code as u8);
-                put_text(out, message.as_bytes());
+                begin(ERROR, 5 + message.len());
+                out.copy(&[*code as u8]);
+                out.copy(&length(message.len()));
+                out.copy(message.as_bytes());
             }
             Self::Found(Record { key, value }) => {
-                out.reserve(value.len() + 16);
-                out.put_u8(FOUND);
-                match key {
-                    Some(key) => put_text(out, key),
-                    None => out.put_i32_le(-1),
-                }
-                put_text(out, value);
+                begin(FOUND, 8 + key.as_ref().map_or(0, Bytes::len) + value.len());
+                out.copy(&key.as_ref().map_or(NO_KEY, |key| length(key.len())));
+                out.copy(key.as_deref().unwrap_or_default());
+                out.copy(&length(value.len()));
+                out.share(value);
             }
         }
-        let bytes = u32::try_from(out.len() - begin - 4).expect("records are limited");
-        out[begin..begin + 4].copy_from_slice(&bytes.to_le_bytes());
     }
 }
 
-fn put_text(out: &mut BytesMut, text: &[u8]) {
-    out.put_i32_le(i32::try_from(text.len()).expect("records are limited"));
-    out.put_slice(text);
+fn length(bytes: usize) -> [u8; 4] {
+    i32::try_from(bytes).expect("records are limited").to_le_bytes()
 }
 
 impl From<&Problem> for Answer {
@@ -205,6 +210,7 @@ impl Code {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::BufMut;
     use proptest::prelude::*;
 
     /// Encodes a request as a client would.

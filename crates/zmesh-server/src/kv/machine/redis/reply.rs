@@ -5,7 +5,9 @@
 use std::borrow::Cow;
 use std::fmt::{Display, Write};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
+
+use crate::codec::Sink;
 
 pub const OK: Reply = Reply::Status("OK");
 
@@ -76,36 +78,39 @@ impl Reply {
     }
 
     pub fn write(&self, is_resp3: bool, out: &mut BytesMut) {
+        self.emit(is_resp3, out);
+    }
+
+    /// Like [`write`](Self::write), but lets the sink keep strings instead of copying them.
+    pub fn emit<S: Sink + ?Sized>(&self, is_resp3: bool, out: &mut S) {
         let either = |resp2: u8, resp3: u8| if is_resp3 { resp3 } else { resp2 };
-        let all = |out: &mut BytesMut, kind: u8, items: &[Self]| {
+        let all = |out: &mut S, kind: u8, items: &[Self]| {
             line(out, kind, items.len());
-            items.iter().for_each(|item| item.write(is_resp3, out));
+            items.iter().for_each(|item| item.emit(is_resp3, out));
         };
-        let pairs =
-            |out: &mut BytesMut, kind: u8, count: usize, before: &[u8], pairs: &[(Self, Self)]| {
-                line(out, kind, count);
-                for (first, second) in pairs {
-                    out.put_slice(before);
-                    first.write(is_resp3, out);
-                    second.write(is_resp3, out);
-                }
-            };
+        let pairs = |out: &mut S, kind: u8, count: usize, before: &[u8], pairs: &[(Self, Self)]| {
+            line(out, kind, count);
+            for (first, second) in pairs {
+                out.copy(before);
+                first.emit(is_resp3, out);
+                second.emit(is_resp3, out);
+            }
+        };
         match (self, is_resp3) {
             (Self::Status(text), _) => line(out, b'+', text),
             // Prevent client input from injecting another reply.
             (Self::Error(error), _) => line(out, b'-', error.0.replace(['\r', '\n'], " ")),
             (Self::Integer(number), _) => line(out, b':', number),
             (Self::Double(number), true) => line(out, b',', double(*number)),
-            (Self::Double(number), false) => Self::from(double(*number)).write(false, out),
+            (Self::Double(number), false) => Self::from(double(*number)).emit(false, out),
             (Self::Bulk(bytes), _) => {
-                out.reserve(bytes.len() + 16);
                 line(out, b'$', bytes.len());
-                out.put_slice(bytes);
-                out.put_slice(b"\r\n");
+                out.share(bytes);
+                out.copy(b"\r\n");
             }
-            (Self::Null | Self::NullArray, true) => out.put_slice(b"_\r\n"),
-            (Self::Null, false) => out.put_slice(b"$-1\r\n"),
-            (Self::NullArray, false) => out.put_slice(b"*-1\r\n"),
+            (Self::Null | Self::NullArray, true) => out.copy(b"_\r\n"),
+            (Self::Null, false) => out.copy(b"$-1\r\n"),
+            (Self::NullArray, false) => out.copy(b"*-1\r\n"),
             (Self::Array(items), _) => all(out, b'*', items),
             (Self::Set(items), _) => all(out, either(b'*', b'~'), items),
             (Self::Push(items), _) => all(out, either(b'*', b'>'), items),
@@ -114,14 +119,23 @@ impl Reply {
             (Self::Pairs(it), true) | (Self::Streams(it), false) => {
                 pairs(out, b'*', it.len(), b"*2\r\n", it)
             }
-            (Self::Encoded(bytes), _) => out.put_slice(bytes),
+            (Self::Encoded(bytes), _) => out.share(bytes),
         }
     }
 }
 
-fn line(out: &mut BytesMut, kind: u8, text: impl Display) {
-    out.put_u8(kind);
-    let _never_full = write!(out, "{text}\r\n");
+fn line<S: Sink + ?Sized>(out: &mut S, kind: u8, text: impl Display) {
+    struct Text<'a, S: ?Sized>(&'a mut S);
+
+    impl<S: Sink + ?Sized> Write for Text<'_, S> {
+        fn write_str(&mut self, text: &str) -> std::fmt::Result {
+            self.0.copy(text.as_bytes());
+            Ok(())
+        }
+    }
+
+    out.copy(&[kind]);
+    let _never_full = write!(Text(out), "{text}\r\n");
 }
 
 /// Formats a double as the shortest text that round-trips.

@@ -1,0 +1,83 @@
+//! Shell: The input buffer of a connection, which is reserved before it grows.
+//!
+//! Requests are slices of this buffer. A buffer that is larger than [`FREE_BYTES`] is charged
+//! twice: the second half covers the copy that encodes a request for the mesh.
+
+use bytes::BytesMut;
+
+use super::caller::Caller;
+use super::charge::{Charge, FREE_BYTES};
+use super::problem::Problem;
+use crate::memory::Priority;
+
+/// The buffer size for a pipeline of small requests.
+const PIPELINE_BYTES: usize = 64 << 10;
+/// The largest buffer for requests that arrive while an earlier one is answered.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+
+/// Received bytes that are not decoded yet.
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    pub(super) bytes: BytesMut,
+    /// The size of the allocation, including the part that is already decoded.
+    size: usize,
+    charge: Charge,
+}
+
+impl Input {
+    /// Sizes the buffer for a request of at least `wants` bytes. Earlier requests must be done,
+    /// because their memory is released. Cancel safe.
+    pub(super) async fn fit(&mut self, caller: &Caller, wants: usize) -> Result<(), Problem> {
+        let received = self.bytes.len();
+        let needed = wants.max(received + 1);
+        if needed <= FREE_BYTES {
+            return self.resize(caller, FREE_BYTES);
+        }
+        if (needed..=PIPELINE_BYTES.max(2 * needed)).contains(&self.size) {
+            return self.resize(caller, self.size);
+        }
+        let size = (needed + FREE_BYTES).max(2 * received);
+        if received <= FREE_BYTES {
+            // Only a connection that holds no memory may wait for some, or waiters could deadlock.
+            self.resize(caller, FREE_BYTES)?;
+            self.charge = Charge::wait(caller, Priority::Request, cost(size)).await?;
+        }
+        self.resize(caller, size)
+    }
+
+    /// Enlarges a small buffer that the last read has filled. Returns whether it did.
+    pub(super) fn grow_for_pipeline(&mut self, caller: &Caller, wants: usize) -> bool {
+        self.is_full()
+            && (1..PIPELINE_BYTES).contains(&self.size)
+            && wants <= PIPELINE_BYTES
+            && self.resize(caller, PIPELINE_BYTES).is_ok()
+    }
+
+    /// Returns whether more can be read while earlier requests are still in use, after enlarging
+    /// the buffer if necessary.
+    pub(super) fn grow_for_backlog(&mut self, caller: &Caller) -> bool {
+        let received = self.bytes.len();
+        let size = (2 * received).clamp(FREE_BYTES, BACKLOG_BYTES_MAX).max(self.size);
+        // A buffer that stays almost full would be copied for every small read.
+        !self.is_full() || received <= size / 4 * 3 && self.resize(caller, size).is_ok()
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes.len() == self.bytes.capacity()
+    }
+
+    /// Moves the received bytes to the front of a buffer of `size` bytes.
+    fn resize(&mut self, caller: &Caller, size: usize) -> Result<(), Problem> {
+        self.charge.set(caller, Priority::Request, cost(size))?;
+        if size != self.size || !self.bytes.try_reclaim(size - self.bytes.len()) {
+            let mut bytes = BytesMut::with_capacity(size);
+            bytes.extend_from_slice(&self.bytes);
+            (self.bytes, self.size) = (bytes, size);
+        }
+        Ok(())
+    }
+}
+
+fn cost(size: usize) -> usize {
+    if size <= FREE_BYTES { 0 } else { 2 * size }
+}

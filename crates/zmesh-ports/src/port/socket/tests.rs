@@ -1,0 +1,122 @@
+//! Tests of a connection's buffers and timeouts, on an in-memory stream with paused time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::error::ErrorCode;
+use crate::memory::{Budget, Priority};
+use crate::port::WRITE_TIMEOUT;
+use crate::port::caller::Gate;
+use crate::port::traffic::Traffic;
+use crate::port::write_timeout::WriteTimeout;
+use crate::time::Clock;
+
+const MIB: usize = 1 << 20;
+
+/// Returns an unauthenticated caller of a node with a budget of 8 MiB, and both ends of a stream.
+fn connect() -> (Caller, WriteTimeout<DuplexStream>, DuplexStream) {
+    let gate = Gate::new(1, None, Budget::new(8 * MIB), Clock::start(), Traffic::new("test"));
+    let (stream, client) = duplex(16 << 10);
+    (gate.enter().0, WriteTimeout::new(stream, WRITE_TIMEOUT), client)
+}
+
+fn used(caller: &Caller, priority: Priority) -> usize {
+    caller.budget().usage(priority).used
+}
+
+fn code(ended: Result<(), Ended>) -> ErrorCode {
+    let Err(Ended::Refused(problem)) = ended else { panic!("not refused: {ended:?}") };
+    problem.code
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_reads_nothing_is_dropped_although_it_sends() {
+    let (caller, mut stream, mut client) = connect();
+    let mut socket = Socket::new(&mut stream, &caller);
+    socket.put(|out| out.copy(&[0; 20_000])).unwrap();
+    tokio::spawn(async move {
+        while client.write_all(b"PING\r\n").await.is_ok() {
+            sleep(Duration::from_secs(5)).await;
+        }
+    });
+    let started = Instant::now();
+    assert_eq!(socket.flush().await, Err(Ended::Gone));
+    assert_eq!(started.elapsed(), WRITE_TIMEOUT);
+    assert!(socket.input().starts_with(b"PING\r\nPING\r\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_trickles_in_times_out() {
+    let (caller, mut stream, mut client) = connect();
+    let mut socket = Socket::new(&mut stream, &caller);
+    let started = Instant::now();
+    let ended = loop {
+        client.write_all(b"x").await.unwrap();
+        socket.fill(100).await.unwrap();
+        if let Ok(ended) = tokio::time::timeout(Duration::from_secs(7), socket.fill(100)).await {
+            break ended;
+        }
+    };
+    assert_eq!((code(ended), started.elapsed()), (ErrorCode::InvalidPayload, REQUEST_TIMEOUT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_request_is_reserved_before_it_is_read_and_released_afterwards() {
+    let (caller, mut stream, mut client) = connect();
+    let mut socket = Socket::new(&mut stream, &caller);
+    assert_eq!(code(socket.fill(MIB).await), ErrorCode::PayloadTooLarge, "it is unauthenticated");
+
+    caller.authenticate(b"").unwrap();
+    let others = caller.budget().try_reserve(2 * MIB, Priority::Request).unwrap();
+    assert_eq!(code(socket.fill(MIB).await), ErrorCode::Busy);
+    client.write_all(b"x").await.unwrap();
+    let release = async {
+        sleep(Duration::from_secs(1)).await;
+        drop(others);
+    };
+    assert_eq!(tokio::join!(socket.fill(MIB), release).0, Ok(()));
+    assert!(used(&caller, Priority::Request) >= MIB);
+
+    socket.input().clear();
+    client.write_all(b"x").await.unwrap();
+    socket.fill(1).await.unwrap();
+    assert_eq!(used(&caller, Priority::Request), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_arrive_in_order_and_one_that_does_not_fit_leaves_no_trace() {
+    let (caller, mut stream, mut client) = connect();
+    caller.authenticate(b"").unwrap();
+    let (mut socket, mut expected) = (Socket::new(&mut stream, &caller), BytesMut::new());
+    for (byte, size) in (0..).zip([10, 4_000, MIB, 100, 30_000, 30_000, 5 * MIB, 50_000, 0]) {
+        let value = Bytes::from(vec![byte; size]);
+        let encode = |out: &mut dyn Sink| {
+            out.copy(b"<");
+            out.share(&value);
+            out.copy(b">");
+        };
+        match socket.put(encode) {
+            Ok(()) => encode(&mut expected),
+            Err(problem) => assert_eq!((problem.code, size), (ErrorCode::PayloadTooLarge, 5 * MIB)),
+        }
+    }
+    assert!((MIB..2 * MIB).contains(&used(&caller, Priority::Reply)));
+    let mut received = vec![0; expected.len()];
+    let (flushed, read) = tokio::join!(socket.flush(), client.read_exact(&mut received));
+    assert!(flushed.is_ok() && read.is_ok() && received == expected);
+    assert_eq!((socket.unsent(), used(&caller, Priority::Reply)), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disconnect_is_seen_behind_buffered_requests() {
+    let (caller, mut stream, mut client) = connect();
+    caller.authenticate(b"").unwrap();
+    let mut socket = Socket::new(&mut stream, &caller);
+    tokio::spawn(async move { client.write_all(&vec![0; 100_000]).await });
+    socket.closed().await;
+    assert_eq!(socket.input().len(), 100_000);
+}

@@ -1,0 +1,31 @@
+//! Shell: The state shared by all connections of a Redis port.
+
+use parking_lot::Mutex;
+
+use super::clients::Clients;
+use super::store::Store;
+use super::topics::Topics;
+use super::waiters::Waiters;
+use crate::kv::Kv;
+use crate::log::Log;
+use crate::node::Node;
+
+/// The maximum number of clients, as in Redis.
+pub(super) const CONNECTIONS_MAX: usize = 10_000;
+
+/// The handles and registries that every session uses.
+pub(super) struct Shared {
+    pub(super) node: Node,
+    pub(super) store: Store,
+    pub(super) topics: Topics,
+    pub(super) waiters: Waiters,
+    pub(super) clients: Mutex<Clients>,
+}
+
+impl Shared {
+    pub(super) fn new(node: &Node, (kv, log): (Kv, Log)) -> Self {
+        let (node, store, topics) = (node.clone(), Store::new(kv), Topics::new(log));
+        let (waiters, clients) = Default::default();
+        Self { node, store, topics, waiters, clients }
+    }
+}

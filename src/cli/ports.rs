@@ -1,0 +1,172 @@
+//! Runs the configured ports of a node, through which clients without a zmesh node connect.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+#[cfg(any(feature = "http", feature = "tcp"))]
+use zmesh::Listening;
+use zmesh::Node;
+use zmesh::config::Config;
+use zmesh::host::Host;
+use zmesh::status::Build;
+
+use super::failure::{Exit, Failure};
+
+/// Every port, by its name in the ready line. HTTP is last, because it exports the metrics of the
+/// ports before it.
+const PORTS: &[(&str, Start)] = &[
+    #[cfg(feature = "tcp")]
+    ("redis", tcp::redis),
+    #[cfg(feature = "tcp")]
+    ("tcp_kv", tcp::kv),
+    #[cfg(feature = "tcp")]
+    ("tcp_log", tcp::log),
+    #[cfg(feature = "http")]
+    ("http", http),
+];
+
+/// Starts a port, if it is configured.
+type Start = fn(&Setup<'_>) -> Started;
+type Started = Result<Option<Listening>, Failure>;
+
+/// What a port is started from.
+#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only HTTP uses every field"))]
+struct Setup<'a> {
+    node: &'a Node,
+    host: Option<&'a Host>,
+    config: &'a Config,
+    build: &'a Build,
+    earlier: &'a Ports,
+}
+
+/// The running ports, by name.
+#[derive(Debug, Default)]
+pub(super) struct Ports(BTreeMap<&'static str, Listening>);
+
+impl Ports {
+    /// Starts the configured ports.
+    pub(super) fn start(
+        node: &Node,
+        host: Option<&Host>,
+        config: &Config,
+        build: &Build,
+    ) -> Result<Self, Failure> {
+        check_features(config)?;
+        let mut ports = Self::default();
+        for (name, start) in PORTS {
+            let started = start(&Setup { node, host, config, build, earlier: &ports })?;
+            ports.0.extend(started.map(|port| (*name, port)));
+        }
+        Ok(ports)
+    }
+
+    /// Returns the listen address of each port.
+    pub(super) fn addresses(&self) -> BTreeMap<&'static str, SocketAddr> {
+        self.0.iter().map(|(name, port)| (*name, port.address())).collect()
+    }
+
+    /// Finishes in-flight requests and stops.
+    pub(super) async fn stop(self) {
+        for port in self.0.into_values() {
+            port.stop().await;
+        }
+    }
+}
+
+/// Refuses settings for ports that this build lacks.
+fn check_features(config: &Config) -> Result<(), Failure> {
+    let tcp = &config.settings().tcp;
+    if !cfg!(feature = "http") && config.gateway.is_some() {
+        return Err(Failure::new(Exit::Usage, "this zmesh was built without HTTP")
+            .next("build it with the feature `http`, or remove gateway.http (--http)"));
+    }
+    if !cfg!(feature = "tcp") && (tcp.kv.is_some() || tcp.log.is_some() || tcp.redis.is_some()) {
+        return Err(Failure::new(Exit::Usage, "this zmesh was built without plain TCP")
+            .next("build it with the feature `tcp`, or remove --redis, --tcp-kv and --tcp-log"));
+    }
+    Ok(())
+}
+
+#[cfg(feature = "http")]
+fn http(&Setup { node, host, config, build, earlier }: &Setup<'_>) -> Started {
+    use zmesh::gateway::{Gateway, GatewayError, Options};
+
+    let Some(http) = &config.gateway else { return Ok(None) };
+    let options = Options {
+        address: http.address.clone(),
+        token_file: http.token_file.clone(),
+        tls: http.tls.clone(),
+        data_dir: config.replica.as_ref().map(|replica| replica.data_dir.clone()),
+        build: build.clone(),
+    };
+    let gateway = Gateway::start(node, host, options).map_err(|error| {
+        let failure = Failure::from_error(Exit::Usage, &error);
+        match matches!(error, GatewayError::Bind { .. }) {
+            true => failure.next("choose another address with --http"),
+            false => failure,
+        }
+    })?;
+    Ok(Some(gateway.into_listening(earlier.0.values())))
+}
+
+#[cfg(feature = "tcp")]
+mod tcp {
+    use zmesh::Address;
+    use zmesh::tcp::kv::Replies;
+    use zmesh::tcp::log::Options;
+    use zmesh::tcp::{Server, ServerError};
+
+    use super::{Exit, Failure, Setup, Started};
+
+    pub(super) fn kv(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
+        let settings = &config.settings().tcp;
+        let is_code = settings.replies().eq_ignore_ascii_case("code");
+        let replies = if is_code { Replies::Code } else { Replies::Blog };
+        start("--tcp-kv", settings.kv.as_deref(), |at| Server::kv(node, host, at, replies))
+    }
+
+    pub(super) fn log(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
+        let settings = &config.settings().tcp;
+        let options = Options { topic: settings.topic(), redirect: settings.redirect() };
+        start("--tcp-log", settings.log.as_deref(), |at| Server::log(node, host, at, options))
+    }
+
+    pub(super) fn redis(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
+        let settings = &config.settings().tcp;
+        let passwords = settings.redis_password_file.as_deref();
+        start("--redis", settings.redis.as_deref(), |at| Server::redis(node, host, at, passwords))
+    }
+
+    /// Starts a server at the address that `flag` has set, if any.
+    fn start(
+        flag: &str,
+        address: Option<&str>,
+        serve: impl FnOnce(&Address) -> Result<Server, ServerError>,
+    ) -> Started {
+        let Some(address) = address else { return Ok(None) };
+        let address = format!("tcp://{address}").parse::<Address>();
+        let address = address.map_err(|error| Failure::from_error(Exit::Usage, &error))?;
+        let server = serve(&address).map_err(|error| {
+            let failure = Failure::from_error(Exit::Usage, &error);
+            match matches!(error, ServerError::Bind { .. }) {
+                true => failure.next(format!("choose another address with {flag}")),
+                false => failure,
+            }
+        })?;
+        Ok(Some(server.into_listening()))
+    }
+}
+
+/// A running port, of which this build has none.
+#[cfg(not(any(feature = "http", feature = "tcp")))]
+#[derive(Debug)]
+enum Listening {}
+
+#[cfg(not(any(feature = "http", feature = "tcp")))]
+impl Listening {
+    fn address(&self) -> SocketAddr {
+        match *self {}
+    }
+
+    async fn stop(self) {}
+}
