@@ -17,25 +17,32 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use bytes::Bytes;
 use tokio::sync::{Mutex, Notify};
 
-/// The memory that a node may spend on requests and replies. Clones refer to the same budget.
+use pool::Pool;
+
+mod pool;
+
+/// The memory that a node may spend on requests, replies and subscriptions. Clones refer to the
+/// same budget.
 #[derive(Clone, Debug)]
 pub struct Budget {
     /// Indexed by [`Priority`].
-    shares: [Arc<Share>; 3],
+    shares: [Arc<Share>; 4],
+    pool: Arc<Pool>,
 }
 
 impl Budget {
-    /// A budget of `bytes`: half for replies, 1/32 for unauthenticated clients, and the rest for
-    /// requests.
+    /// A budget of `bytes`: 3/8 for replies, 1/4 for subscriptions, 1/32 for unauthenticated
+    /// clients, and the rest for requests.
     pub fn new(bytes: usize) -> Self {
-        let (anonymous, reply) = (bytes / 32, bytes / 2);
+        let (anonymous, reply, subscription) = (bytes / 32, bytes / 8 * 3, bytes / 4);
         let share = |priority, limit| Arc::new(Share::new(priority, limit));
         let shares = [
             share(Priority::Anonymous, anonymous),
-            share(Priority::Request, bytes - anonymous - reply),
+            share(Priority::Request, bytes - anonymous - reply - subscription),
             share(Priority::Reply, reply),
+            share(Priority::Subscription, subscription),
         ];
-        Self { shares }
+        Self { shares, pool: Arc::default() }
     }
 
     /// Reserves `bytes` if they are free now. Zero bytes are always free.
@@ -44,7 +51,7 @@ impl Budget {
     ///
     /// [`Exhausted`]: they are not free, or the reservation is large and others wait before it.
     pub fn try_reserve(&self, bytes: usize, priority: Priority) -> Result<Reservation, Exhausted> {
-        let share = self.share(priority);
+        let share = self.of(priority);
         match share.take_in_turn(bytes) {
             true => Ok(Reservation { share: Arc::clone(share), bytes }),
             false => Err(share.refuse(bytes)),
@@ -66,7 +73,7 @@ impl Budget {
         bytes: usize,
         priority: Priority,
     ) -> Result<Reservation, Exhausted> {
-        let share = self.share(priority);
+        let share = self.of(priority);
         if !share.take_in_turn(bytes) {
             if bytes > share.ceiling(bytes) {
                 return Err(share.refuse(bytes));
@@ -76,6 +83,19 @@ impl Budget {
         Ok(Reservation { share: Arc::clone(share), bytes })
     }
 
+    /// Charges a buffer that exists already, until the last clone or slice of the result is
+    /// dropped. If it equals a buffer that is being shared, or is a slice of one, the result refers
+    /// to that buffer and nothing more is charged.
+    ///
+    /// This takes a lock and compares the bytes, which pays only above [`SMALL_BYTES_MAX`].
+    ///
+    /// # Errors
+    ///
+    /// [`Exhausted`], as for [`Budget::try_reserve`]. The buffer was dropped.
+    pub fn share(&self, bytes: Bytes, priority: Priority) -> Result<Bytes, Exhausted> {
+        self.pool.share(bytes, |bytes| Ok(self.try_reserve(bytes.len(), priority)?.attach(bytes)))
+    }
+
     /// The size of the whole budget, in bytes.
     pub fn limit(&self) -> usize {
         self.shares.iter().map(|share| share.limit).sum()
@@ -83,12 +103,12 @@ impl Budget {
 
     /// The largest reservation of this priority that can ever succeed, in bytes.
     pub fn largest(&self, priority: Priority) -> usize {
-        self.share(priority).largest()
+        self.of(priority).largest()
     }
 
     /// The current state of one priority's share.
     pub fn usage(&self, priority: Priority) -> Usage {
-        let share = self.share(priority);
+        let share = self.of(priority);
         Usage {
             limit: share.limit,
             used: share.used.load(Relaxed),
@@ -97,7 +117,7 @@ impl Budget {
         }
     }
 
-    fn share(&self, priority: Priority) -> &Arc<Share> {
+    fn of(&self, priority: Priority) -> &Arc<Share> {
         &self.shares[priority as usize]
     }
 }
@@ -110,13 +130,16 @@ pub enum Priority {
     Anonymous,
     /// Input from an admitted client: request bodies and their parsed forms.
     Request,
-    /// Output to an admitted client: replies, and the messages of subscriptions.
+    /// Output to an admitted client: replies, and events that are being sent.
     Reply,
+    /// Published messages that wait for a subscriber.
+    Subscription,
 }
 
 impl Priority {
     /// Every priority.
-    pub const ALL: &'static [Self] = &[Self::Anonymous, Self::Request, Self::Reply];
+    pub const ALL: &'static [Self] =
+        &[Self::Anonymous, Self::Request, Self::Reply, Self::Subscription];
 
     /// The name in metrics and log output.
     pub const fn name(self) -> &'static str {
@@ -124,6 +147,7 @@ impl Priority {
             Self::Anonymous => "anonymous",
             Self::Reply => "reply",
             Self::Request => "request",
+            Self::Subscription => "subscription",
         }
     }
 }
@@ -203,6 +227,7 @@ impl fmt::Display for Exhausted {
             Priority::Anonymous => "unauthenticated clients",
             Priority::Reply => "replies",
             Priority::Request => "requests",
+            Priority::Subscription => "subscriptions",
         };
         write!(f, "the node's memory budget for {what} ")?;
         match self.is_temporary() {
@@ -332,5 +357,8 @@ impl AsRef<[u8]> for Attached {
     }
 }
 
-/// The largest reservation that counts as small.
-const SMALL_BYTES_MAX: usize = 64 * 1024;
+/// The largest reservation that counts as small, in bytes.
+pub const SMALL_BYTES_MAX: usize = 64 * 1024;
+
+#[cfg(test)]
+mod tests;

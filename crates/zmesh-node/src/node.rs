@@ -25,6 +25,7 @@ mod failure;
 mod forward;
 mod handler;
 mod handler_queue;
+mod memory;
 mod peers;
 mod register;
 mod registry;
@@ -76,6 +77,7 @@ pub use self::unlinked::Unlinked;
 
 use self::calls::Target;
 use self::core::{Message, Reply};
+use self::memory::Memory;
 use self::route::{Choice, Filter};
 use self::shared::Shared;
 use crate::id::{Incarnation, NodeId};
@@ -90,7 +92,7 @@ use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::histogram::Durations;
 use crate::time::{Clock, Wall};
-use crate::transport::Address;
+use crate::transport::{Address, Route};
 
 /// A handle to a running node. Clones are cheap and refer to the same node.
 ///
@@ -131,7 +133,7 @@ struct Handle {
     address: Option<Address>,
     request_timeout: Duration,
     wall: Wall,
-    budget: Budget,
+    memory: Memory,
     encrypted: bool,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `site` and `publish` modules.
@@ -166,9 +168,24 @@ impl Node {
     }
 
     /// The node's memory budget, from which its ports and replicas reserve memory for requests and
-    /// replies. [`Builder::memory_max`] sets its size.
+    /// replies. Its size follows from [`Builder::memory_max`], and is 1 GiB without that.
     pub fn budget(&self) -> &Budget {
-        &self.handle.budget
+        &self.handle.memory.budget
+    }
+
+    pub(crate) fn memory(&self) -> &Memory {
+        &self.handle.memory
+    }
+
+    /// Whether a large reply can be queued on `route` now.
+    pub(crate) fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
+        self.handle.shared.read(|core| core.has_capacity_for_reply(route, bytes))
+    }
+
+    /// The most bytes that the node queues for all peers together, in each direction.
+    #[doc(hidden)]
+    pub fn queue_total(&self) -> usize {
+        self.handle.shared.read(|core| core.queue_total())
     }
 
     /// Returns another handle to this node that adds `headers` to every request, tick and published

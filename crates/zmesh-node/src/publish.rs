@@ -40,6 +40,7 @@
 //!
 //! A node has up to 10,000 subscriptions, and serves up to 250,000 subscriptions of other nodes.
 
+mod allowance;
 mod error;
 mod inbox;
 mod index;

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::core::{Core, Settings, system_bytes_max};
 use super::driver::Driver;
 use super::error::StartError;
+use super::memory::Memory;
 use super::peers::PUBLISH_LABEL;
 use super::route::Filter;
 use super::shared::Shared;
@@ -18,7 +19,6 @@ use crate::keys::{AllowList, KeyPair};
 use crate::link::greeting::{Heartbeat, Identity};
 use crate::link::send_queue::QueueLimits;
 use crate::link::trust::Trust;
-use crate::memory::Budget;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, Labels};
@@ -247,8 +247,16 @@ impl Builder {
         self
     }
 
-    /// The memory that the node may use for messages, in bytes [default: 1 GiB for its
-    /// [budget](Node::budget), in addition to the limits of its queues].
+    /// The memory that the node may use for messages, in bytes [default: no overall limit].
+    ///
+    /// A little over half of it is the node's [budget](Node::budget). The limits of the send queues,
+    /// the handler queues and the queues of replicas are lowered to fit into the rest, but each can
+    /// always hold the largest payload. The data of replicas is not included.
+    ///
+    /// Large values that were read from the store or the log count for as long as the program
+    /// holds them. When the budget is exhausted, reads of more fail with
+    /// [`ErrorCode::Busy`](crate::error::ErrorCode::Busy), and subscriptions treat their queues as
+    /// full, unless they make publishers wait.
     pub fn memory_max(mut self, bytes: usize) -> Self {
         self.memory_max = Some(bytes);
         self
@@ -374,7 +382,8 @@ impl Builder {
             identity.labels.insert(PARTS_LABEL.to_owned(), "1".to_owned());
         }
         let clock = Clock::start();
-        let core = Core::new(clock.now(), self.settings(Arc::new(identity)), rng);
+        let memory = Memory::new(self.memory_max, system_bytes_max(self.payload_bytes_max));
+        let core = self.core(clock, identity, &memory, rng);
         let shared = Arc::new(Shared::new(clock, core, self.events_max));
         let (finish, finished) = watch::channel(false);
         for seed in seeds {
@@ -390,7 +399,7 @@ impl Builder {
             address,
             request_timeout,
             wall: self.wall,
-            budget: Budget::new(self.memory_max.unwrap_or(1 << 30)),
+            memory,
             encrypted: self.keys.is_some(),
             finished,
             attached: <[OnceLock<_>; 2]>::default(),
@@ -523,6 +532,20 @@ impl Builder {
             message_bytes_max: system_bytes_max(self.payload_bytes_max) + 4096,
             ..transport::Options::default()
         }
+    }
+
+    /// Creates the core, with queue limits that fit into the node's memory.
+    fn core<T>(
+        &mut self,
+        clock: Clock,
+        identity: Identity,
+        memory: &Memory,
+        rng: fastrand::Rng,
+    ) -> Core<T> {
+        self.queue = memory.fit(self.queue);
+        let mut core = Core::new(clock.now(), self.settings(Arc::new(identity)), rng);
+        core.charge_replies_to(memory.limited().cloned());
+        core
     }
 
     fn settings(&self, identity: Arc<Identity>) -> Settings {

@@ -31,6 +31,7 @@ use crate::link::listener::{self, Listener};
 use crate::link::send_queue::{Outbound, QueueLimits, Queued, SendQueues};
 use crate::link::tick_count::TickCounts;
 use crate::link::trust::{NotDialed, Trust};
+use crate::memory::Budget;
 use crate::protocol::envelope::{Format, Kind, Subject};
 use crate::protocol::headers::Headers;
 use crate::protocol::requests::Requests;
@@ -166,6 +167,7 @@ mod authorization;
 mod forwarding;
 mod incoming;
 mod isolation;
+mod large_replies;
 mod loopback;
 mod names;
 mod outside;
@@ -184,6 +186,7 @@ pub(crate) struct Core<T> {
     dialer_timeouts: BTreeSet<(Time, LinkId)>,
     discovery: Discovery,
     queues: SendQueues,
+    reply_budget: Option<Budget>,
     /// The authenticated keys of peers that dialed us, if the node has keys.
     keys: BTreeMap<RoutingId, PublicKey>,
     /// Responses to routes that have not joined: refusals and `HelloAgain`.
@@ -248,6 +251,7 @@ impl<T> Core<T> {
             dialer_timeouts: BTreeSet::new(),
             discovery,
             queues: SendQueues::default(),
+            reply_budget: None,
             keys: BTreeMap::new(),
             stray_sends: VecDeque::new(),
             peers: Peers::default(),
@@ -640,6 +644,10 @@ impl<T> Core<T> {
 
     pub(crate) fn queues(&self) -> &SendQueues {
         &self.queues
+    }
+
+    pub(crate) fn queue_total(&self) -> usize {
+        self.settings.queue.total_bytes_max
     }
 
     pub(crate) fn in_flight(&self) -> usize {

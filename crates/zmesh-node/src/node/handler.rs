@@ -51,6 +51,11 @@ impl Peer {
         &self.node
     }
 
+    /// The link on which the reply is sent.
+    pub(crate) fn route(&self) -> Route {
+        self.route
+    }
+
     /// The actual subject of the message, not the pattern that matched it.
     pub fn subject(&self) -> &str {
         self.subject.as_str()

@@ -12,6 +12,7 @@ use super::error::HandlerError;
 use super::handler::Outcome;
 use crate::protocol::envelope::Format;
 use crate::time::Time;
+use crate::transport::Route;
 
 /// A function that either takes a request or leaves it to the handler. It runs in the node's
 /// driver, so it must neither block nor panic. It must also bound the number of requests that it
@@ -61,6 +62,11 @@ impl Offer<'_> {
 
 #[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas have shortcuts"))]
 impl Responder {
+    /// The link on which the reply is sent.
+    pub(crate) fn route(&self) -> Route {
+        self.to.route
+    }
+
     pub(crate) fn send(self, result: Result<Bytes, HandlerError>) {
         (self.finish)(self.to, result.map(|payload| (Format::Raw, payload)));
     }

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::allowance::Allowance;
 use super::message::{Loss, Message};
 use super::wire::{Counts, Progress};
 use crate::id::{Incarnation, NodeId};
@@ -51,6 +52,7 @@ pub(super) struct Inbox {
     pub(super) on_slow: OnSlow,
     pub(super) messages_max: usize,
     pub(super) bytes_max: usize,
+    pub(super) allowance: Allowance,
     waiting: VecDeque<Item>,
     bytes: usize,
     /// The sequence number of the first queued item; items are numbered consecutively.
@@ -106,6 +108,7 @@ impl Inbox {
             on_slow,
             messages_max,
             bytes_max,
+            allowance: Allowance::default(),
             waiting: VecDeque::new(),
             bytes: 0,
             first: 0,
@@ -341,10 +344,11 @@ impl Inbox {
     /// Evicts items until the queue is within its limits. One message is always allowed, however
     /// large.
     fn shrink(&mut self) {
-        while self.is_over() {
+        while self.is_over() || self.exceeds_budget() {
             if self.on_slow == OnSlow::Fail {
                 self.ended = Some(self.waiting.len());
                 self.waiting.clear();
+                self.allowance = Allowance::default();
                 self.sources.clear();
                 return;
             }
@@ -370,11 +374,20 @@ impl Inbox {
             || self.bytes > bytes_max.saturating_mul(publishers) && self.waiting.len() > publishers
     }
 
+    /// Whether the queue needs more memory than the node's budget has. Publishers that wait know
+    /// only the queue's own limits, so their messages are kept regardless.
+    fn exceeds_budget(&mut self) -> bool {
+        !self.allowance.cover(self.bytes)
+            && self.waiting.len() > 1
+            && !matches!(self.on_slow, OnSlow::Block(_))
+    }
+
     fn pop(&mut self, is_lost: bool) -> Option<Item> {
         let item = self.waiting.pop_front()?;
         self.first += 1;
         if let Item::Message(incarnation, message) = &item {
             self.bytes -= size(message);
+            self.allowance.cover(self.bytes);
             if self.on_slow == OnSlow::KeepLatest {
                 self.latest.remove(message.subject());
             }

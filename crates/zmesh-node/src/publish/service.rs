@@ -336,6 +336,7 @@ impl Service {
             node.set_system_label(SUBSCRIBES_LABEL, Some("1".to_owned()));
         }
         let id = self.subscribing.lock().table.subscribe(options)?;
+        self.subscribing.lock().table.charge(id, node.memory().limited());
         if !self.has_task.swap(true, Ordering::AcqRel) {
             tokio::spawn(Arc::clone(self).run(node.downgrade(), node.events()));
         }

@@ -10,11 +10,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::repeat_n;
 use std::time::Duration;
 
+use super::allowance::Allowance;
 use super::inbox::{Inbox, OnSlow};
 use super::message::{Loss, Message};
 use super::publisher::{Link, SUBSCRIPTIONS_MAX};
 use super::wire::{Answer, Content, Counts, Envelope, Interest, Progress, Wanted};
 use crate::id::{Incarnation, NodeId};
+use crate::memory::Budget;
 use crate::time::{Time, earliest};
 
 /// Maximum number of remembered removals. A publisher that is further behind gets the full list.
@@ -100,6 +102,13 @@ impl Subscriber {
         let inbox = Inbox::new(options.on_slow, options.messages_max, options.bytes_max);
         self.subscriptions.insert(self.revision, Subscription { options, inbox });
         Some(self.revision)
+    }
+
+    /// Charges the backlog of a subscription to `budget`.
+    pub(super) fn charge(&mut self, id: u64, budget: Option<&Budget>) {
+        if let Some(subscription) = self.subscriptions.get_mut(&id) {
+            subscription.inbox.allowance = Allowance::new(budget);
+        }
     }
 
     pub(super) fn unsubscribe(&mut self, id: u64) {

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::ack::Applied;
 use super::error::ReplicaError;
-use super::operation::Operation;
+use super::operation::{Operation, Response};
 use crate::node::{HandlerError, Node};
 
 /// An uninhabited type, so that client code is the same in both builds.
@@ -34,7 +34,7 @@ impl Replica {
         _operation: Operation,
         _bytes: Bytes,
         _timeout: Duration,
-    ) -> Result<Bytes, HandlerError> {
+    ) -> Result<Response, HandlerError> {
         match *self {}
     }
 

@@ -33,6 +33,7 @@ use crate::time::{Clock, Time};
 mod attempts;
 mod binding;
 mod identity;
+mod large_reads;
 mod parallel;
 mod read;
 mod request;
@@ -42,6 +43,7 @@ mod write;
 pub(super) use attempts::Attempts;
 use binding::{ClusterBinding, LabelNames, Route};
 use identity::Name;
+use large_reads::LargeReads;
 use parallel::Parallel;
 use request::Answer;
 pub(super) use request::TimeBudget;
@@ -122,6 +124,7 @@ struct Shared {
     /// The cluster that assigned each number: session ids and service-specific numbers such as
     /// revisions.
     numbers: Mutex<BTreeMap<u64, Uuid>>,
+    large: LargeReads,
     parallel: Mutex<Parallel>,
     /// Held while a session is being opened.
     opening: tokio::sync::Mutex<()>,

@@ -32,6 +32,7 @@ use crate::time::Time;
 use crate::wal;
 use acks::Acknowledgements;
 use leadership::LeadershipTransfer;
+use responses::Responses;
 use slow_disk::SlowDiskDetector;
 use snapshots::Snapshots;
 use stamping::Stamping;
@@ -50,6 +51,7 @@ mod leadership;
 mod members;
 mod proposals;
 mod reads;
+mod responses;
 mod retention;
 mod slow_disk;
 mod snapshots;
@@ -113,6 +115,7 @@ pub struct Core<M, T, L: Log = SharedLog> {
     transfer_requests: Vec<(u64, Operation<T>)>,
     /// The total number of reads in `reads`, `rounds`, `confirmed` and `pending`.
     read_count: usize,
+    responses: Responses,
     timers: Timers,
     stamping: Stamping,
     effects: Effects,
@@ -242,6 +245,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             pending_seen: start.index,
             transfer_requests: Vec::new(),
             read_count: 0,
+            responses: Responses::default(),
             timers: Timers::default(),
             stamping: Stamping::default(),
             effects: Effects::default(),
@@ -340,6 +344,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         self.now = now;
         (self.applied_before, self.has_more) = (self.applied, false);
+        self.responses.begin_turn();
         if self.consensus.tick(now) {
             // Responses to rounds started before a pause may be stale, so start a new round.
             for (_, reads) in std::mem::take(&mut self.rounds) {

@@ -61,7 +61,7 @@ pub(super) async fn run<M: Machine>(
         let error = bootstrap::BootstrapError::Store(error);
         Stopped::new(error.cause(), &error)
     })?;
-    fit(&mut options, node.system_bytes_max());
+    fit(&mut options, &node);
     let scrub_limiter = RateLimiter::new(&options, shared.clock.now());
     let blocks = store.files().blocks();
     let waiting = Waiting::new(shared.clock, blocks, options.write_aside_from);
@@ -91,13 +91,14 @@ pub(super) async fn run<M: Machine>(
     core.set_synced(store.mode() == SyncMode::Always);
     core.recall_promise(former);
     core.enable_thrifty();
+    core.charge_responses_to(node.memory().responses().clone());
     let cached_status = (core.status(), Time::ZERO);
     let subject = operation::frames_subject(name);
     // A replica has only one driver, so these cells are still empty.
     let _ = shared.bootstrap.set(store.bootstrap().encode());
     let _ = shared.raft_id.set(core.raft_id());
     let _ = shared.timings.syncs.set(store.syncs());
-    shared.run();
+    shared.run(node.memory().replication_bytes_max());
     let mut driver = Driver {
         node,
         name,
@@ -149,9 +150,12 @@ async fn serve_status_during<D>(
 }
 
 /// Caps commands and messages at the node's payload size. An entry too large for any message would
-/// never be committed, nor would any later entry.
-fn fit(options: &mut Options, payload_bytes_max: usize) {
-    let bytes = payload_bytes_max.saturating_sub(FRAME_BYTES).max(1);
+/// never be committed, nor would any later entry. Also caps the waiting proposals at their part of
+/// the node's memory.
+fn fit(options: &mut Options, node: &Node) {
+    let proposal_bytes_max = node.memory().replication_bytes_max();
+    options.proposal_bytes_max = options.proposal_bytes_max.min(proposal_bytes_max);
+    let bytes = node.system_bytes_max().saturating_sub(FRAME_BYTES).max(1);
     options.command_bytes_max = options.command_bytes_max.min(bytes);
     let message_bytes_max = &mut options.consensus.message_bytes_max;
     *message_bytes_max = (*message_bytes_max).min(u64::try_from(bytes).unwrap_or(u64::MAX));

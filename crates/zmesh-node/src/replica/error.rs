@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
+use crate::memory::Exhausted;
 use crate::node::{HandlerError, RequestError};
 use crate::replica::submission::CommandId;
 use crate::replica::submission::SessionError;
@@ -92,6 +93,9 @@ pub enum ReplicaError {
         /// The name that was given.
         node: NodeId,
     },
+    /// The response to a read does not fit into the node's memory budget. Nothing was changed.
+    #[error(transparent)]
+    Memory(Exhausted),
     /// No leader is known, or no quorum confirmed the leader within the deadline. A write was not
     /// proposed; a read was not answered.
     #[error("no quorum")]
@@ -175,6 +179,7 @@ impl ReplicaError {
             Self::MemberName => ErrorCode::InvalidPayload,
             Self::MemberOutdated { .. } => ErrorCode::Refused,
             Self::MemberUnknown { .. } => ErrorCode::MemberUnknown,
+            Self::Memory(_) => ErrorCode::Busy,
             Self::NoQuorum => ErrorCode::NoQuorum,
             Self::NoSpace => ErrorCode::NoSpace,
             Self::NotFormed { .. } => ErrorCode::NotFormed,

@@ -14,7 +14,7 @@ use super::ack::{Acknowledged, Acks};
 use super::core::Reply;
 use super::error::ReplicaError;
 use super::machine::Machine;
-use super::operation::Operation;
+use super::operation::{Operation, Response};
 use super::options::ReplicaSettings;
 use super::sessions::Sessions;
 use super::shared::{Input, Leadership, Phase, Progress, Shared};
@@ -113,7 +113,7 @@ impl Replica {
     {
         let others = settings.members.iter().filter(|_| !settings.join);
         let others = others.filter(|member| *member != node.id());
-        let shared = Arc::new(Shared::new(node.clock(), others.cloned().collect()));
+        let shared = Arc::new(Shared::new(node.clock(), others.cloned().collect()).on(node));
         service::register(node, name, &shared)?;
         let (running, of_node) = (Arc::clone(&shared), node.clone());
         tokio::spawn(async move {
@@ -361,7 +361,7 @@ impl Replica {
         operation: Operation,
         bytes: Bytes,
         timeout: Duration,
-    ) -> Result<Bytes, HandlerError> {
+    ) -> Result<Response, HandlerError> {
         service::operate(node, name, &self.handle.shared, operation, bytes, timeout).await
     }
 

@@ -108,8 +108,7 @@ impl Replica {
         let name = Bytes::copy_from_slice(member.as_str().as_bytes());
         let operation = Operation::Member(verb);
         let answer = self.operate(&node, self.handle.name, operation, name, timeout).await;
-        let bytes = answer.map_err(|error| ClientError::answered(error.code, error.message))?;
-        super::operation::decode(bytes)
-            .ok_or_else(|| ClientError::InvalidAnswer { node: node.id().clone() })
+        let response = answer.map_err(|error| ClientError::answered(error.code, error.message))?;
+        response.decode().ok_or_else(|| ClientError::InvalidAnswer { node: node.id().clone() })
     }
 }

@@ -129,6 +129,41 @@ pub(super) fn split_followers(mut bytes: Bytes) -> Option<(Vec<u64>, Bytes)> {
     Some((raft_ids, bytes))
 }
 
+/// A successful response, in the form in which it was obtained. A conversion to the encoded form
+/// copies it, so that is done only for the wire.
+#[derive(Debug)]
+pub(crate) enum Response {
+    /// From the local replica.
+    Applied(Applied),
+    /// From another replica.
+    Encoded(Bytes),
+}
+
+impl Response {
+    /// The approximate size in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Applied(applied) => applied.response.len(),
+            Self::Encoded(bytes) => bytes.len(),
+        }
+    }
+
+    pub(super) fn encode(self) -> Bytes {
+        match self {
+            Self::Applied(applied) => encode(&applied),
+            Self::Encoded(bytes) => bytes,
+        }
+    }
+
+    /// Returns `None` if the response is invalid.
+    pub(super) fn decode(self) -> Option<Applied> {
+        match self {
+            Self::Applied(applied) => Some(applied),
+            Self::Encoded(bytes) => decode(bytes),
+        }
+    }
+}
+
 /// Encodes a response as `index u64 | term u64 | level u8 | response`, little endian.
 pub(super) fn encode(applied: &Applied) -> Bytes {
     let mut bytes = BytesMut::with_capacity(17 + applied.response.len());

@@ -33,7 +33,7 @@ use super::core::Reply;
 use super::error::ReplicaError;
 use super::labels::role_label;
 use super::operation::{
-    Operation, Verb, bootstrap_subject, encode, encode_term, frames_subject, hash_subject,
+    Operation, Response, Verb, bootstrap_subject, encode_term, frames_subject, hash_subject,
     list_subject, split_followers, stale_subject, term_subject,
 };
 use super::roster::{HashReport, Roster};
@@ -44,11 +44,13 @@ use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::keys::Role;
 use crate::node::shortcut::Offer;
-use crate::node::{Call, HandlerError, Node, RegisterError, RequestError};
+use crate::node::{Call, HandlerError, Node, RegisterError, RequestError, WeakNode};
 use crate::replica::submission::CommandId;
 use crate::time::Time;
+use large_replies::{encode_if_fits, encode_when_fits};
 
 mod fast_path;
+mod large_replies;
 
 /// Maximum number of concurrent operations. The core limits their resource use.
 const OPERATIONS_MAX: usize = 65_536;
@@ -78,10 +80,12 @@ pub(super) fn register(
     let weak = replica.clone();
     for_role(Role::Peer, &frames_subject(name))
         .tick_raw(move |call| take_frame(weak.upgrade(), call))?;
-    let weak = replica.clone();
-    on(&stale_subject(name)).request_raw(move |call| query_stale(weak.clone(), call))?;
-    let weak = replica.clone();
-    on(&Operation::Wait.subject(name)).request_raw(move |call| query_wait(weak.clone(), call))?;
+    let (weak, own) = (replica.clone(), node.downgrade());
+    on(&stale_subject(name))
+        .request_raw(move |call| query_stale(weak.clone(), own.clone(), call))?;
+    let (weak, own) = (replica.clone(), node.downgrade());
+    on(&Operation::Wait.subject(name))
+        .request_raw(move |call| query_wait(weak.clone(), own.clone(), call))?;
     let weak = replica.clone();
     for_role(Role::Peer, &bootstrap_subject(name))
         .request_raw(move |_| serve_bootstrap(weak.upgrade()))?;
@@ -113,9 +117,7 @@ pub(super) fn register(
             let service = Service { name, operation, node: node.downgrade(), replica };
             let fast_path = Arc::new(service.clone());
             let shortcut = Arc::new(move |offer: &mut Offer<'_>| fast_path.take(offer, direct));
-            let handler = move |call: Call| {
-                service.clone().handle(call.payload, call.peer.time_left(), direct)
-            };
+            let handler = move |call: Call| service.clone().handle(call, direct);
             for_role(operation.needs(), &subject).shortcut(shortcut).request_raw(handler)?;
         }
     }
@@ -159,19 +161,29 @@ async fn serve_status<T: serde::Serialize>(
     }
 }
 
-async fn query_stale(shared: Weak<Shared>, call: Call) -> Result<Bytes, HandlerError> {
+async fn query_stale(
+    shared: Weak<Shared>,
+    node: WeakNode,
+    call: Call,
+) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let query = call.payload;
     let reply = shared.operate(|reply| Input::ReadStale { query, reply }).await;
-    reply.map(|applied| encode(&applied)).map_err(|error| refusal(&error, None))
+    let applied = reply.map_err(|error| refusal(&error, None))?;
+    encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
 }
 
-async fn query_wait(shared: Weak<Shared>, call: Call) -> Result<Bytes, HandlerError> {
+async fn query_wait(
+    shared: Weak<Shared>,
+    node: WeakNode,
+    call: Call,
+) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let deadline = shared.clock.now() + time_to_work(&shared, call.peer.time_left());
     let query = call.payload;
     let reply = shared.operate(|reply| Input::Wait { query, deadline, reply }).await;
-    reply.map(|applied| encode(&applied)).map_err(|error| refusal(&error, None))
+    let applied = reply.map_err(|error| refusal(&error, None))?;
+    encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
 }
 
 /// The caller's remaining time, minus the reserve for delivering the response.
@@ -211,30 +223,27 @@ fn gone() -> HandlerError {
 struct Service {
     name: &'static str,
     operation: Operation,
-    node: crate::node::WeakNode,
+    node: WeakNode,
     replica: Weak<Shared>,
 }
 
 impl Service {
-    async fn handle(
-        self,
-        bytes: Bytes,
-        left: Option<Duration>,
-        direct: bool,
-    ) -> Result<Bytes, HandlerError> {
+    async fn handle(self, call: Call, direct: bool) -> Result<Bytes, HandlerError> {
+        let (bytes, left) = (call.payload, call.peer.time_left());
         let shared = self.replica.upgrade().ok_or_else(gone)?;
         let node = self.node.upgrade().ok_or_else(gone)?;
         let deadline = shared.clock.now() + time_to_work(&shared, left);
         let forwarder = Forwarder { name: self.name, operation: self.operation, node, shared };
         let held = forwarder.shared.hold(bytes.len());
         let Some(_held) = held else { return Err(forwarder.refuse(&ReplicaError::ProposalsFull)) };
-        match direct {
+        let response = match direct {
             true => {
                 let reply = forwarder.run_locally(bytes, deadline).await;
-                reply.map(|applied| encode(&applied)).map_err(|error| forwarder.refuse(&error))
+                reply.map(Response::Applied).map_err(|error| forwarder.refuse(&error))
             }
             false => forwarder.route(bytes, deadline).await,
-        }
+        };
+        encode_if_fits(&self.node, call.peer.route(), self.operation, response?)
     }
 
     /// Handles a fire-and-forget command, and counts it if it is dropped here.
@@ -282,7 +291,7 @@ pub(super) async fn operate(
     operation: Operation,
     bytes: Bytes,
     timeout: Duration,
-) -> Result<Bytes, HandlerError> {
+) -> Result<Response, HandlerError> {
     let deadline = shared.clock.now() + timeout;
     let (node, shared) = (node.clone(), Arc::clone(shared));
     Forwarder { name, operation, node, shared }.route(bytes, deadline).await
@@ -333,7 +342,7 @@ impl Forwarder {
     }
 
     /// Tries locally or at the leader until the operation succeeds, fails permanently or times out.
-    async fn route(&self, bytes: Bytes, deadline: Time) -> Result<Bytes, HandlerError> {
+    async fn route(&self, bytes: Bytes, deadline: Time) -> Result<Response, HandlerError> {
         let mut scans_labels = false;
         loop {
             let changed = self.shared.leadership_changed();
@@ -347,12 +356,12 @@ impl Forwarder {
                 Some(leader) if leader != *self.node.id() => {
                     // Boxed to keep this future small: most clients contact the leader directly.
                     match Box::pin(self.forward(&leader, bytes.clone(), deadline)).await {
-                        Ok(answer) => return Ok(answer),
+                        Ok(answer) => return Ok(Response::Encoded(answer)),
                         Err(refusal) => refusal,
                     }
                 }
                 Some(_) | None => match self.run_locally(bytes.clone(), deadline).await {
-                    Ok(applied) => return Ok(encode(&applied)),
+                    Ok(applied) => return Ok(Response::Applied(applied)),
                     Err(error) if is_gone(&error) => return Err(self.refuse(&error)),
                     Err(error) => self.refuse(&error),
                 },

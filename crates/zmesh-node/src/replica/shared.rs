@@ -20,8 +20,8 @@ use super::status::{InSync, Status};
 use super::ticket::Ticket;
 use crate::consensus::Role;
 use crate::id::NodeId;
-use crate::node::RequiredLabel;
 use crate::node::trace::Span;
+use crate::node::{Node, RequiredLabel};
 use crate::replica::submission::CommandId;
 use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
@@ -106,6 +106,7 @@ pub(super) struct Shared {
     pub(super) wake: Notify,
     /// Bytes of the operations that are held for clients and not answered yet.
     held_bytes: Arc<AtomicUsize>,
+    held_bytes_max: usize,
     pub(super) leadership: watch::Sender<Leadership>,
     leadership_changed: Notify,
     pub(super) in_sync: watch::Sender<InSync>,
@@ -173,6 +174,7 @@ struct Inbox {
     inputs: Vec<Input>,
     frames: usize,
     frame_bytes: usize,
+    frame_bytes_max: usize,
 }
 
 /// Whether a driver is reading the inbox. Without one, queued operations would wait forever.
@@ -192,6 +194,7 @@ impl Shared {
             inbox: Mutex::default(),
             wake: Notify::new(),
             held_bytes: Arc::default(),
+            held_bytes_max: HELD_BYTES_MAX,
             leadership: watch::Sender::new(no_leader),
             leadership_changed: Notify::new(),
             in_sync: watch::Sender::new(InSync::default()),
@@ -264,7 +267,7 @@ impl Shared {
         match input {
             Input::Frame { frame, .. } => {
                 let frame_bytes = inbox.frame_bytes.saturating_add(frame.len());
-                if inbox.frames >= FRAMES_MAX || frame_bytes > FRAME_BYTES_MAX {
+                if inbox.frames >= FRAMES_MAX || frame_bytes > inbox.frame_bytes_max {
                     return Err(ReplicaError::ProposalsFull);
                 }
                 (inbox.frames, inbox.frame_bytes) = (inbox.frames + 1, frame_bytes);
@@ -309,12 +312,21 @@ impl Shared {
         }
     }
 
+    /// Counts this replica against the node's memory, whose limit for held operations then applies
+    /// to all its replicas together.
+    pub(super) fn on(mut self, node: &Node) -> Self {
+        if let Some((held_bytes, bytes_max)) = node.memory().add_replica() {
+            (self.held_bytes, self.held_bytes_max) = (held_bytes, bytes_max.min(HELD_BYTES_MAX));
+        }
+        self
+    }
+
     /// Reserves `bytes` for a client operation, unless that exceeds the budget.
     pub(super) fn hold(&self, bytes: usize) -> Option<Held> {
         let before = self.held_bytes.fetch_add(bytes, Ordering::Relaxed);
         // On rejection the guard is dropped here, which releases the bytes.
         let held = Held { total: Arc::clone(&self.held_bytes), bytes };
-        (before == 0 || before + bytes <= HELD_BYTES_MAX).then_some(held)
+        (before == 0 || before + bytes <= self.held_bytes_max).then_some(held)
     }
 
     /// Takes all inputs that have arrived.
@@ -355,9 +367,11 @@ impl Shared {
         self.wake.notify_one();
     }
 
-    /// Opens the inbox, which a driver now reads until it is closed.
-    pub(super) fn run(&self) {
+    /// Opens the inbox, which a driver now reads until it is closed. The inbox holds at most
+    /// `frame_bytes_max` bytes of frames.
+    pub(super) fn run(&self, frame_bytes_max: usize) {
         let mut inbox = self.inbox.lock();
+        inbox.frame_bytes_max = frame_bytes_max.min(FRAME_BYTES_MAX);
         if inbox.gate == Gate::NotYet {
             inbox.gate = Gate::Open;
         }

@@ -508,7 +508,7 @@ impl<T> Core<T> {
             payload: message.payload,
         }
         .encode();
-        let queued = Queued::new(encoded, kind);
+        let queued = Queued::new(self.charged(encoded), kind);
         match joined {
             true => self.queues.push(route, queued),
             false => self.send_stray(route, queued),

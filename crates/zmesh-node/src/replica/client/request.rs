@@ -22,7 +22,7 @@ const ATTEMPT_SHARE: u32 = 5;
 const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
 
 /// The answer of a replica.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub(super) node: NodeId,
     /// The replica's cluster, if it was known when the request was sent.
@@ -41,7 +41,8 @@ impl Client {
         attempts: &mut Attempts,
     ) -> Result<Answer, ClientError> {
         let (cluster, until) = (attempts.cluster, self.budget(deadline));
-        let attempt = |limit| self.attempt(operation, bytes.clone(), limit, cluster);
+        let send = |limit| self.attempt(operation, bytes.clone(), limit, cluster);
+        let attempt = |limit| self.combining((operation, &bytes, cluster), limit, send);
         until.repeat(attempts, attempt).await
     }
 
@@ -62,7 +63,10 @@ impl Client {
             ClientError::check(belongs_to, cluster)?;
             let done = replica.operate(&self.node, self.name, operation, bytes, limit).await;
             let answer = done.map_err(|error| ClientError::answered(error.code, error.message))?;
-            let (node, applied) = answered(self.node.id().clone(), answer)?;
+            let node = self.node.id().clone();
+            let Some(applied) = answer.decode() else {
+                return Err(ClientError::InvalidAnswer { node });
+            };
             return Ok(Answer { node, cluster, applied });
         }
         let deadline = self.clock.now() + limit;
@@ -140,7 +144,10 @@ impl Client {
         let left = deadline.saturating_since(self.clock.now());
         let request = self.node.system_request(replica, subject, query).provided(announced);
         match request.timeout(left).await.map_err(ClientError::from) {
-            Ok(answer) => answered(replica.clone(), answer),
+            Ok(answer) => {
+                let (node, applied) = answered(replica.clone(), answer)?;
+                Ok((node, self.share(applied)?))
+            }
             Err(error) if error.code() == ErrorCode::NoNodesMatchFilter => {
                 ClientError::check(cluster, self.cluster_of(replica))?;
                 Err(error)

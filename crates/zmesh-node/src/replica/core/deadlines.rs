@@ -46,8 +46,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         for operation in self.pending.extract_if(.., due).collect::<Vec<_>>() {
             self.read_count -= 1;
-            let response = self.machine.query(&operation.bytes, &self.past());
-            self.answer_query(operation.ticket, response);
+            self.answer_stale(&operation.bytes, operation.ticket);
         }
         self.expire_acks();
         let rest = self.proposed.values().chain(&self.reads).chain(&self.pending);

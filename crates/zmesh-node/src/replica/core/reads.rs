@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::responses::Evaluated;
 use super::{Core, Operation, PREFETCHED_MAX, Waited};
 use crate::consensus::Log;
 use crate::replica::ack::AckLevel;
 use crate::replica::ack::Applied;
-use crate::replica::applied_log::LogReader;
 use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
 use crate::replica::submission::CommandId;
@@ -40,13 +40,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if is_cheaper || !is_current || must_wait || !self.consensus.leads_with(followers) {
             return self.read(query, deadline, ticket);
         }
-        let (index, past) = (self.applied, self.past());
-        let response = self.machine.query(&query, &past);
-        if past.depends_on_now.get() {
+        let Evaluated { response, depends_on_now } = self.evaluate(&query, self.log_now());
+        if depends_on_now {
             return self.read(query, deadline, ticket);
         }
+        let (index, term) = (self.applied, self.consensus.term());
         let level = AckLevel::Leader.held(self.consensus.is_durable());
-        self.answer(ticket, Ok(Applied { index, term: self.consensus.term(), level, response }));
+        self.answer(ticket, response.map(|response| Applied { index, term, level, response }));
     }
 
     pub(super) fn read_as(
@@ -82,8 +82,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.read_count >= self.options.reads_max {
             return self.answer(ticket, Err(ReplicaError::ProposalsFull));
         }
-        if let Some(response) = self.machine.poll_query(&query, &self.past()) {
-            return self.answer_query(ticket, response);
+        if let Some(evaluated) = self.evaluate_blocking(&query) {
+            return self.answer_query(ticket, evaluated.response);
         }
         self.read_count += 1;
         self.expire_at(deadline);
@@ -94,6 +94,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// returns the applied index.
     pub fn read_stale(&self, query: &Bytes) -> (u64, Bytes) {
         (self.applied, self.machine.query(query, &self.past()))
+    }
+
+    /// Completes a query from this replica's applied state.
+    pub(crate) fn answer_stale(&mut self, query: &Bytes, ticket: impl Into<Option<T>>) {
+        let evaluated = self.evaluate(query, self.log_now());
+        self.answer_query(ticket, evaluated.response);
     }
 
     /// Takes the reads that depend on this leader's term. They include those that wait for an
@@ -137,11 +143,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             if *waiting.key() > self.applied {
                 break;
             }
-            let mut operations = waiting.remove().into_iter();
+            let (index, operations) = waiting.remove_entry();
+            let mut operations = operations.into_iter();
             while !operations.as_slice().is_empty() {
                 let next = operations.as_slice().iter().take(PREFETCHED_MAX);
                 self.machine.prefetch_queries(&mut next.map(|it| it.bytes.clone()));
-                operations.by_ref().take(PREFETCHED_MAX).for_each(|it| self.answer_read(it));
+                for _ in 0..PREFETCHED_MAX.min(operations.len()) {
+                    if self.responses.is_turn_full() {
+                        self.has_more = true;
+                        return self.confirmed.entry(index).or_default().extend(operations);
+                    }
+                    operations.next().into_iter().for_each(|read| self.answer_read(read));
+                }
             }
         }
     }
@@ -153,15 +166,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return self.confirmed.entry(index).or_default().push(read);
         }
         // After a tick, only the time in the log counts, so the read needs no second one.
-        let past = LogReader {
-            now: self.log_now().filter(|_| read.waited != Waited::Tick),
-            ..self.past()
+        let now = self.log_now().filter(|_| read.waited != Waited::Tick);
+        let Evaluated { response, depends_on_now } = match read.id {
+            Some(id) => {
+                let response = Ok(self.machine.inquire(id, self.is_in_flight(id)));
+                Evaluated { response, depends_on_now: false }
+            }
+            None => self.evaluate(&read.bytes, now),
         };
-        let response = match read.id {
-            Some(id) => self.machine.inquire(id, self.is_in_flight(id)),
-            None => self.machine.query(&read.bytes, &past),
-        };
-        match past.depends_on_now.get().then(|| self.require_tick()) {
+        match depends_on_now.then(|| self.require_tick()) {
             Some(Ok(tick)) => {
                 let read = Operation { waited: Waited::Tick, ..read };
                 return self.confirmed.entry(tick).or_default().push(read);
@@ -187,7 +200,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 continue;
             }
             let known = answers.entry(operation.bytes.clone());
-            let poll = || self.machine.poll_query(&operation.bytes, &self.past());
+            let poll = || self.evaluate_blocking(&operation.bytes).map(|it| it.response);
             match known.or_insert_with(poll).clone() {
                 Some(response) => {
                     self.read_count -= 1;
@@ -198,9 +211,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    pub(super) fn answer_query(&mut self, ticket: impl Into<Option<T>>, response: Bytes) {
+    pub(super) fn answer_query(
+        &mut self,
+        ticket: impl Into<Option<T>>,
+        response: Result<Bytes, ReplicaError>,
+    ) {
         let (index, term) = (self.applied, self.consensus.term());
         let level = AckLevel::Quorum.held(self.consensus.is_durable());
-        self.answer(ticket, Ok(Applied { index, term, level, response }));
+        self.answer(ticket, response.map(|response| Applied { index, term, level, response }));
     }
 }

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::Driver;
 use crate::consensus::wire;
 use crate::id::NodeId;
-use crate::replica::ack::{AckLevel, Applied};
 use crate::replica::core::MemberChange;
 use crate::replica::error::ReplicaError;
 use crate::replica::labels;
@@ -52,13 +51,7 @@ impl<M: Machine> Driver<M> {
                     let followers = if is_busy { &[] } else { &followers[..] };
                     self.core.read_in_parallel(followers, query, deadline, reply);
                 }
-                Input::ReadStale { query, reply } => {
-                    let (index, response) = self.core.read_stale(&query);
-                    let consensus = self.core.consensus();
-                    let level = AckLevel::Quorum.held(consensus.is_durable());
-                    let term = consensus.term();
-                    reply.answer(Ok(Applied { index, term, level, response }));
-                }
+                Input::ReadStale { query, reply } => self.core.answer_stale(&query, reply),
                 Input::Resign { reply } => {
                     self.core.resign();
                     self.resigning.push(reply);

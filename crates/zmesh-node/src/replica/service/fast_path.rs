@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::large_replies::encode_if_fits;
 use super::{
     Forwarder, OPERATIONS_MAX, Service, is_gone, refusal, should_retry, submit, time_to_work,
 };
 use crate::node::shortcut::{Offer, Responder};
 use crate::replica::core::Reply;
-use crate::replica::operation::{Operation, encode};
+use crate::replica::operation::{Operation, Response};
 use crate::replica::shared::{HELD_BYTES_MAX, Held};
 use crate::replica::ticket::Ticket;
 use crate::time::Time;
@@ -63,8 +64,12 @@ impl FastOperation {
         {
             shared.note_commit(began, &reply);
         }
+        let route = responder.route();
         let error = match reply {
-            Ok(applied) => return responder.send(Ok(encode(&applied))),
+            Ok(applied) => {
+                let response = Response::Applied(applied);
+                return responder.send(encode_if_fits(&service.node, route, operation, response));
+            }
             Err(error) => error,
         };
         let (Some(shared), Some(node)) = (service.replica.upgrade(), service.node.upgrade()) else {
@@ -77,7 +82,9 @@ impl FastOperation {
             return responder.send(Err(refusal));
         }
         tokio::spawn(async move {
-            responder.send(forwarder.route(bytes, deadline).await);
+            let response = forwarder.route(bytes, deadline).await;
+            responder
+                .send(response.and_then(|it| encode_if_fits(&service.node, route, operation, it)));
             drop(held);
         });
     }

@@ -1,0 +1,103 @@
+//! Tests of reservations, of the order of waiting, and of shared buffers.
+
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, Waker};
+
+use super::Priority::{Anonymous, Reply, Request};
+use super::*;
+
+const MIB: usize = 1 << 20;
+
+fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
+    future.poll(&mut Context::from_waker(Waker::noop()))
+}
+
+fn budget() -> Budget {
+    Budget::new(64 * MIB)
+}
+
+#[test]
+fn shares_add_up_to_the_budget() {
+    for bytes in [0, 1, 1_000, 64 * MIB + 7, usize::MAX] {
+        assert_eq!(Budget::new(bytes).limit(), bytes);
+    }
+}
+
+/// This is why the holder of a request can wait for its reply, and why unauthenticated clients
+/// cannot starve others.
+#[test]
+fn exhausted_share_leaves_the_others_free() {
+    let budget = budget();
+    let fill = |priority| budget.try_reserve(budget.largest(priority), priority).unwrap();
+    let _held = [Anonymous, Request].map(fill);
+    assert!(budget.try_reserve(MIB, Request).unwrap_err().is_temporary());
+    assert!(poll(pin!(budget.reserve(budget.largest(Reply), Reply))).is_ready());
+}
+
+#[test]
+fn reservation_that_can_never_fit_fails_immediately() {
+    let budget = budget();
+    let refused = poll(pin!(budget.reserve(budget.largest(Reply) + 1, Reply)));
+    assert!(matches!(refused, Poll::Ready(Err(error)) if !error.is_temporary()));
+    assert_eq!(budget.usage(Reply).refused, 1);
+}
+
+#[test]
+fn large_reservations_wait_in_order_and_small_ones_pass() {
+    let budget = budget();
+    let mut held = budget.try_reserve(budget.largest(Reply), Reply).unwrap();
+    let mut first = pin!(budget.reserve(4 * MIB, Reply));
+    let mut second = pin!(budget.reserve(MIB, Reply));
+    assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
+    assert!(budget.try_reserve(1_000, Reply).is_ok(), "kept for small reservations");
+    held.shrink_to(held.bytes() - 2 * MIB);
+    assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
+    assert!(budget.try_reserve(MIB, Reply).is_err(), "overtook the queue");
+    drop(held);
+    assert!(poll(first).is_ready() && poll(second).is_ready());
+    assert_eq!((budget.usage(Reply).used, budget.usage(Reply).waiting), (0, 0));
+}
+
+#[test]
+fn abandoned_wait_lets_the_next_one_through() {
+    let budget = budget();
+    let _held = budget.try_reserve(budget.largest(Reply) - MIB, Reply).unwrap();
+    let mut first = Box::pin(budget.reserve(4 * MIB, Reply));
+    let mut second = pin!(budget.reserve(MIB, Reply));
+    assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
+    drop(first);
+    assert!(poll(second).is_ready());
+    assert_eq!(budget.usage(Reply).refused, 1);
+}
+
+#[test]
+fn failed_growth_changes_nothing() {
+    let budget = budget();
+    let mut held = budget.try_reserve(0, Request).unwrap();
+    held.try_grow(MIB).unwrap();
+    assert!(held.try_grow(usize::MAX).is_err());
+    assert_eq!((held.bytes(), budget.usage(Request).used), (MIB, MIB));
+}
+
+#[test]
+fn equal_buffers_are_kept_and_charged_once_until_the_last_slice_is_dropped() {
+    let budget = budget();
+    let share = |bytes: Bytes| budget.share(bytes, Reply).unwrap();
+    let (first, second) = (share(vec![7; MIB].into()), share(vec![7; MIB].into()));
+    assert_eq!(first.as_ptr(), second.as_ptr());
+    let slice = share(second.slice(10..));
+    drop((first, second));
+    assert_eq!(budget.usage(Reply).used, MIB);
+    drop(slice);
+    assert_eq!(budget.usage(Reply).used, 0);
+}
+
+/// The buffers differ in a byte that no fingerprint reads.
+#[test]
+fn similar_buffers_are_not_confused() {
+    let (budget, mut other) = (budget(), vec![7; MIB]);
+    other[1_000] = 8;
+    let _first = budget.share(vec![7; MIB].into(), Reply).unwrap();
+    let second = budget.share(other.into(), Reply).unwrap();
+    assert_eq!((second[1_000], budget.usage(Reply).used), (8, 2 * MIB));
+}

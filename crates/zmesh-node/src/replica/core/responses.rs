@@ -1,0 +1,110 @@
+//! Evaluates queries, so that the readers of a large response share one copy of it.
+//!
+//! A state machine cannot tell the size of a response before it has built it. So responses are built
+//! one at a time, and a large one is kept only if it fits into the memory budget. Pure.
+//!
+//! Invariant: a remembered response is used only at the applied index and log time at which it was
+//! built, where the state machine would build the same bytes again.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::Core;
+use crate::consensus::Log;
+use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
+use crate::replica::applied_log::LogReader;
+use crate::replica::error::ReplicaError;
+use crate::replica::machine::Machine;
+
+/// The response bytes after which linearizable reads wait for the next turn. Until then, no reader
+/// can release memory and no heartbeat is sent.
+const TURN_BYTES_MAX: usize = 16 << 20;
+/// The largest response that is not charged, once a turn has built [`TURN_BYTES_MAX`].
+const TINY_BYTES_MAX: usize = 256;
+/// Maximum number of responses remembered in a turn.
+const REMEMBERED_MAX: usize = 32;
+
+/// The responses of the current turn.
+#[derive(Debug, Default)]
+pub(super) struct Responses {
+    budget: Option<Budget>,
+    /// The latest large responses, with their queries.
+    remembered: VecDeque<(Bytes, Circumstances, Evaluated)>,
+    built_bytes: usize,
+}
+
+/// Everything but the query on which a response depends.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct Circumstances {
+    applied: u64,
+    now: Option<u64>,
+    is_blocking: bool,
+}
+
+/// The result of a query.
+#[derive(Clone, Debug)]
+pub(super) struct Evaluated {
+    pub(super) response: Result<Bytes, ReplicaError>,
+    /// See [`AppliedLog::depends_on_now`](crate::replica::AppliedLog::depends_on_now).
+    pub(super) depends_on_now: bool,
+}
+
+impl Responses {
+    pub(super) fn begin_turn(&mut self) {
+        self.remembered.clear();
+        self.built_bytes = 0;
+    }
+
+    pub(super) fn is_turn_full(&self) -> bool {
+        self.built_bytes >= TURN_BYTES_MAX
+    }
+
+    fn recall(&self, query: &Bytes, under: Circumstances) -> Option<Evaluated> {
+        let found = self.remembered.iter().find(|it| it.1 == under && it.0 == *query);
+        found.map(|(.., evaluated)| evaluated.clone())
+    }
+
+    fn keep(&mut self, query: &Bytes, under: Circumstances, built: (Bytes, bool)) -> Evaluated {
+        let (response, depends_on_now) = built;
+        let free_bytes_max = if self.is_turn_full() { TINY_BYTES_MAX } else { SMALL_BYTES_MAX };
+        self.built_bytes = self.built_bytes.saturating_add(response.len());
+        if response.len() <= free_bytes_max {
+            return Evaluated { response: Ok(response), depends_on_now };
+        }
+        let response = match &self.budget {
+            Some(budget) => budget.share(response, Priority::Reply).map_err(ReplicaError::Memory),
+            None => Ok(response),
+        };
+        let evaluated = Evaluated { response, depends_on_now };
+        self.remembered.truncate(REMEMBERED_MAX - 1);
+        self.remembered.push_front((query.clone(), under, evaluated.clone()));
+        evaluated
+    }
+}
+
+impl<M: Machine, T, L: Log> Core<M, T, L> {
+    /// Sets the budget that large responses are charged to.
+    pub(crate) fn charge_responses_to(&mut self, budget: Budget) {
+        self.responses.budget = Some(budget);
+    }
+
+    /// Answers a query at the log time `now`.
+    pub(super) fn evaluate(&mut self, query: &Bytes, now: Option<u64>) -> Evaluated {
+        let under = Circumstances { applied: self.applied, now, is_blocking: false };
+        self.responses.recall(query, under).unwrap_or_else(|| {
+            let past = LogReader { now, ..self.past() };
+            let built = (self.machine.query(query, &past), past.depends_on_now.get());
+            self.responses.keep(query, under, built)
+        })
+    }
+
+    /// Answers a blocking query, if its condition is met.
+    pub(super) fn evaluate_blocking(&mut self, query: &Bytes) -> Option<Evaluated> {
+        let under = Circumstances { applied: self.applied, now: self.log_now(), is_blocking: true };
+        self.responses.recall(query, under).or_else(|| {
+            let response = self.machine.poll_query(query, &self.past())?;
+            Some(self.responses.keep(query, under, (response, false)))
+        })
+    }
+}
