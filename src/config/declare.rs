@@ -1,10 +1,9 @@
-//! The `settings!` macro used by `settings.rs`. For each group of settings, it generates a struct
-//! with one optional field per setting. Each setting with a default also gets an accessor of the
-//! same name.
+//! The `settings!` macro used by the files in `settings/`. It generates a struct with one optional
+//! field per setting. Each setting with a default also gets an accessor of the same name.
 
-/// Declares all groups of settings.
+/// Declares a group of settings.
 macro_rules! settings {
-    ($(
+    (
         $(#[$about_group:meta])*
         $group:ident: $name:ident {
             $(
@@ -12,66 +11,59 @@ macro_rules! settings {
                 $key:ident: $type:ty $(= $default:expr)? $(, where $rule:expr)?;
             )+
         }
-    )+) => {
-        impl Settings {
-            /// Every group with its keys, in documentation order.
-            pub const KEYS: &[(&str, &[&str])] =
-                &[$((stringify!($group), &[$(stringify!($key)),+]),)+];
+    ) => {
+        use $crate::config::print::{Print, PrintedSetting};
+        use $crate::config::{ConfigError, Origins};
 
-            /// Merges two sources: values set in `self` take precedence over those in `other`.
-            pub fn or(self, other: Self) -> Self {
-                Self { $($group: self.$group.or(other.$group),)+ }
-            }
-
-            /// The values of all settings, in the order of [`KEYS`](Self::KEYS).
-            pub(super) fn values(&self) -> Vec<(&'static str, Vec<PrintedSetting>)> {
-                vec![$((stringify!($group), self.$group.values()),)+]
-            }
+        #[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        $(#[$about_group])*
+        pub struct $name {
+            $(
+                $(#[$about])*
+                pub $key: Option<$type>,
+            )+
         }
 
-        $(
-            #[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Deserialize)]
-            #[serde(default, deny_unknown_fields)]
-            $(#[$about_group])*
-            pub struct $name {
-                $(
-                    $(#[$about])*
-                    pub $key: Option<$type>,
-                )+
+        impl $name {
+            /// The name of the group, and its keys.
+            pub(super) const KEYS: (&str, &[&str]) = (stringify!($group), &[$(stringify!($key)),+]);
+
+            $($(
+                #[doc = concat!("Returns `", stringify!($key), "`, or its default if unset.")]
+                pub fn $key(&self) -> $type {
+                    self.$key.clone().unwrap_or_else(|| $default)
+                }
+            )?)+
+
+            pub(in crate::config) fn or(self, other: Self) -> Self {
+                Self { $($key: self.$key.or(other.$key),)+ }
             }
 
-            impl $name {
+            /// Validates each value individually and fills in the defaults.
+            #[allow(unused_variables, reason = "a group may have no rules")]
+            pub(in crate::config) fn complete(
+                &mut self,
+                origins: &Origins,
+            ) -> Result<(), ConfigError> {
                 $($(
-                    #[doc = concat!("Returns `", stringify!($key), "`, or its default if unset.")]
-                    pub fn $key(&self) -> $type {
-                        self.$key.clone().unwrap_or_else(|| $default)
+                    if let Some(Err(reason)) = self.$key.as_ref().map($rule) {
+                        let key = concat!(stringify!($group), ".", stringify!($key));
+                        return Err(origins.refuse(key, reason));
                     }
                 )?)+
-
-                fn or(self, other: Self) -> Self {
-                    Self { $($key: self.$key.or(other.$key),)+ }
-                }
-
-                /// Validates each value individually and fills in the defaults.
-                #[allow(unused_variables, reason = "a group may have no rules")]
-                pub(super) fn complete(&mut self, origins: &Origins) -> Result<(), ConfigError> {
-                    $($(
-                        if let Some(Err(reason)) = self.$key.as_ref().map($rule) {
-                            let key = concat!(stringify!($group), ".", stringify!($key));
-                            return Err(origins.refuse(key, reason));
-                        }
-                    )?)+
-                    $($(
-                        self.$key.get_or_insert_with(|| $default);
-                    )?)+
-                    Ok(())
-                }
-
-                fn values(&self) -> Vec<PrintedSetting> {
-                    vec![$((stringify!($key), self.$key.as_ref().map(Print::print)),)+]
-                }
+                $($(
+                    self.$key.get_or_insert_with(|| $default);
+                )?)+
+                Ok(())
             }
-        )+
+
+            /// The name of the group, and its values in the order of the keys.
+            pub(super) fn values(&self) -> (&'static str, Vec<PrintedSetting>) {
+                let values = vec![$((stringify!($key), self.$key.as_ref().map(Print::print)),)+];
+                (stringify!($group), values)
+            }
+        }
     };
 }
 

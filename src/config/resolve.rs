@@ -1,7 +1,7 @@
 //! Constraints between settings, and defaults that depend on other settings.
 //!
 //! Each group of settings gets its defaults filled in, and is then converted to the public types in
-//! [`Config`]. Rules that concern a single setting are in `settings.rs`.
+//! [`Config`]. Rules that concern a single setting are in `settings/`.
 //!
 //! Pure: no disk or network access.
 

@@ -1,4 +1,4 @@
-//! Validation rules for single values, used after `where` in `settings.rs`.
+//! Validation rules for single values, used after `where` in `settings/`.
 //!
 //! A rule returns the reason why it rejects a value.
 
