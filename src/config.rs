@@ -38,8 +38,8 @@ pub use file::FILE_BYTES_MAX;
 pub use peer::PeerAddress;
 pub use period::{InvalidPeriod, Period};
 pub use settings::{
-    GatewaySettings, HeartbeatSettings, LimitsSettings, LogSettings, NodeSettings, ReplicaSettings,
-    Settings, TcpSettings,
+    GatewaySettings, HeartbeatSettings, LimitsSettings, LogSettings, MemorySettings, NodeSettings,
+    ReplicaSettings, Settings, TcpSettings,
 };
 pub use size::{InvalidSize, Size};
 pub use values::{InvalidLabel, InvalidSync, Label, LogFormat, Preset, Sync};
@@ -69,6 +69,7 @@ pub struct Config {
     /// Warnings about settings that are valid but probably unintended.
     pub warnings: Vec<String>,
     settings: Settings,
+    memory: MemorySettings,
     origins: Origins,
 }
 
@@ -223,6 +224,7 @@ pub struct LogConfig {
 #[derive(Clone, Debug, Default)]
 pub struct Written {
     settings: Settings,
+    memory: MemorySettings,
     origins: Origins,
 }
 
@@ -234,6 +236,7 @@ impl Written {
         let command = clap::Command::new("zmesh");
         let command = <Settings as clap::Args>::augment_args(command);
         let command = <LogSettings as clap::Args>::augment_args(command);
+        let command = <MemorySettings as clap::Args>::augment_args(command);
         for (group, keys) in Settings::KEYS {
             for key in *keys {
                 let arg = command.get_arguments().find(|arg| arg.get_id() == key);
@@ -252,7 +255,13 @@ impl Written {
                 origins.set(format!("{group}.{key}"), origin);
             }
         }
-        Self { settings, origins }
+        Self { origins, ..Self::from(settings) }
+    }
+
+    /// Replaces the memory settings.
+    #[must_use]
+    pub fn with_memory(self, memory: MemorySettings) -> Self {
+        Self { memory, ..self }
     }
 
     /// Reads a configuration file.
@@ -278,7 +287,11 @@ impl Written {
     pub fn or(self, other: Self) -> Self {
         let mut origins = other.origins;
         origins.0.extend(self.origins.0);
-        Self { settings: self.settings.or(other.settings), origins }
+        Self {
+            settings: self.settings.or(other.settings),
+            memory: self.memory.or(other.memory),
+            origins,
+        }
     }
 
     /// Fills in defaults, and validates each value and the constraints between values.
@@ -287,14 +300,14 @@ impl Written {
     ///
     /// [`ConfigError::Value`] names the first invalid key and where it was set.
     pub fn resolve(self) -> Result<Config, ConfigError> {
-        resolve::resolve(self.settings, self.origins)
+        resolve::resolve(self)
     }
 }
 
 impl From<Settings> for Written {
     /// Wraps settings built in code. No origins are recorded.
     fn from(settings: Settings) -> Self {
-        Self { settings, origins: Origins::default() }
+        Self { settings, ..Self::default() }
     }
 }
 
@@ -308,6 +321,11 @@ impl Config {
     /// if the setting has no value or belongs to a feature that is disabled on this node.
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Returns the memory settings. Without a maximum, the node uses what the system reports.
+    pub fn memory(&self) -> &MemorySettings {
+        &self.memory
     }
 
     /// Checks that the data directory is a directory or does not exist yet.

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use zmesh::config::{Config, Settings, Size, Written};
+use zmesh::config::{Config, MemorySettings, Settings, Size, Written};
 
 use super::failure::Failure;
 use super::{Context, logging};
@@ -16,6 +16,8 @@ pub(super) struct ConfigArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
+    #[command(flatten)]
+    memory: MemorySettings,
 }
 
 impl ConfigArgs {
@@ -25,6 +27,7 @@ impl ConfigArgs {
         let mut settings = self.settings.clone();
         settings.log = context.log.clone();
         let written = Written::from_args(settings, context.command_matches());
+        let written = written.with_memory(self.memory.clone());
         let config = match &self.config {
             Some(path) => written.or(Written::read(path)?).resolve()?,
             None => written.resolve()?,

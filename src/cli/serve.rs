@@ -49,6 +49,9 @@ use super::otlp::Exporter;
 use super::output::Output;
 use super::tcp::Tcp;
 use super::{Context, logging, print, process, version};
+use memory::Plan;
+
+mod memory;
 
 /// The subject of the echo handler.
 const ECHO: &str = "zmesh.echo";
@@ -115,7 +118,9 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
     let keyring = config.node.keys.as_ref();
     let keyring = keyring.map(|keys| Keyring::open(keys, &config.node.peers)).transpose()?;
-    let node = start(&config, &id, keyring.as_ref())?;
+    let plan = Plan::of(&config);
+    let node = start(&config, &id, keyring.as_ref(), plan)?;
+    plan.iter().for_each(|plan| plan.report(&node, &config));
     match keyring {
         Some(keyring) => drop(tokio::spawn(keyring.follow(node.clone()))),
         None => warn_if_insecure(&config),
@@ -140,6 +145,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         biased;
         ended = ended(&node, host.as_ref(), config.replica.as_ref()) => Err(ended),
         ended = running => ended,
+        never = memory::check_store(plan, host.as_ref()) => match never {},
     };
     http.stop().await;
     tcp.stop().await;
@@ -178,7 +184,12 @@ fn warn_if_insecure(config: &Config) {
 }
 
 /// Starts the node as configured.
-fn start(config: &Config, id: &NodeId, keyring: Option<&Keyring>) -> Result<Node, Failure> {
+fn start(
+    config: &Config,
+    id: &NodeId,
+    keyring: Option<&Keyring>,
+    plan: Option<Plan>,
+) -> Result<Node, Failure> {
     let NodeConfig { cluster, bind, insecure, advertise, peers, labels, .. } = &config.node;
     let limits = &config.limits;
     let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -205,6 +216,9 @@ fn start(config: &Config, id: &NodeId, keyring: Option<&Keyring>) -> Result<Node
         Some(keyring) => builder.keys(keyring.pair()?).allow(keyring.allowed()),
         None => builder.insecure(*insecure),
     };
+    if let Some(plan) = plan {
+        builder = builder.memory_max(plan.messages());
+    }
     if let Some(advertise) = advertise {
         builder = builder.advertise(advertise);
     }

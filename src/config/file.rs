@@ -12,6 +12,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
+use super::settings::Tables;
 use super::{ConfigError, Origin, Origins, Settings, Written};
 use crate::text::{self, NotText};
 
@@ -49,10 +50,11 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Written, ConfigError> {
     let table = DeTable::parse(text).map_err(|error| file.refuse(&error, None))?;
     let mut origins = Origins::default();
     file.record_keys(table.get_ref(), &mut origins)?;
-    let settings = toml::Deserializer::parse(text)
-        .and_then(Settings::deserialize)
+    let tables = toml::Deserializer::parse(text)
+        .and_then(Tables::deserialize)
         .map_err(|error| file.refuse(&error, Some(table.get_ref())))?;
-    Ok(Written { settings, origins })
+    let (settings, memory) = tables.split();
+    Ok(Written { settings, memory, origins })
 }
 
 /// The file being parsed, for error messages.

@@ -9,7 +9,7 @@ use std::num::NonZeroU32;
 
 use super::{
     Config, ConfigError, HeartbeatConfig, HeartbeatSettings, LimitsConfig, LimitsSettings,
-    LogConfig, Origin, Origins, Period, Preset, Settings, Size,
+    LogConfig, Origin, Origins, Period, Preset, Size, Written,
 };
 use crate::link::greeting::Heartbeat;
 
@@ -23,18 +23,31 @@ const PINGS_PER_GHOST_TIMEOUT_MIN: u32 = 2;
 
 type Result<T> = std::result::Result<T, ConfigError>;
 
-pub(super) fn resolve(mut settings: Settings, origins: Origins) -> Result<Config> {
+pub(super) fn resolve(written: Written) -> Result<Config> {
+    let Written { mut settings, mut memory, origins } = written;
     let mut resolver = Resolver { origins, warnings: Vec::new() };
     let node = resolver.node(&mut settings.node, settings.replica.data_dir.as_deref())?;
     let heartbeat = resolver.heartbeat(&mut settings.heartbeat)?;
     let limits = resolver.limits(&mut settings.limits)?;
+    memory.complete(&resolver.origins)?;
     let replica = resolver.replica(&mut settings.replica, &node)?;
     let gateway = resolver.gateway(&mut settings.gateway, &node)?;
     resolver.tcp(&mut settings.tcp, &node)?;
     settings.log.complete(&resolver.origins)?;
     let log = LogConfig { level: settings.log.level(), format: settings.log.format() };
     let Resolver { origins, warnings } = resolver;
-    Ok(Config { node, heartbeat, limits, replica, gateway, log, warnings, settings, origins })
+    Ok(Config {
+        node,
+        heartbeat,
+        limits,
+        replica,
+        gateway,
+        log,
+        warnings,
+        settings,
+        memory,
+        origins,
+    })
 }
 
 struct Resolver {

@@ -28,6 +28,13 @@ pub(super) fn not_zero<T: Default + PartialEq>(value: &T) -> Result<(), String> 
     }
 }
 
+pub(super) fn at_least<T: Display + PartialOrd>(min: T) -> impl Fn(&T) -> Result<(), String> {
+    move |value| match *value >= min {
+        true => Ok(()),
+        false => Err(format!("must be at least {min}, not {value}")),
+    }
+}
+
 pub(super) fn within<T: Display + PartialOrd>(
     range: RangeInclusive<T>,
 ) -> impl Fn(&T) -> Result<(), String> {

@@ -11,6 +11,7 @@ mod gateway;
 mod heartbeat;
 mod limits;
 mod log;
+mod memory;
 mod node;
 mod replica;
 mod tcp;
@@ -19,11 +20,12 @@ pub use gateway::GatewaySettings;
 pub use heartbeat::HeartbeatSettings;
 pub use limits::LimitsSettings;
 pub use log::LogSettings;
+pub use memory::MemorySettings;
 pub use node::NodeSettings;
 pub use replica::ReplicaSettings;
 pub use tcp::TcpSettings;
 
-/// All settings, from one source or merged from several.
+/// All settings except [`MemorySettings`], from one source or merged from several.
 ///
 /// # Examples
 ///
@@ -68,6 +70,7 @@ impl Settings {
         NodeSettings::KEYS,
         HeartbeatSettings::KEYS,
         LimitsSettings::KEYS,
+        MemorySettings::KEYS,
         ReplicaSettings::KEYS,
         GatewaySettings::KEYS,
         TcpSettings::KEYS,
@@ -88,15 +91,40 @@ impl Settings {
     }
 
     /// The values of all settings, in the order of [`KEYS`](Self::KEYS).
-    pub(super) fn values(&self) -> Vec<(&'static str, Vec<PrintedSetting>)> {
+    pub(super) fn values(
+        &self,
+        memory: &MemorySettings,
+    ) -> Vec<(&'static str, Vec<PrintedSetting>)> {
         vec![
             self.node.values(),
             self.heartbeat.values(),
             self.limits.values(),
+            memory.values(),
             self.replica.values(),
             self.gateway.values(),
             self.tcp.values(),
             self.log.values(),
         ]
+    }
+}
+
+/// The tables of a configuration file. [`Settings`] is exhaustive, so it cannot get more groups.
+#[derive(Default, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Tables {
+    node: NodeSettings,
+    heartbeat: HeartbeatSettings,
+    limits: LimitsSettings,
+    memory: MemorySettings,
+    replica: ReplicaSettings,
+    gateway: GatewaySettings,
+    tcp: TcpSettings,
+    log: LogSettings,
+}
+
+impl Tables {
+    pub(super) fn split(self) -> (Settings, MemorySettings) {
+        let Self { node, heartbeat, limits, memory, replica, gateway, tcp, log } = self;
+        (Settings { node, heartbeat, limits, replica, gateway, tcp, log }, memory)
     }
 }

@@ -29,6 +29,17 @@ fn empty_file_yields_the_defaults() {
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
 }
 
+#[test]
+fn memory_limit_is_read_printed_and_checked() {
+    let config = resolve("[memory]\nmax = \"512MiB\"").unwrap();
+    assert_eq!(config.memory().max, Some(Size(512 << 20)));
+    assert_eq!(resolve(&config.to_toml()).unwrap().memory(), config.memory());
+    assert_eq!(
+        error("[memory]\nmax = \"1MiB\""),
+        "memory.max (zmesh.toml:2): must be at least 128MiB, not 1MiB"
+    );
+}
+
 /// Every kind of error in a file reports its line number.
 #[test]
 fn mistakes_in_a_file_name_line_and_key() {

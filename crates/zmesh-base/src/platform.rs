@@ -7,6 +7,8 @@
 #[cfg(feature = "system")]
 pub mod fs;
 pub mod ipc;
+#[cfg(feature = "system")]
+pub mod memory;
 pub mod permissions;
 #[cfg(feature = "system")]
 pub mod process;
