@@ -61,6 +61,7 @@ mod serve;
 mod status;
 mod subscribe;
 mod tcp;
+mod terminal;
 mod tick;
 mod unlinked;
 mod version;
@@ -253,13 +254,7 @@ impl Context {
 
     /// Whether standard error may use colours.
     fn ansi(&self) -> bool {
-        match self.out.color() {
-            ColorChoice::Always | ColorChoice::AlwaysAnsi => true,
-            ColorChoice::Never => false,
-            ColorChoice::Auto => {
-                anstream::AutoStream::choice(&std::io::stderr()) != ColorChoice::Never
-            }
-        }
+        terminal::styled_stderr(self.out.color()).current_choice() != ColorChoice::Never
     }
 }
 

@@ -1,7 +1,7 @@
 //! `zmesh cluster`: a local development cluster that runs until it is stopped.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use super::failure::{Exit, Failure};
 use super::local::{LocalCluster, LocalError, LocalNode, Plan};
 use super::output::Record;
 use super::status::{Replica, print_groups};
+use super::terminal;
 use super::{Access, Context, client, period_above_zero};
 
 /// Port of a new cluster's first node, if it is free. Client commands connect to it by default.
@@ -146,7 +147,7 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
 
 /// Prints a progress message if standard error is a terminal.
 fn progress(text: &str) {
-    let mut stderr = io::stderr().lock();
+    let mut stderr = terminal::stderr();
     if stderr.is_terminal() {
         // Progress output is best effort.
         drop(writeln!(stderr, "{text} ..."));

@@ -19,6 +19,7 @@ use zmesh::{Effect, log};
 use super::client::Client;
 use super::failure::{Exit, Failure};
 use super::progress::Progress;
+use super::terminal;
 use super::{Connect, Context, interrupted};
 
 /// The suggested next step when there is no quorum.
@@ -64,7 +65,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         // Standard output carries the dump itself.
         (None, _) => {
             if let Some(omitted) = omitted(&report) {
-                drop(writeln!(io::stderr(), "warning: {omitted}"));
+                drop(writeln!(terminal::stderr(), "warning: {omitted}"));
             }
             Ok(())
         }
@@ -211,14 +212,14 @@ fn failed(error: &ExportError, args: &Args) -> Failure {
 enum Target {
     /// A temporary file, deleted on drop, and its final path.
     Draft(NamedTempFile, PathBuf),
-    Stdout(io::Stdout),
+    Stdout(terminal::Stream<io::Stdout>),
     /// A named pipe or a device.
     Stream(File),
 }
 
 impl Target {
     fn open(file: Option<&Path>) -> Result<Self, Failure> {
-        let Some(file) = file else { return Ok(Self::Stdout(io::stdout())) };
+        let Some(file) = file else { return Ok(Self::Stdout(terminal::stdout())) };
         let refused = |error: io::Error| {
             Failure::new(Exit::Refused, format!("cannot create {}: {error}", file.display()))
         };

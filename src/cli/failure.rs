@@ -12,6 +12,8 @@ use serde_json::json;
 use zmesh::config::ConfigError;
 use zmesh::{Effect, ErrorCode};
 
+use super::terminal::{self, escaped};
+
 /// The error of a failed command.
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -154,10 +156,10 @@ impl Failure {
         if self.message.is_empty() {
             return;
         }
-        let mut stream = anstream::AutoStream::new(io::stderr().lock(), color);
+        let mut stream = terminal::styled_stderr(color);
         // There is nowhere to report a failure to write to standard error.
         let _ignored = match json {
-            true => writeln!(stream, "{}", self.to_json()),
+            true => writeln!(stream, "{}", escaped(&self.to_json().to_string())),
             false => self.write_text(&mut stream),
         };
     }
@@ -165,9 +167,9 @@ impl Failure {
     fn write_text(&self, to: &mut impl Write) -> io::Result<()> {
         let (red, bold) = (Style::new().bold().fg_color(Some(AnsiColor::Red.into())), Style::new());
         let code = self.code.map(|code| format!("{code}: ")).unwrap_or_default();
-        writeln!(to, "{red}error:{red:#} {code}{}", self.message)?;
+        writeln!(to, "{red}error:{red:#} {code}{}", escaped(&self.message))?;
         match &self.next {
-            Some(step) => writeln!(to, "  {bold}next:{bold:#} {step}"),
+            Some(step) => writeln!(to, "  {bold}next:{bold:#} {}", escaped(step)),
             None => Ok(()),
         }
     }

@@ -5,18 +5,23 @@
 //! lines is logged once writes succeed again.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::io::{self, ErrorKind, Write};
 use std::thread;
 use std::time::Duration;
 
+use anstream::ColorChoice;
 use parking_lot::{Condvar, Mutex};
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 use zmesh::config::LogFormat;
 
 use super::failure::{Exit, Failure};
+use super::terminal;
 
 /// Maximum bytes queued for standard error; further lines are dropped.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
@@ -42,7 +47,12 @@ pub(super) fn start(
 ) -> Result<(), Failure> {
     let filter = check(level)?;
     let writer = thread::Builder::new().name("log".to_owned());
-    writer.spawn(|| LINES.write_to(io::stderr())).map_err(|error| {
+    let write = move || match format {
+        LogFormat::Json => LINES.write_to(terminal::stderr()),
+        // The fields are escaped already, and the colours of the rest follow `ansi`.
+        LogFormat::Text => LINES.write_to(terminal::styled_stderr(ColorChoice::AlwaysAnsi)),
+    };
+    writer.spawn(write).map_err(|error| {
         Failure::new(Exit::Refused, format!("cannot start the logging thread: {error}"))
             .next("raise the process limit")
     })?;
@@ -51,7 +61,7 @@ pub(super) fn start(
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(|| &LINES);
     let lines = match format {
         LogFormat::Json => lines.json().boxed(),
-        LogFormat::Text => lines.with_ansi(ansi).boxed(),
+        LogFormat::Text => lines.fmt_fields(EscapedFields).with_ansi(ansi).boxed(),
     };
     tracing_subscriber::registry().with(spans).with(lines.with_filter(filter)).init();
     Ok(())
@@ -111,6 +121,18 @@ fn known_level(text: &str) -> String {
         "none" => "off".to_owned(),
         _ if level.parse::<LevelFilter>().is_ok() => level,
         _ => text.to_owned(),
+    }
+}
+
+/// Formats the message and fields of a line with control characters escaped. This is done for files
+/// too, because log files are read on terminals.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        write!(writer, "{}", terminal::one_line(&text))
     }
 }
 

@@ -1,16 +1,18 @@
 //! Formatting of standard output.
 //!
 //! Text is printed verbatim and records as a table with aligned columns. With `--json`, everything
-//! is printed as JSON, one object per line. Colours depend on `--color`, `NO_COLOR` and whether the
-//! output is a terminal.
+//! is printed as JSON, one object per line. A [terminal](super::terminal) gets control characters
+//! escaped.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 
-use anstream::{AutoStream, ColorChoice};
+use anstream::ColorChoice;
+use anstream::adapter::strip_str;
 use comfy_table::Table;
 use serde::Serialize;
 
 use super::failure::{self, Failure};
+use super::terminal;
 
 /// Standard output of one command.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +34,7 @@ pub(crate) trait Record: Serialize {
 impl Output {
     /// Creates the output from the `--json` and `--color` flags.
     pub(crate) fn new(json: bool, color: ColorChoice) -> Self {
-        Self { json, terminal: io::stdout().is_terminal(), color }
+        Self { json, terminal: terminal::stdout().is_terminal(), color }
     }
 
     /// Whether `--json` was given.
@@ -45,27 +47,26 @@ impl Output {
         self.color
     }
 
-    /// Writes `text` and a newline, unless the text ends with one.
+    /// Writes `text` and a newline, unless the text ends with one. Text is for people, who may read
+    /// it through a pager, so a pipe gets it without escape sequences.
     pub(crate) fn text(self, text: &str) -> Result<(), Failure> {
-        let mut stream = AutoStream::new(io::stdout().lock(), self.color);
         let newline = if text.ends_with('\n') { "" } else { "\n" };
-        write!(stream, "{text}{newline}")
-            .and_then(|()| stream.flush())
-            .map_err(|error| failure::stdout(&error))
+        let line = match self.terminal {
+            true => format!("{text}{newline}"),
+            false => format!("{}{newline}", strip_str(text)),
+        };
+        self.raw(line.as_bytes())
     }
 
-    /// Writes bytes verbatim. On a terminal, appends a newline so that the prompt starts on its own
-    /// line.
+    /// Writes data. On a terminal, appends a newline so that the prompt starts on its own line.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
-        let newline: &[u8] = if self.terminal { b"\n" } else { b"" };
-        let mut stream = io::stdout().lock();
-        let written = stream.write_all(bytes).and_then(|()| stream.write_all(newline));
-        written.and_then(|()| stream.flush()).map_err(|error| failure::stdout(&error))
+        self.raw(bytes)?;
+        if self.terminal { self.raw(b"\n") } else { Ok(()) }
     }
 
-    /// Writes bytes verbatim with no trailing newline, even on a terminal.
+    /// Writes data with no trailing newline. A file or a pipe gets the exact bytes.
     pub(crate) fn raw(self, bytes: &[u8]) -> Result<(), Failure> {
-        let mut stream = io::stdout().lock();
+        let mut stream = terminal::stdout();
         let written = stream.write_all(bytes).and_then(|()| stream.flush());
         written.map_err(|error| failure::stdout(&error))
     }
@@ -79,7 +80,6 @@ impl Output {
     pub(crate) fn json(self, value: &impl Serialize) -> Result<(), Failure> {
         let mut line = serde_json::to_vec(value).expect("our own records have string keys");
         line.push(b'\n');
-        // Bypass the terminal text stream, which strips some characters.
         self.raw(&line)
     }
 
@@ -87,16 +87,23 @@ impl Output {
     pub(crate) fn table_or_json<R: Record>(self, records: &[R]) -> Result<(), Failure> {
         match self.json {
             true => records.iter().try_for_each(|record| self.json(record)),
-            false => self.text(&table(records)),
+            false => self.text(&table(records, self.terminal)),
         }
     }
 }
 
-fn table<R: Record>(records: &[R]) -> String {
+fn table<R: Record>(records: &[R], is_for_terminal: bool) -> String {
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(R::COLUMNS.iter().map(|title| title.to_uppercase()));
-    table.add_rows(records.iter().map(Record::cells));
+    // Cells are escaped before the layout, which depends on their width.
+    let shown = |cell: String| match is_for_terminal {
+        true => terminal::one_line(&cell).to_string(),
+        false => cell,
+    };
+    table.add_rows(
+        records.iter().map(|record| Vec::from_iter(record.cells().into_iter().map(shown))),
+    );
     let lines = table.lines().map(|line| line.trim_end().to_owned());
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -119,7 +126,7 @@ mod tests {
     /// Columns are aligned and lines have no trailing whitespace, so that pasted output is clean.
     #[test]
     fn table_has_aligned_columns() {
-        let text = table(&[Row("a", 1), Row("long", 20)]);
+        let text = table(&[Row("a", 1), Row("long", 20)], false);
         assert_eq!(text, " NAME  COUNT\n a     1\n long  20");
     }
 }

@@ -1,13 +1,14 @@
 //! Progress of long-running work: a bar on a terminal, periodic lines for a file or a pipe, and
 //! nothing with `--json`. It always goes to standard error, so that standard output is unaffected.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use zmesh::{Clock, Time};
 
 use super::output::Output;
+use super::terminal;
 
 /// Interval between progress lines when there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -29,7 +30,7 @@ enum Shown {
 impl Progress {
     /// Selects the display mode from `--json` and from whether standard error is a terminal.
     pub(super) fn new(out: Output) -> Self {
-        let shown = match (out.is_json(), io::stderr().is_terminal()) {
+        let shown = match (out.is_json(), terminal::stderr().is_terminal()) {
             (true, _) => Shown::Nothing,
             (false, true) => Shown::Bar(bar()),
             (false, false) => Shown::Lines { last: String::new(), next: Time::ZERO },
@@ -54,14 +55,14 @@ impl Progress {
             Shown::Bar(bar) => {
                 bar.set_length(total);
                 bar.set_position(done);
-                bar.set_message(what.to_owned());
+                bar.set_message(terminal::one_line(what).to_string());
             }
             Shown::Lines { last, next } => {
                 let now = self.clock.now();
                 let line = format!("{what}: {done} of {total}");
                 if now >= *next && line != *last {
                     // Progress output is best effort.
-                    drop(writeln!(io::stderr().lock(), "{line}"));
+                    drop(writeln!(terminal::stderr(), "{line}"));
                     (*last, *next) = (line, now + LINE_INTERVAL);
                 }
             }

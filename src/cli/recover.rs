@@ -21,6 +21,7 @@ use zmesh::wal::{self, Disk, OpenMode, RealDisk};
 use zmesh_node::service::Service;
 
 use super::failure::{Exit, Failure};
+use super::terminal;
 use super::{Context, check, keyring};
 
 /// The suggested next step when writing the new directory has failed.
@@ -272,14 +273,14 @@ fn confirm(args: &Args, best: &Candidate) -> Result<(), Failure> {
         Failure::new(Exit::Usage, "not confirmed; nothing was done")
             .next("use --yes to skip the prompt")
     };
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !io::stdin().is_terminal() || !terminal::stderr().is_terminal() {
         return Err(refused());
     }
     let question = format!(
         "Create a new cluster from {}? Data that only other members have will be lost. [y/N] ",
         best.dir.display()
     );
-    let mut stderr = io::stderr().lock();
+    let mut stderr = terminal::stderr();
     let asked = write!(stderr, "{question}").and_then(|()| stderr.flush());
     let mut answer = String::new();
     let answered = asked.and_then(|()| io::stdin().lock().read_line(&mut answer));

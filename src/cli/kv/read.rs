@@ -1,6 +1,6 @@
 //! `zmesh kv get`, `list` and `history`.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use serde_json::json;
 use zmesh::kv::{self, Attributes, Entry, KeyRange, Kind};
 
 use super::super::failure::Failure;
+use super::super::terminal;
 use super::super::{Connect, Context};
 use super::watch::print_event;
 use super::{KeyCoding, Store, not_found, print};
@@ -102,7 +103,7 @@ pub(super) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure
     context.out.bytes(&entry.value)?;
     if let Some(ttl) = attributes.ttl.filter(|_| shows_ttl) {
         // The note is optional, so a failure to write it is ignored.
-        let _ignored = writeln!(io::stderr(), "(expires in {})", print::seconds(ttl));
+        let _ignored = writeln!(terminal::stderr(), "(expires in {})", print::seconds(ttl));
     }
     Ok(())
 }

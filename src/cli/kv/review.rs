@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::super::Context;
 use super::super::failure::{Exit, Failure};
+use super::super::terminal;
 
 /// Flags of the commands that destroy data.
 #[derive(Debug, clap::Args)]
@@ -27,12 +28,12 @@ impl Review {
         if self.yes {
             return Ok(());
         }
-        if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        if !io::stdin().is_terminal() || !terminal::stderr().is_terminal() {
             tracing::warn!("this {loss}");
             return Ok(());
         }
         let mut answer = String::new();
-        let asked = write!(io::stderr(), "This {loss}. Continue? [y/N] ");
+        let asked = write!(terminal::stderr(), "This {loss}. Continue? [y/N] ");
         let answered = asked.and_then(|()| io::stdin().read_line(&mut answer));
         match answered.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
             true => Ok(()),

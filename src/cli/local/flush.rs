@@ -3,11 +3,13 @@
 //! Otherwise every sync of a node would wait for those writes: leaders would time out, and
 //! benchmarks would measure the other programs' I/O.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+
+use super::super::terminal;
 
 /// Delay before the user is notified of the wait.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
@@ -25,7 +27,7 @@ pub(in crate::cli) async fn flush_disk(dir: &Path) {
     });
     if tokio::time::timeout(NOTICE_DELAY, &mut flushed).await.is_err() {
         // Progress output is best effort.
-        drop(writeln!(io::stderr().lock(), "waiting for the disk, which is busy ..."));
+        drop(writeln!(terminal::stderr(), "waiting for the disk, which is busy ..."));
         let _late = tokio::time::timeout(WAIT_MAX, flushed).await;
     }
 }

@@ -3,7 +3,7 @@
 //! Discarded records cannot be recovered. Each command therefore reads the topic first, and
 //! describes the loss: instead of the change with `--dry-run`, and otherwise on a terminal.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use serde_json::json;
@@ -12,6 +12,7 @@ use zmesh::config::{Period, Size};
 use zmesh::log::{Error, Topic, TopicOptions, TopicView};
 
 use super::super::failure::{Exit, Failure};
+use super::super::terminal;
 use super::super::{Connect, Context};
 use super::{Session, topics};
 
@@ -148,7 +149,7 @@ impl Loss<'_> {
 
     /// Describes the loss on a terminal. Scripts rely on standard error being empty after success.
     fn report(&self, context: &Context) {
-        let mut stderr = io::stderr().lock();
+        let mut stderr = terminal::stderr();
         if stderr.is_terminal() && !context.out.is_json() && !self.parts.is_empty() {
             // The change has been applied, whether or not this can be written.
             drop(writeln!(stderr, "{}: discarding {}", self.topic, self.parts.join("; ")));

@@ -7,6 +7,7 @@ use zmesh::log::{Bookmark, Stored};
 
 use super::super::failure::Failure;
 use super::super::output::Output;
+use super::super::terminal::one_line;
 
 /// Prints one line per record: its value, with a prefix on a terminal, or all fields as JSON.
 pub(super) fn records(
@@ -22,10 +23,9 @@ pub(super) fn records(
                 record["bookmark"] = bookmark.to_string().into();
             }
             lines.extend_from_slice(record.to_string().as_bytes());
+        } else if out.is_terminal() {
+            lines.extend_from_slice(for_terminal(stored).as_bytes());
         } else {
-            if out.is_terminal() {
-                lines.extend_from_slice(prefix(stored).as_bytes());
-            }
             lines.extend_from_slice(stored.value());
         }
         lines.push(b'\n');
@@ -33,9 +33,10 @@ pub(super) fn records(
     out.raw(&lines)
 }
 
-/// Returns the prefix of a record on a terminal: offset, time and key.
-fn prefix(stored: &Stored) -> String {
-    let key = stored.key().map_or_else(|| "-".into(), |key| String::from_utf8_lossy(key));
+/// Returns a record as one line for a terminal: offset, time, key and value.
+fn for_terminal(stored: &Stored) -> String {
+    let key = stored.key().map_or_else(|| "-".into(), |key| one_line(key).to_string());
+    let value = one_line(stored.value());
     let time = UNIX_EPOCH + Duration::from_millis(stored.timestamp);
-    format!("{:>8}  {}  {key}  ", stored.offset, humantime::format_rfc3339_seconds(time))
+    format!("{:>8}  {}  {key}  {value}", stored.offset, humantime::format_rfc3339_seconds(time))
 }
