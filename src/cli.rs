@@ -60,6 +60,7 @@ mod restore;
 mod serve;
 mod status;
 mod subscribe;
+mod terminal;
 mod tick;
 mod unlinked;
 mod version;
@@ -252,13 +253,7 @@ impl Context {
 
     /// Whether standard error may use colours.
     fn ansi(&self) -> bool {
-        match self.out.color() {
-            ColorChoice::Always | ColorChoice::AlwaysAnsi => true,
-            ColorChoice::Never => false,
-            ColorChoice::Auto => {
-                anstream::AutoStream::choice(&std::io::stderr()) != ColorChoice::Never
-            }
-        }
+        terminal::styled_stderr(self.out.color()).current_choice() != ColorChoice::Never
     }
 }
 

@@ -1,4 +1,4 @@
-//! Validation rules for single values, used after `where` in `settings.rs`.
+//! Validation rules for single values, used after `where` in `settings/`.
 //!
 //! A rule returns the reason why it rejects a value.
 
@@ -25,6 +25,13 @@ pub(super) fn not_zero<T: Default + PartialEq>(value: &T) -> Result<(), String> 
     match *value == T::default() {
         true => Err("must not be 0".to_owned()),
         false => Ok(()),
+    }
+}
+
+pub(super) fn at_least<T: Display + PartialOrd>(min: T) -> impl Fn(&T) -> Result<(), String> {
+    move |value| match *value >= min {
+        true => Ok(()),
+        false => Err(format!("must be at least {min}, not {value}")),
     }
 }
 
