@@ -43,12 +43,14 @@ use zmesh::{Address, Call, ErrorCode, Node, NodeId, Outcome, StartError, consens
 
 use super::config::ConfigArgs;
 use super::failure::{Exit, Failure};
-use super::http::Http;
 use super::keyring::{self, Keyring};
 use super::otlp::Exporter;
 use super::output::Output;
-use super::tcp::Tcp;
+use super::ports::Ports;
 use super::{Context, logging, print, process, version};
+use memory::Plan;
+
+mod memory;
 
 /// The subject of the echo handler.
 const ECHO: &str = "zmesh.echo";
@@ -115,7 +117,9 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
     let keyring = config.node.keys.as_ref();
     let keyring = keyring.map(|keys| Keyring::open(keys, &config.node.peers)).transpose()?;
-    let node = start(&config, &id, keyring.as_ref())?;
+    let plan = Plan::of(&config);
+    let node = start(&config, &id, keyring.as_ref(), plan)?;
+    plan.iter().for_each(|plan| plan.report(&node, &config));
     match keyring {
         Some(keyring) => drop(tokio::spawn(keyring.follow(node.clone()))),
         None => warn_if_insecure(&config),
@@ -124,10 +128,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     // Replicas open their directories when their tasks first run. Yield so that a node whose
     // directory is rejected never reports ready.
     tokio::task::yield_now().await;
-    let http = Http::start(&node, host.as_ref(), &config, build(&config))?;
-    let tcp = Tcp::start(&node, host.as_ref(), &config, &http)?;
-    let http_address = http.address().map(|address| ("http", address));
-    let addresses = http_address.into_iter().chain(tcp.addresses()).collect();
+    let ports = Ports::start(&node, host.as_ref(), &config, &build(&config))?;
+    let addresses = ports.addresses();
     let running = async {
         serve(&node, host.as_ref(), &config, args.print.as_deref(), context.out, &addresses)?;
         notify_systemd(NotifyState::Ready);
@@ -140,9 +142,9 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         biased;
         ended = ended(&node, host.as_ref(), config.replica.as_ref()) => Err(ended),
         ended = running => ended,
+        never = memory::check_store(plan, host.as_ref()) => match never {},
     };
-    http.stop().await;
-    tcp.stop().await;
+    ports.stop().await;
     if ended.is_ok() {
         node.finish(DRAIN_TIMEOUT).await;
     }
@@ -178,7 +180,12 @@ fn warn_if_insecure(config: &Config) {
 }
 
 /// Starts the node as configured.
-fn start(config: &Config, id: &NodeId, keyring: Option<&Keyring>) -> Result<Node, Failure> {
+fn start(
+    config: &Config,
+    id: &NodeId,
+    keyring: Option<&Keyring>,
+    plan: Option<Plan>,
+) -> Result<Node, Failure> {
     let NodeConfig { cluster, bind, insecure, advertise, peers, labels, .. } = &config.node;
     let limits = &config.limits;
     let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -205,6 +212,9 @@ fn start(config: &Config, id: &NodeId, keyring: Option<&Keyring>) -> Result<Node
         Some(keyring) => builder.keys(keyring.pair()?).allow(keyring.allowed()),
         None => builder.insecure(*insecure),
     };
+    if let Some(plan) = plan {
+        builder = builder.memory_max(plan.messages());
+    }
     if let Some(advertise) = advertise {
         builder = builder.advertise(advertise);
     }
