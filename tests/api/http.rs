@@ -22,7 +22,9 @@ use zmesh::{HandlerError, Headers, Node, Peer};
 use zmesh_testkit::rerun_in_own_process;
 
 mod conditions;
+mod framing;
 mod keys;
+mod memory;
 mod streams;
 mod workers;
 
@@ -93,8 +95,12 @@ fn options(token_file: Option<&Path>) -> Options {
 }
 
 async fn serve(tokens: Option<&str>) -> Served {
+    serve_on(Node::builder("a"), tokens).await
+}
+
+async fn serve_on(node: zmesh::Builder, tokens: Option<&str>) -> Served {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::builder("a").bind("tcp://127.0.0.1:0").start().unwrap();
+    let node = node.bind("tcp://127.0.0.1:0").start().unwrap();
     let settings = ReplicaSettings::new(dir.path().join("data"), vec![node.id().clone()]);
     let host = Host::start(&node, &settings, 2).unwrap();
     for (_, replica) in host.replicas() {
@@ -161,8 +167,13 @@ async fn request_at(
     body: &[u8],
 ) -> Response {
     let (head, body) = (head(method, path, headers, body.len()), body.to_vec());
+    response(move || open(address, &head, &body)).await
+}
+
+/// Reads a response from the connection that `open` returns, until that is closed.
+async fn response(open: impl FnOnce() -> TcpStream + Send + 'static) -> Response {
     let asked = tokio::task::spawn_blocking(move || {
-        let mut stream = open(address, &head, &body);
+        let mut stream = open();
         let mut all = Vec::new();
         // A server that closes early may reset the connection after the response.
         let _reset = stream.read_to_end(&mut all);

@@ -24,9 +24,13 @@ mod conditions;
 mod contract;
 mod entries;
 mod feed;
+mod fuzz;
+mod half_close;
 mod health;
+mod input;
 mod mesh;
 mod metrics;
+mod output;
 mod problem;
 mod request;
 mod response;
@@ -34,7 +38,11 @@ mod routes;
 mod server;
 mod tls;
 mod ttl_leases;
+mod upload;
 mod watchers;
+
+#[doc(hidden)]
+pub use fuzz::parse_request;
 
 use crate::port::tokens::Tokens;
 use mesh::Mesh;

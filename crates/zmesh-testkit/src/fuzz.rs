@@ -15,11 +15,11 @@ use zmesh::keys::{AllowList, PublicKey};
 use zmesh::kv::{self, KvMachine};
 use zmesh::log::groups::{GroupCommand, GroupQuery, GroupResponse, Groups};
 use zmesh::log::{self, LogMachine};
-use zmesh::protocol::envelope::{Envelope, Kind, Limits, Subject};
+use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Subject};
 use zmesh::protocol::frame::Envelopes;
 use zmesh::protocol::handlers::Pattern;
-use zmesh::protocol::payload;
 use zmesh::protocol::system::System;
+use zmesh::protocol::{json, payload};
 use zmesh::replica::{Core, Effects, Machine, NoAppliedLog, Sessions, Store, image_bytes, settle};
 use zmesh::tcp::{self, Decode, Decoded};
 use zmesh::wal::{self, Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
@@ -36,6 +36,8 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("config", config),
     ("envelope", envelope),
     ("frames", frames),
+    ("http", http),
+    ("json", json),
     ("metadata", metadata),
     ("model", model),
     ("payload", payloads),
@@ -94,6 +96,31 @@ pub fn payloads(data: &[u8]) {
     if let Ok(text) = payload::decode::<(String, u32)>(data) {
         let encoded = payload::encode(&text).expect("a decoded value encodes");
         assert_eq!(payload::decode::<(String, u32)>(&encoded).expect("decodes"), text);
+    }
+}
+
+/// Fuzzes the conversion of MessagePack to JSON. The text must fit into a buffer that is linear in
+/// the input, and be the same value as the tree.
+pub fn json(data: &[u8]) {
+    // The worst case is an empty extension of three bytes, in a map key that is escaped again.
+    let mut buffer = vec![0; 16 * data.len() + 16];
+    let mut free = &mut buffer[..];
+    let written = json::write(Format::MessagePack, data, &mut free);
+    let unused = free.len();
+    let tree = json::try_to_json(Format::MessagePack, data);
+    assert_eq!(written.err(), tree.clone().err().map(Some));
+    // JSON parsers allow less nesting than payloads have.
+    match (tree, json::parse::<serde_json::Value>(&buffer[..buffer.len() - unused])) {
+        (Ok(tree), Ok(read)) => assert_eq!(read, tree),
+        (Ok(_), Err(error)) => assert!(error.to_string().starts_with("recursion limit"), "{error}"),
+        (Err(_), _) => {}
+    }
+}
+
+/// Fuzzes the HTTP port's parsers of paths, headers and bodies, with a tight and an ample budget.
+pub fn http(data: &[u8]) {
+    for budget_bytes in [32 << 10, 16 << 20] {
+        zmesh::gateway::parse_request(data, budget_bytes);
     }
 }
 

@@ -41,12 +41,14 @@ fn seeds_match_the_current_code() {
     }
 }
 
-fn seeds() -> [(&'static str, Vec<Vec<u8>>); 11] {
+fn seeds() -> [(&'static str, Vec<Vec<u8>>); 13] {
     [
         ("client", clients()),
         ("config", CONFIGS.iter().map(|text| text.as_bytes().to_vec()).collect()),
         ("envelope", envelopes()),
         ("frames", frames()),
+        ("http", HTTP.iter().map(|text| text.as_bytes().to_vec()).collect()),
+        ("json", message_packs()),
         ("metadata", vec![vec![0, 1, 2, 3], vec![], [&[9][..], &[0; 256]].concat()]),
         ("model", vec![b"\x00\x01\x02\x02\x01\x00\x03\x00\x00\x01\x02\x04\x00\x07\x09".to_vec()]),
         ("payload", payloads()),
@@ -194,6 +196,27 @@ fn frames() -> Vec<Vec<u8>> {
         inputs.push([&[1, kind, 0, 0], &length[..], &body].concat());
     }
     inputs
+}
+
+const HTTP: &[&str] = &[
+    "GET /v1/keys?prefix=a%2F&keys_only&wait=1s\nhost:localhost\naccept:application/json;q=0.5\n\n",
+    "PUT /v1/keys/a?ttl=1s\nif-match:\"1\", W/\"2\"\ncontent-type:application/json\n\n\
+     {\"value\":\"/wA=\",\"encoding\":\"base64\"}",
+    "POST /v1/topics/t/records\ncontent-type:application/json\nzmesh-header-a:1\nbaggage:b\n\n\
+     [{\"value\":\"a\\n\",\"key\":\"k\",\"headers\":{\"c\":\"d\"}},{\"value\":\"\"}]",
+    "POST /v1/transactions\nidempotency-key:1\nauthorization:Bearer t\n\n\
+     {\"if\":[{\"key\":\"a\",\"revision\":1}],\"then\":[{\"set\":\"a\",\"value\":\"b\",\"ttl\":1}]}",
+    "POST /v1/ticks/a?any=\norigin:http://a\n\n{\"a\":[1,-2,1e1,null,true,\"\\u00e9\"],\"b\":{}}",
+];
+
+fn message_packs() -> Vec<Vec<u8>> {
+    vec![
+        b"\x83\xa1a\x94\x01\xff\xc0\xc3\x01\xc4\x01\xff\x92\xd6\xffabcd\xa1\"\xca\x3f\0\0\0"
+            .to_vec(),
+        // Keys within keys, and the deepest nesting.
+        [b"\x81".repeat(30), b"\xa1\"".to_vec(), vec![0; 30]].concat(),
+        [b"\x81\x00".repeat(128), vec![0]].concat(),
+    ]
 }
 
 fn kv_commands() -> Vec<Bytes> {

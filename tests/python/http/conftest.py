@@ -1,9 +1,10 @@
-"""Fixtures for zmesh processes that serve HTTP. Set ZMESH=path/to/zmesh to select the binary."""
+"""Fixtures for a browser and for zmesh processes that serve HTTP. ZMESH is the path of the binary."""
 
 from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import time
 import urllib.request
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from playwright.sync_api import Page, sync_playwright
 
 NAME = "<b>mesh</b>"
 
@@ -45,7 +47,7 @@ class Mesh:
         self.folder = folder
         self.nodes: dict[str, Node] = {}
 
-    def start(self, name: str, *flags: str) -> Node:
+    def start(self, name: str, *flags: str, http: str = "127.0.0.1:0") -> Node:
         command = [
             os.environ["ZMESH"],
             "serve",
@@ -56,7 +58,7 @@ class Mesh:
             "--cluster",
             NAME,
         ]
-        command += ["--bind", "tcp://127.0.0.1:0", "--http", "127.0.0.1:0", *flags]
+        command += ["--bind", "tcp://127.0.0.1:0", "--http", http, *flags]
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert process.stdout
         ready = json.loads(process.stdout.readline())
@@ -73,6 +75,18 @@ class Mesh:
         for member in members:
             member.wait_until_ready()
         return members
+
+
+@pytest.fixture
+def page() -> Iterator[Page]:
+    # Only other.test and 127.0.0.1 resolve, both to loopback.
+    names = "--host-resolver-rules=MAP other.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    with sync_playwright() as playwright:
+        page = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[names]).new_page()
+        errors: list[object] = []
+        page.on("pageerror", lambda error: errors.append(error))
+        yield page
+        assert not errors
 
 
 @pytest.fixture

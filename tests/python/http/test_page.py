@@ -3,29 +3,14 @@
 from __future__ import annotations
 
 import re
-import shutil
 import time
-from collections.abc import Iterator
 from urllib.parse import quote
 
-import pytest
 from conftest import NAME, Mesh
-from playwright.sync_api import Page, expect, sync_playwright
+from playwright.sync_api import Page, expect
 
 HTML = "<img src=x onerror=alert(1)>"
 expect.set_options(timeout=30_000)
-
-
-@pytest.fixture
-def page() -> Iterator[Page]:
-    # Only other.test and 127.0.0.1 resolve, both to loopback.
-    names = "--host-resolver-rules=MAP other.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
-    with sync_playwright() as playwright:
-        page = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[names]).new_page()
-        errors: list[object] = []
-        page.on("pageerror", lambda error: errors.append(error))
-        yield page
-        assert not errors
 
 
 def test_killed_leader_is_seen_within_a_second(mesh: Mesh, page: Page) -> None:

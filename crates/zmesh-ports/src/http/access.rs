@@ -9,10 +9,20 @@
 use std::net::IpAddr;
 
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
-use hyper::{Method, StatusCode};
+use hyper::{Method, StatusCode, Version};
 
 use super::problem::Problem;
 use crate::error::{Effect, ErrorCode};
+
+/// Rejects a request whose `Host` a proxy could read differently. HTTP/1.0 may omit the header.
+pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Problem> {
+    match headers.get_all(HOST).iter().count() {
+        1 => Ok(()),
+        0 if version < Version::HTTP_11 => Ok(()),
+        count => Err(Problem::invalid(format!("the request has {count} Host headers"))
+            .next("send the header Host once")),
+    }
+}
 
 /// Rejects cross-site requests. `is_open` means that no token is required.
 pub(super) fn check_site(

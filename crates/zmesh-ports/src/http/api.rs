@@ -1,6 +1,6 @@
 //! Dispatches each route to its handler.
 
-use hyper::header::{ACCEPT, CONTENT_SECURITY_POLICY, HeaderValue};
+use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::{Response, StatusCode};
 
 use super::contract;
@@ -8,12 +8,12 @@ use super::health::{self, Health};
 use super::mesh::{Mesh, Traffic};
 use super::metrics::{Format, metrics};
 use super::problem::Problem;
-use super::request::Request;
+use super::request::{Request, preferred};
 use super::response::{self, Body};
 use super::routes::Route;
 
 mod conditional;
-mod events;
+pub(super) mod events;
 mod groups;
 mod idempotency;
 mod keys;
@@ -41,7 +41,7 @@ pub(super) async fn handle(
     contract::check(route, request)?;
     let result = match route {
         Route::Deliveries { topic, group } => {
-            groups::fetch(request, groups::named(mesh, topic, group)?).await
+            groups::fetch(mesh, request, groups::named(mesh, topic, group)?).await
         }
         Route::Delivery { topic, group, delivery } => {
             groups::settle(request, groups::named(mesh, topic, group)?, delivery).await
@@ -80,7 +80,7 @@ pub(super) async fn handle(
         Route::Transactions => keys::transaction(mesh, request).await,
         Route::Ttl { key } => ttl::one(mesh, request, key).await,
         Route::Metrics => {
-            let format = Format::accepted(request.text(ACCEPT));
+            let format = Format::accepted(&request.headers);
             let text = metrics(mesh, traffic, format).await;
             Ok(response::buffered(StatusCode::OK, format.kind(), text))
         }
@@ -98,8 +98,7 @@ fn console_file(kind: &'static str, text: &'static str) -> Response<Body> {
 /// Responds to a health probe. The status code carries the result and the body the reasons.
 fn probe(request: &Request, health: &Health) -> Response<Body> {
     let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let wants_json = request.text(ACCEPT).is_some_and(|accept| accept.contains(response::JSON));
-    match wants_json {
+    match preferred(&request.headers, &[response::JSON]).is_some() {
         true => response::json(status, health),
         false => response::buffered(status, "text/plain; charset=utf-8", health.to_text()),
     }

@@ -1,4 +1,5 @@
-//! JSON representations of store entries and change events.
+//! JSON representations of store entries and change events. Values are added by the
+//! [writer](super::output::Writer), which does not copy large ones.
 //!
 //! Pure.
 
@@ -6,13 +7,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::output::Writer;
 use crate::kv::{Attributes, Entry, Event, Kind};
 use crate::protocol::json::encoded;
 
-/// Converts a set or clear event to JSON.
-pub(super) fn change(event: &Event) -> Value {
+/// Writes a set or clear event.
+pub(super) fn change(writer: &mut Writer<'_>, event: &Event) {
     let mut json = match &event.entry {
-        Some(found) => entry(found, false),
+        Some(found) => entry(found),
         None => {
             let mut json = json!({ "revision": event.revision });
             put_key(&mut json, &event.key);
@@ -20,20 +22,18 @@ pub(super) fn change(event: &Event) -> Value {
         }
     };
     json["event"] = json!(if event.entry.is_some() { "set" } else { "clear" });
-    json
+    match &event.entry {
+        Some(found) => writer.valued(json, &found.value),
+        None => writer.json(&json),
+    }
 }
 
-/// Converts an entry and its metadata to JSON.
-pub(super) fn entry(entry: &Entry, key_only: bool) -> Value {
+/// Converts the key and metadata of an entry to JSON.
+pub(super) fn entry(entry: &Entry) -> Value {
     let mut json = json!({
         "revision": entry.revision, "created": entry.created, "version": entry.version,
     });
     put_key(&mut json, &entry.key);
-    if !key_only {
-        let (value, encoding) = encoded(&entry.value);
-        json["value"] = value.into();
-        json["encoding"] = encoding.into();
-    }
     if let Some(lease) = entry.lease {
         json["lease"] = lease.into();
     }
@@ -41,8 +41,8 @@ pub(super) fn entry(entry: &Entry, key_only: bool) -> Value {
 }
 
 /// Like [`entry`], with the key's type and expiry.
-pub(super) fn with_attributes(found: &Entry, attributes: &Attributes, key_only: bool) -> Value {
-    let mut json = entry(found, key_only);
+pub(super) fn with_attributes(found: &Entry, attributes: &Attributes) -> Value {
+    let mut json = entry(found);
     json["type"] = attributes.kind.name().into();
     if attributes.kind != Kind::String {
         json["length"] = attributes.length.into();

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
+use super::output::Replies;
 use super::watchers::{Backlog, Keys, Watchers};
 use crate::kv::{
     Error, EventQuery, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
@@ -27,6 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct Feed {
     kv: Kv,
+    replies: Replies,
     watchers: Mutex<Watchers>,
     task: Mutex<Option<AbortHandle>>,
 }
@@ -39,8 +41,8 @@ pub(super) struct WatcherHandle {
 }
 
 impl Feed {
-    pub(super) fn new(kv: Kv) -> Self {
-        Self { kv, watchers: Mutex::default(), task: Mutex::default() }
+    pub(super) fn new(kv: Kv, replies: Replies) -> Self {
+        Self { kv, replies, watchers: Mutex::default(), task: Mutex::default() }
     }
 
     pub(super) fn watch(self: &Arc<Self>, keys: Keys) -> WatcherHandle {
@@ -90,7 +92,7 @@ impl Feed {
             // A page may end in the middle of a revision.
             let whole = events.partition_point(|event| event.revision < from.revision);
             let seen = Revision { number: from.revision.saturating_sub(1), ..after };
-            self.watchers.lock().feed(events.drain(..whole).as_slice(), seen);
+            self.watchers.lock().feed(events.drain(..whole).as_slice(), seen, &self.replies);
             if found.revision <= seen.number {
                 sleep(BATCH_DELAY).await;
             }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::feed::Feed;
+use super::output::Replies;
 use super::ttl_leases::TtlLeases;
 use crate::host::Host;
 use crate::kv::command::extension::NewQuery;
@@ -25,8 +26,6 @@ const STREAMS_MAX: usize = 1_536;
 const TAILS_MAX: usize = 64;
 /// The maximum number of watches that concurrently query the store to catch up.
 const CATCHING_UP_MAX: usize = 16;
-/// The budget for unsent events across all clients, in bytes.
-const UNSENT_BYTES_MAX: usize = 256 << 20;
 
 /// Request metrics by method, route and response status.
 pub(super) type Traffic = traffic::Latencies<(&'static str, &'static str, u16)>;
@@ -43,11 +42,11 @@ pub(super) struct Mesh {
     pub(super) data_dir: Option<PathBuf>,
     pub(super) feed: Arc<Feed>,
     pub(super) ttl_leases: Arc<TtlLeases>,
-    /// This semaphore and the next three enforce the `*_MAX` limits.
+    pub(super) replies: Replies,
+    /// This semaphore and the next two enforce the `*_MAX` limits.
     pub(super) streams: Arc<Semaphore>,
     pub(super) tails: Arc<Semaphore>,
     pub(super) catching_up: Arc<Semaphore>,
-    pub(super) unsent: Arc<Semaphore>,
     /// The counters of this node's TCP servers.
     pub(super) tcp: Arc<parking_lot::Mutex<Vec<traffic::Traffic>>>,
 }
@@ -60,13 +59,14 @@ impl Mesh {
         data_dir: Option<PathBuf>,
     ) -> Self {
         let (kv, log) = Host::clients(host, node);
-        let [streams, tails, catching_up, unsent] =
-            [STREAMS_MAX, TAILS_MAX, CATCHING_UP_MAX, UNSENT_BYTES_MAX]
-                .map(|limit| Arc::new(Semaphore::new(limit)));
+        let [streams, tails, catching_up] =
+            [STREAMS_MAX, TAILS_MAX, CATCHING_UP_MAX].map(|limit| Arc::new(Semaphore::new(limit)));
+        let replies = Replies::new(node.budget().clone());
         Self {
             node: node.clone(),
             host: host.cloned(),
-            feed: Arc::new(Feed::new(kv.clone())),
+            feed: Arc::new(Feed::new(kv.clone(), replies.clone())),
+            replies,
             ttl_leases: Arc::default(),
             kv,
             log,
@@ -75,7 +75,6 @@ impl Mesh {
             streams,
             tails,
             catching_up,
-            unsent,
             tcp: Arc::default(),
         }
     }

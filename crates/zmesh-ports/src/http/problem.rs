@@ -15,6 +15,8 @@ use crate::port::problem;
 
 /// The `Retry-After` value for retryable errors, in seconds.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
+/// The length of a [shortened](Problem::shortened) message.
+const MESSAGE_CHARS_MAX: usize = 600;
 
 /// The error response to a request.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -37,6 +39,7 @@ impl Problem {
     /// The request is invalid and had no effect.
     pub(super) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::InvalidPayload, Effect::None, message)
+            .shortened()
             .next("see /openapi.json for valid requests")
     }
 
@@ -71,6 +74,14 @@ impl Problem {
     /// Sets the suggested next step.
     pub(super) fn next(self, next: impl Into<String>) -> Self {
         Self { next: Some(next.into()), ..self }
+    }
+
+    /// Cuts a long message, such as one that quotes the request.
+    pub(super) fn shortened(mut self) -> Self {
+        if let Some((end, _)) = self.message.char_indices().nth(MESSAGE_CHARS_MAX) {
+            self.message = format!("{}...", &self.message[..end]);
+        }
+        self
     }
 
     /// Marks this as the error of a read, which never has an effect.

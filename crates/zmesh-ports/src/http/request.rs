@@ -10,17 +10,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::header::{ACCEPT, AsHeaderName, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Uri};
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use serde::de::DeserializeOwned;
 
 use super::problem::Problem;
-use super::response::{BYTES, JSON};
+use super::response::{BYTES, EVENTS, JSON};
+use crate::memory::Reservation;
+use crate::port::charge::FREE_BYTES;
 use crate::port::tokens::Credentials;
 use crate::protocol::headers::Headers;
-use crate::protocol::json;
-
-/// The media type of an event stream.
-pub(super) const EVENTS: &str = "text/event-stream";
 
 /// The name prefix of headers that are forwarded to a message's recipients.
 const FORWARDED_PREFIX: &str = "zmesh-header-";
@@ -31,13 +29,15 @@ const TRACE_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// A request with its complete body.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Request {
     pub(super) method: Method,
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
     pub(super) credentials: Credentials,
+    /// The memory of the body and of its parsed form.
+    pub(super) memory: Mutex<Reservation>,
 }
 
 /// The response format that the client wants.
@@ -54,35 +54,32 @@ impl Request {
         matches!(self.method, Method::GET | Method::HEAD)
     }
 
-    /// Returns the first supported format in `Accept`, or JSON by default.
+    /// Returns the supported format that the client prefers, or JSON by default.
     pub(super) fn form(&self) -> Form {
-        let accepted = self.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-        let kinds = accepted.flat_map(|value| value.split(','));
-        let form = |kind: &str| match essence(kind).as_str() {
-            BYTES => Some(Form::Bytes),
-            EVENTS => Some(Form::Events),
-            JSON => Some(Form::Json),
-            _ => None,
-        };
-        kinds.filter_map(form).next().unwrap_or(Form::Json)
+        match preferred(&self.headers, &[BYTES, EVENTS, JSON]) {
+            Some(BYTES) => Form::Bytes,
+            Some(EVENTS) => Form::Events,
+            Some(_) | None => Form::Json,
+        }
     }
 
     /// Returns whether the content type is raw bytes.
     pub(super) fn is_bytes(&self) -> bool {
-        self.text(CONTENT_TYPE).is_some_and(|kind| essence(kind) == BYTES)
+        self.text(CONTENT_TYPE).is_some_and(|kind| is_kind(kind, BYTES))
     }
 
     /// Returns whether the content type is JSON.
     pub(super) fn is_json(&self) -> bool {
-        self.text(CONTENT_TYPE).is_some_and(|kind| essence(kind) == JSON)
+        self.text(CONTENT_TYPE).is_some_and(|kind| is_kind(kind, JSON))
     }
 
-    /// Parses the body as JSON.
-    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        // Some editors prepend a byte order mark, which is meaningless in UTF-8.
-        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
-        json::parse(body)
-            .map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
+    /// Sets the memory that is reserved for the parsed body, until the request ends.
+    pub(super) fn reserve(&self, bytes: usize) -> Result<(), Problem> {
+        let total = Some(self.body.len() + bytes).filter(|it| *it > FREE_BYTES).unwrap_or(0);
+        let mut memory = self.memory.lock();
+        memory.shrink_to(total);
+        let missing = total - memory.bytes();
+        Ok(memory.try_grow(missing)?)
     }
 
     /// Returns the value of a header that must not be misread: it is an error if the header is not
@@ -152,6 +149,23 @@ impl Request {
         }
         Ok(Parameters(given))
     }
+}
+
+/// Returns the media type among `supported` that has the highest weight in `Accept`, and the first
+/// one among equals. A type with `q=0` is not acceptable. Wildcards leave the choice to the caller.
+pub(super) fn preferred(headers: &HeaderMap, supported: &[&'static str]) -> Option<&'static str> {
+    let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let mut best = (None, 0.0);
+    for range in accepted.flat_map(|value| value.split(',')) {
+        let mut parameters = range.split(';').filter_map(|it| it.split_once('='));
+        let weight = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("q"));
+        let weight = weight.and_then(|(_, weight)| weight.trim().parse().ok()).unwrap_or(1.0_f32);
+        let kind = supported.iter().copied().find(|kind| is_kind(range, kind));
+        if kind.is_some() && weight > best.1 {
+            best = (kind, weight);
+        }
+    }
+    best.0
 }
 
 /// Extracts the trace context headers.
@@ -254,43 +268,47 @@ pub(super) fn decode_text(part: &str) -> Result<String, Problem> {
     text.map(Cow::into_owned).map_err(|_| Problem::invalid("a name in the path is not UTF-8"))
 }
 
-/// Strips the parameters from a media type.
-fn essence(kind: &str) -> String {
-    kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+/// Returns whether `given`, without its parameters, is the media type `kind`.
+fn is_kind(given: &str, kind: &str) -> bool {
+    given.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(kind)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memory::{Budget, Priority};
 
-    fn request(uri: &str, headers: &[(&'static str, &str)]) -> Request {
-        let headers = headers.iter().map(|(name, value)| {
-            (hyper::header::HeaderName::from_static(name), value.parse().unwrap())
-        });
-        let (uri, headers) = (uri.parse().unwrap(), headers.collect());
-        Request {
-            method: Method::GET,
-            uri,
-            headers,
-            body: Bytes::new(),
-            credentials: Credentials::default(),
+    impl Request {
+        pub(in crate::http) fn example(uri: &str, headers: &[(&'static str, &str)]) -> Self {
+            let headers = headers.iter().map(|(name, value)| {
+                (hyper::header::HeaderName::from_static(name), value.parse().unwrap())
+            });
+            Self {
+                method: Method::GET,
+                uri: uri.parse().unwrap(),
+                headers: headers.collect(),
+                body: Bytes::new(),
+                credentials: Credentials::default(),
+                memory: Budget::new(64 << 20).try_reserve(0, Priority::Request).unwrap().into(),
+            }
         }
     }
 
     #[test]
     fn unknown_and_duplicate_parameters_are_rejected() {
         let known = ["prefix", "limit", "ttl"];
-        let found = request("/?prefix=a%2Fb+c&limit=7&ttl=30", &[]).parameters(&known).unwrap();
+        let found =
+            Request::example("/?prefix=a%2Fb+c&limit=7&ttl=30", &[]).parameters(&known).unwrap();
         assert_eq!(found.get("prefix"), Ok(Some("a/b c")));
         assert_eq!(found.parsed("limit"), Ok(Some(7)));
         assert_eq!(found.duration("ttl"), Ok(Some(Duration::from_secs(30))));
         for wrong in ["/?limt=7", "/?limit=7&limit=8"] {
-            request(wrong, &[]).parameters(&known).unwrap_err();
+            Request::example(wrong, &[]).parameters(&known).unwrap_err();
         }
-        let found = request("/?prefix=%ff", &[]).parameters(&known).unwrap();
+        let found = Request::example("/?prefix=%ff", &[]).parameters(&known).unwrap();
         assert_eq!(found.bytes("prefix").as_deref(), Some(&b"\xff"[..]));
         found.get("prefix").unwrap_err();
-        let found = request("/?limit=-1&ttl=0s", &[]).parameters(&known).unwrap();
+        let found = Request::example("/?limit=-1&ttl=0s", &[]).parameters(&known).unwrap();
         found.parsed::<u32>("limit").unwrap_err();
         found.duration("ttl").unwrap_err();
     }
@@ -304,7 +322,7 @@ mod tests {
             ("tracestate", "a=1"),
             ("authorization", "Bearer x"),
         ];
-        let mut request = request("/", &given);
+        let mut request = Request::example("/", &given);
         request.headers.append("tracestate", HeaderValue::from_static("b=2"));
         let forwarded = request.forwarded_headers().unwrap();
         let expected = [("tenant", "a"), ("traceparent", "00-1-2-01"), ("tracestate", "a=1, b=2")];
@@ -317,15 +335,18 @@ mod tests {
     }
 
     #[test]
-    fn first_supported_format_is_chosen() {
+    fn supported_format_with_the_highest_weight_is_chosen() {
         for (accept, form) in [
             ("*/*", Form::Json),
-            ("text/html, Application/Octet-Stream;q=0.9, application/json", Form::Bytes),
+            ("text/html, Application/Octet-Stream, application/json", Form::Bytes),
+            ("application/octet-stream;q=0.9, application/json", Form::Json),
+            ("application/octet-stream; Q=0.0", Form::Json),
+            ("application/json;q=0, text/event-stream;q=0.1", Form::Events),
             ("text/event-stream", Form::Events),
             ("application/json", Form::Json),
         ] {
-            assert_eq!(request("/", &[("accept", accept)]).form(), form, "{accept}");
+            assert_eq!(Request::example("/", &[("accept", accept)]).form(), form, "{accept}");
         }
-        assert_eq!(request("/", &[]).form(), Form::Json);
+        assert_eq!(Request::example("/", &[]).form(), Form::Json);
     }
 }

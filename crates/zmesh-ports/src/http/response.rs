@@ -2,32 +2,34 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde::Serialize;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::Receiver;
+
+use super::output::{Dropped, Output, Replies, Writer};
+use crate::port::charge::FREE_BYTES;
 
 /// The media type of JSON.
 pub(super) const JSON: &str = "application/json";
 /// The media type of raw bytes.
 pub(super) const BYTES: &str = "application/octet-stream";
-
-/// The size of the chunks passed to hyper. The rest of the body stays in [`Body`], and counts
-/// against the memory budget, until the client has read the earlier chunks.
-const CHUNK_BYTES: usize = 64 << 10;
+/// The media type of an event stream.
+pub(super) const EVENTS: &str = "text/event-stream";
 
 /// A response body.
 #[derive(Debug)]
 pub(super) enum Body {
-    /// The unsent bytes, and their share of the memory budget for responses.
-    Buffered(Bytes, Option<OwnedSemaphorePermit>),
-    /// A stream that ends when the sender is dropped.
-    Streaming(Receiver<Bytes>),
+    /// Bytes that were not reserved by the handler; see [`Body::hold`].
+    Buffered(Bytes),
+    /// The rest of the current event, and a stream that ends when the sender is dropped.
+    Streaming(Output, Receiver<Output>),
+    /// Reserved text.
+    Written(Output),
 }
 
 impl hyper::body::Body for Body {
@@ -39,41 +41,44 @@ impl hyper::body::Body for Body {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut *self {
-            Self::Buffered(bytes, _) if bytes.is_empty() => Poll::Ready(None),
-            Self::Buffered(bytes, _) => {
-                Poll::Ready(Some(bytes.split_to(bytes.len().min(CHUNK_BYTES))))
-            }
-            Self::Streaming(receiver) => receiver.poll_recv(cx),
+            Self::Buffered(bytes) => Some(std::mem::take(bytes)).filter(|it| !it.is_empty()),
+            Self::Streaming(event, receiver) => loop {
+                if let Some(chunk) = event.next() {
+                    break Some(chunk);
+                }
+                // Release the memory of the event before waiting for the next one.
+                *event = Output::default();
+                let Some(next) = ready!(receiver.poll_recv(cx)) else { break None };
+                *event = next;
+            },
+            Self::Written(output) => output.next(),
         };
-        next.map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
+        Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self, Self::Buffered(bytes, _) if bytes.is_empty())
+        self.size_hint().exact() == Some(0)
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Buffered(bytes, _) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Streaming(_) => SizeHint::default(),
+            Self::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming(..) => SizeHint::default(),
+            Self::Written(output) => SizeHint::with_exact(output.bytes() as u64),
         }
     }
 }
 
 impl Body {
-    /// Returns the size of a buffered body, or 0 for a stream.
-    pub(super) fn bytes(&self) -> usize {
-        match self {
-            Self::Buffered(bytes, _) => bytes.len(),
-            Self::Streaming(_) => 0,
+    /// Charges a buffered body to the budget until it is sent. Such a body is a value that exists
+    /// already, or a report of limited size.
+    pub(super) fn hold(&mut self, replies: &Replies) -> Result<(), Dropped> {
+        if let Self::Buffered(bytes) = self
+            && bytes.len() > FREE_BYTES
+        {
+            *self = Self::Written(replies.hold(std::mem::take(bytes))?.into());
         }
-    }
-
-    /// Holds `permit` until the body is sent.
-    pub(super) fn hold(&mut self, permit: OwnedSemaphorePermit) {
-        if let Self::Buffered(_, held) = self {
-            *held = Some(permit);
-        }
+        Ok(())
     }
 }
 
@@ -83,26 +88,41 @@ pub(super) fn buffered(
     kind: &'static str,
     bytes: impl Into<Bytes>,
 ) -> Response<Body> {
-    with(status, kind, Body::Buffered(bytes.into(), None))
+    with(status, kind, Body::Buffered(bytes.into()))
 }
 
-/// Builds a JSON response.
+/// Builds a JSON response that has no values or payloads.
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body> {
     let mut text = serde_json::to_vec(value).expect("responses only have string keys");
     text.push(b'\n');
     buffered(status, JSON, text)
 }
 
+/// Builds a successful JSON response whose size depends on stored data or on a peer.
+pub(super) fn written(
+    replies: &Replies,
+    write: impl FnOnce(&mut Writer<'_>),
+) -> Result<Response<Body>, Dropped> {
+    let output = replies.write(|writer| {
+        write(writer);
+        writer.text("\n");
+    })?;
+    Ok(with(StatusCode::OK, JSON, Body::Written(output)))
+}
+
 /// Builds a response without a body.
 pub(super) fn empty(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Body::Buffered(Bytes::new(), None));
+    let mut response = Response::new(Body::Buffered(Bytes::new()));
     *response.status_mut() = status;
     response
 }
 
-/// Builds a streaming response with the media type `kind`.
-pub(super) fn streaming(kind: &'static str, receiver: Receiver<Bytes>) -> Response<Body> {
-    with(StatusCode::OK, kind, Body::Streaming(receiver))
+/// Builds an event stream that starts with `first`.
+pub(super) fn events(first: Output, receiver: Receiver<Output>) -> Response<Body> {
+    let mut response = with(StatusCode::OK, EVENTS, Body::Streaming(first, receiver));
+    // By default, nginx holds a response back until its buffers are full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
 }
 
 fn with(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {

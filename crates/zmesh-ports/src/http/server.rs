@@ -1,37 +1,39 @@
-//! Shell: Serves HTTP connections and requests within resource limits.
+//! Shell: The HTTP [`Port`]: serves connections, admits requests, and reads their bodies.
 //!
-//! A request body is at most [`BODY_BYTES_MAX`], and all bodies share a budget of
-//! [`BODIES_BYTES_MAX`]. All responses share a budget of [`RESPONSES_BYTES_MAX`]. The timeouts below
-//! limit how long a client can hold these resources. Health probes do not authenticate, so they are
-//! answered at the connection limit too: a saturated gateway is not mistaken for a dead node.
+//! Only an authenticated client gets its body read. Health probes do not authenticate and need no
+//! reservation, so they are answered at the connection limit and with an exhausted memory budget: a
+//! saturated gateway is not mistaken for a dead node.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{HeaderMap, HeaderValue};
+use hyper::header::HeaderValue;
+use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::access;
-use super::api;
-use super::contract;
+use super::api::{self, events};
+use super::half_close::HalfClose;
 use super::mesh::{Mesh, Traffic};
 use super::problem::Problem;
-use super::request;
+use super::request::{self, Request};
 use super::response::{Body, JSON};
 use super::routes::Route;
 use super::tls::Certificate;
+use super::upload;
 use crate::error::{Effect, ErrorCode};
+use crate::memory::Priority;
 use crate::node::trace::Span;
 use crate::port::caller::{Caller, Denied};
 use crate::port::tokens::Credentials;
@@ -39,16 +41,8 @@ use crate::port::{self, Connection, Port};
 
 /// The maximum size of the URL and headers. A much larger request is not read in full.
 const HEADER_BYTES_MAX: usize = 32 << 10;
-/// The maximum size of a request body: the largest value in base64, plus a margin.
-const BODY_BYTES_MAX: usize = 16 << 20;
-/// The memory budget for all request bodies.
-const BODIES_BYTES_MAX: usize = 64 << 20;
-/// The memory budget for all unsent responses.
-const RESPONSES_BYTES_MAX: usize = 256 << 20;
 /// The timeout for reading request headers, which is also the idle timeout.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for reading a request body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -57,8 +51,6 @@ pub(super) struct Server {
     mesh: Mesh,
     certificate: Option<Certificate>,
     traffic: Traffic,
-    bodies: Arc<Semaphore>,
-    responses: Arc<Semaphore>,
 }
 
 impl Port for Server {
@@ -91,9 +83,7 @@ impl Port for Server {
 
 impl Server {
     pub(super) fn new(mesh: Mesh, certificate: Option<Certificate>) -> Self {
-        let bodies = Arc::new(Semaphore::new(BODIES_BYTES_MAX));
-        let responses = Arc::new(Semaphore::new(RESPONSES_BYTES_MAX));
-        Self { mesh, certificate, traffic: Traffic::default(), bodies, responses }
+        Self { mesh, certificate, traffic: Traffic::default() }
     }
 
     async fn serve_requests(
@@ -102,19 +92,31 @@ impl Server {
         caller: &Caller,
         mut stop: watch::Receiver<()>,
     ) {
-        let service = service_fn(|request| async move {
-            Ok::<_, Infallible>(self.respond(request, caller).await)
+        let half_close = &HalfClose::new(caller.clock());
+        let service = service_fn(|request| {
+            half_close.expect();
+            async move { Ok::<_, Infallible>(self.respond(request, caller, half_close).await) }
         });
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADERS_TIMEOUT)
                 .max_buf_size(HEADER_BYTES_MAX)
-                .serve_connection(TokioIo::new(stream), service)
+                .serve_connection(TokioIo::new(half_close.watch(stream)), service)
         );
+        // The stream wakes this task when it hides the end of the input.
+        let is_last = poll_fn(|_| match half_close.has_happened() {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        });
         let ended = tokio::select! {
-            ended = connection.as_mut() => ended,
-            _ = stop.changed() => {
+            ended = connection.as_mut() => Some(ended),
+            _ = stop.changed() => None,
+            () = is_last => None,
+        };
+        let ended = match ended {
+            Some(ended) => ended,
+            None => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -124,21 +126,33 @@ impl Server {
         }
     }
 
-    async fn respond(&self, request: Request<Incoming>, caller: &Caller) -> Response<Body> {
-        let clock = self.mesh.node.clock();
-        let started = clock.now();
+    async fn respond(
+        &self,
+        request: hyper::Request<Incoming>,
+        caller: &Caller,
+        half_close: &HalfClose,
+    ) -> Response<Body> {
+        let started = caller.clock().now();
         let path = request.uri().path().to_owned();
         let route = Route::of(&path);
         let method = name(request.method());
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_event_source = events::is_event_source(request.method(), request.headers());
         let pattern = route.as_ref().map_or("other", |route| route.pattern());
         let span = Span::http(method, pattern, || request::trace_headers(request.headers()));
         let response = match route {
-            Ok(route) => span.run(self.reply(request, route, caller)).await,
+            Ok(route) => span.run(self.reply(request, route, caller, half_close)).await,
             Err(problem) => Err(problem),
         };
-        let mut response = response.unwrap_or_else(|problem| problem.to_response());
-        let took = clock.now().saturating_since(started);
-        self.traffic.count((method, pattern, response.status().as_u16()), took);
+        let response = response.map_err(|it| if is_read { it.of_read() } else { it });
+        let status = response.as_ref().map_or_else(|problem| problem.status, Response::status);
+        let took = caller.clock().now().saturating_since(started);
+        self.traffic.count((method, pattern, status.as_u16()), took);
+        let mut response = response.unwrap_or_else(|problem| self.report(problem, is_event_source));
+        match response.body() {
+            Body::Streaming(..) => half_close.rule_out(),
+            Body::Buffered(_) | Body::Written(_) => half_close.expect_briefly(),
+        }
         let headers = response.headers_mut();
         // Other sites may not frame the response, run it as a script, or embed it.
         for (name, value) in [
@@ -154,99 +168,66 @@ impl Server {
 
     async fn reply(
         &self,
-        request: Request<Incoming>,
+        request: hyper::Request<Incoming>,
         route: Route<'_>,
         caller: &Caller,
+        half_close: &HalfClose,
     ) -> Result<Response<Body>, Problem> {
         let (head, body) = request.into_parts();
-        let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-        if head.uri.to_string().len() + headers.sum::<usize>() > HEADER_BYTES_MAX {
-            let message = format!("the URL and headers are larger than {HEADER_BYTES_MAX} bytes");
-            let large = Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message);
-            return Err(large.status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
+        let credentials = admit(&head, route, caller)?;
+        let (body, memory) = match route.needs_token() && !body.is_end_stream() {
+            true => upload::read(&head.headers, body, caller, half_close).await?,
+            false => (Bytes::new(), caller.budget().try_reserve(0, Priority::Request)?),
+        };
+        let Parts { method, uri, headers, .. } = head;
+        let request = Request { method, uri, headers, body, credentials, memory: memory.into() };
+        // Records and locks must not be handed to a client that may have gone long before.
+        let is_queued = matches!(route, Route::Deliveries { .. } | Route::Lock { .. });
+        match is_queued && request.query().is_ok_and(|query| query.bytes("wait").is_some()) {
+            true => half_close.rule_out(),
+            false => half_close.expect_briefly(),
         }
-        let mut credentials = Credentials::default();
-        if !route.is_probe() {
-            access::check_site(&head.method, &head.headers, !caller.needs_token())?;
-            if route.needs_token() {
-                let token = access::token(&head.headers);
-                credentials = match caller.authenticate(token.unwrap_or_default()) {
-                    Ok(credentials) => credentials,
-                    Err(Denied::Full(problem)) => return Err(problem.into()),
-                    Err(Denied::Token) => return Err(access::unauthorized(token.is_some())),
-                };
-            }
+        let mut response = api::handle(&self.mesh, &self.traffic, route, &request).await?;
+        // The other routes serve static files and probes.
+        if route.needs_token() {
+            response.body_mut().hold(&self.mesh.replies)?;
         }
-        let (body, _held) = self.read(body).await?;
-        let (method, uri, headers) = (head.method, head.uri, head.headers);
-        let request = request::Request { method, uri, headers, body, credentials };
-        let is_read = request.is_read();
-        let response = api::handle(&self.mesh, &self.traffic, route, &request).await;
-        let response = response.and_then(|response| self.hold(response));
-        response.map_err(|problem| if is_read { problem.of_read() } else { problem })
+        Ok(response)
     }
 
-    /// Charges a response to the budget until it is sent, or drops it if the budget is exhausted.
-    fn hold(&self, mut response: Response<Body>) -> Result<Response<Body>, Problem> {
-        let bytes = u32::try_from(response.body().bytes()).unwrap_or(u32::MAX);
-        match Arc::clone(&self.responses).try_acquire_many_owned(bytes) {
-            Ok(permit) => {
-                response.body_mut().hold(permit);
-                Ok(response)
-            }
-            Err(_) => {
-                let message = "the response was dropped: too many responses are queued for clients";
-                Err(Problem::new(ErrorCode::Busy, Effect::Unknown, message))
-            }
+    /// Converts an error to a response. A long message, as from a handler, needs memory too.
+    fn report(&self, problem: Problem, is_event_source: bool) -> Response<Body> {
+        if is_event_source && (problem.status.is_server_error() || problem.code.is_retryable()) {
+            return events::interrupted(&problem);
+        }
+        let mut response = problem.to_response();
+        match response.body_mut().hold(&self.mesh.replies) {
+            Ok(()) => response,
+            Err(_) => problem.shortened().to_response(),
         }
     }
+}
 
-    /// Reads a request body. Returns it with its share of the memory budget.
-    async fn read(
-        &self,
-        mut body: Incoming,
-    ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Problem> {
-        let too_large = || {
-            let message = format!("the body is larger than {BODY_BYTES_MAX} bytes");
-            Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message)
-        };
-        if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
-            return Err(too_large());
-        }
-        let mut whole = BytesMut::new();
-        let mut held: Option<OwnedSemaphorePermit> = None;
-        let all = async {
-            while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-                let frame = frame.map_err(|_| Problem::invalid("the body is truncated"))?;
-                let mut trailers = frame.trailers_ref().into_iter().flat_map(HeaderMap::keys);
-                if let Some(name) = trailers.find(|name| contract::is_guard(name, false)) {
-                    return Err(Problem::invalid(format!("{name} is not supported as a trailer")));
-                }
-                let Ok(part) = frame.into_data() else { continue };
-                if whole.len() + part.len() > BODY_BYTES_MAX {
-                    return Err(too_large());
-                }
-                let bytes = u32::try_from(part.len()).map_err(|_| too_large())?;
-                let more = Arc::clone(&self.bodies).try_acquire_many_owned(bytes);
-                let more = more.map_err(|_| Problem::busy("too many request bodies in flight"))?;
-                match &mut held {
-                    Some(held) => held.merge(more),
-                    None => held = Some(more),
-                }
-                whole.extend_from_slice(&part);
-            }
-            Ok(())
-        };
-        match timeout(BODY_TIMEOUT, all).await {
-            Ok(read) => read?,
-            Err(_late) => {
-                let message = format!("the body did not arrive within {BODY_TIMEOUT:?}");
-                let late = Problem::new(ErrorCode::Expired, Effect::None, message);
-                return Err(late.status(StatusCode::REQUEST_TIMEOUT));
-            }
-        }
-        Ok((whole.freeze(), held))
+/// Checks the head of a request, and authenticates its client if the route requires that.
+fn admit(head: &Parts, route: Route<'_>, caller: &Caller) -> Result<Credentials, Problem> {
+    let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+    if head.uri.to_string().len() + headers.sum::<usize>() > HEADER_BYTES_MAX {
+        let message = format!("the URL and headers are larger than {HEADER_BYTES_MAX} bytes");
+        let large = Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message);
+        return Err(large.status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
     }
+    access::check_host(head.version, &head.headers)?;
+    if !route.is_probe() {
+        access::check_site(&head.method, &head.headers, !caller.needs_token())?;
+    }
+    if !route.needs_token() {
+        return Ok(Credentials::default());
+    }
+    let token = access::token(&head.headers);
+    caller.authenticate(token.unwrap_or_default()).map_err(|denied| match denied {
+        Denied::Full(problem) => problem.into(),
+        Denied::Token => access::unauthorized(token.is_some()),
+    })
 }
 
 /// Returns the metric label for a method.

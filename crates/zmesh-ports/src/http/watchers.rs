@@ -14,9 +14,10 @@ use std::task::Waker;
 use bytes::Bytes;
 
 use super::entries::change;
+use super::output::{Output, Replies};
 use crate::kv::{Event, KeyRange, Revision};
 
-/// The maximum size of one watcher's backlog, in bytes.
+/// The size at which a watcher's backlog is full, in bytes. Its last change may be of any size.
 pub(super) const BACKLOG_BYTES_MAX: u32 = 64 << 10;
 
 /// The keys that a watcher watches.
@@ -27,7 +28,7 @@ pub(super) enum Keys {
 }
 
 /// The revision and the JSON of a change.
-pub(super) type Change = (u64, Arc<str>);
+pub(super) type Change = (u64, Arc<Output>);
 
 /// A watcher's pending changes.
 #[derive(Debug, Default)]
@@ -125,11 +126,11 @@ impl Watchers {
     }
 
     /// Distributes `events`, which must be all new changes under [`prefix`](Self::prefix) up to
-    /// `seen`.
-    pub(super) fn feed(&mut self, events: &[Event], seen: Revision) {
+    /// `seen`. Each is written once, for all its watchers.
+    pub(super) fn feed(&mut self, events: &[Event], seen: Revision, replies: &Replies) {
         self.seen = Some(seen);
         for event in events {
-            let mut text: Option<Arc<str>> = None;
+            let mut text = None;
             let shorter = self.index.range(..=event.key.len());
             for id in shorter.filter_map(|(length, ids)| ids.get(&event.key[..*length])).flatten() {
                 let Some(watcher) = self.all.get_mut(id) else { continue };
@@ -137,11 +138,13 @@ impl Watchers {
                 if is_other || event.revision <= watcher.backlog.from {
                     continue;
                 }
-                let text = text.get_or_insert_with(|| change(event).to_string().into());
-                watcher.backlog.bytes += text.len();
-                watcher.backlog.changes.push((event.revision, Arc::clone(text)));
-                if watcher.backlog.bytes > BACKLOG_BYTES_MAX as usize {
-                    watcher.backlog = Backlog::after(seen.number);
+                let write = || replies.write_queued(|writer| change(writer, event)).map(Arc::new);
+                match text.get_or_insert_with(write) {
+                    Ok(text) if watcher.backlog.bytes < BACKLOG_BYTES_MAX as usize => {
+                        watcher.backlog.bytes += text.bytes();
+                        watcher.backlog.changes.push((event.revision, Arc::clone(text)));
+                    }
+                    Ok(_) | Err(_) => watcher.backlog = Backlog::after(seen.number),
                 }
                 watcher.wake();
             }
@@ -180,17 +183,22 @@ mod tests {
     #[test]
     fn watcher_gets_its_changes_or_a_revision_to_catch_up_to() {
         let mut watchers = Watchers::default();
+        let replies = Replies::new(crate::memory::Budget::new(1 << 20));
         let ids = [Keys::One("a/b".into()), Keys::Prefix("a/b".into()), Keys::Prefix("a/c".into())];
         let ids = ids.map(|keys| watchers.add(keys));
         assert_eq!(watchers.prefix, Some("a/".into()));
         watchers.begin(1.into());
-        watchers.feed(&[cleared(2, "a/b"), cleared(3, "a/bb"), cleared(4, "a/")], 5.into());
+        watchers.feed(
+            &[cleared(2, "a/b"), cleared(3, "a/bb"), cleared(4, "a/")],
+            5.into(),
+            &replies,
+        );
         let taken = ids.map(|id| take(&mut watchers, id));
         assert_eq!(taken, [(1, vec![2]), (1, vec![2, 3]), (1, vec![])]);
 
         let many: Vec<Event> = (6..5_000).map(|revision| cleared(revision, "a/c")).collect();
-        watchers.feed(&many, 5_000.into());
-        watchers.feed(&[cleared(5_001, "a/c")], 5_001.into());
+        watchers.feed(&many, 5_000.into(), &replies);
+        watchers.feed(&[cleared(5_001, "a/c")], 5_001.into(), &replies);
         assert_eq!(ids.map(|id| watchers.has_update(id, Waker::noop())), [false, false, true]);
         assert_eq!(take(&mut watchers, ids[2]), (5_000, vec![5_001]));
 

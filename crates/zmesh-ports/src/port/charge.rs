@@ -52,13 +52,21 @@ impl Charge {
         purpose: Priority,
         bytes: usize,
     ) -> Result<Self, Problem> {
-        let priority = caller.priority(purpose);
-        match timeout(WAIT_MAX, caller.budget().reserve(bytes, priority)).await {
-            Ok(held) => Ok(Self(Some((priority, held?)))),
-            Err(_late) => Err(Problem::busy(format!(
-                "the node's memory budget did not have {bytes} bytes free within {WAIT_MAX:?}: \
-                 try again later"
-            ))),
-        }
+        Ok(Self(Some((caller.priority(purpose), wait(caller, purpose, bytes).await?))))
+    }
+}
+
+/// Like [`Charge::wait`], for memory that is handed to code without a [`Caller`].
+pub(crate) async fn wait(
+    caller: &Caller,
+    purpose: Priority,
+    bytes: usize,
+) -> Result<Reservation, Problem> {
+    match timeout(WAIT_MAX, caller.budget().reserve(bytes, caller.priority(purpose))).await {
+        Ok(held) => Ok(held?),
+        Err(_late) => Err(Problem::busy(format!(
+            "the node's memory budget did not have {bytes} bytes free within {WAIT_MAX:?}: \
+             try again later"
+        ))),
     }
 }

@@ -4,21 +4,25 @@
 //! last id back automatically. An idle stream periodically sends a heartbeat: an id without data,
 //! which applications do not see. The heartbeat shows that both ends are alive. It also advances
 //! the resume position, which would otherwise fall out of the retained history.
+//!
+//! An `EventSource` gives up for good on any status but 200. It therefore gets a temporary error as
+//! a stream with one event, after which it reconnects.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::Response;
+use hyper::header::{CACHE_CONTROL, HeaderMap};
+use hyper::{Method, Response};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 
 use crate::http::mesh::Mesh;
+use crate::http::output::{Dropped, Output, Replies, Writer};
 use crate::http::problem::Problem;
-use crate::http::request::{EVENTS, Request};
-use crate::http::response::{self, Body};
+use crate::http::request::{Request, preferred};
+use crate::http::response::{self, Body, EVENTS};
 use crate::port::tokens::Credentials;
 
 /// The interval between heartbeats.
@@ -27,44 +31,53 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Sets the browser's reconnection delay, in milliseconds.
 const RETRY: &str = "retry: 1000\n\n";
+/// The header with the id of the last event that a client received.
+const LAST_EVENT_ID: &str = "last-event-id";
 
 /// The sending half of an event stream. It buffers one event, so a slow client applies
 /// backpressure.
 #[derive(Debug)]
 pub(super) struct EventSender {
-    to: mpsc::Sender<Bytes>,
+    to: mpsc::Sender<Output>,
     credentials: Credentials,
-    unsent: Arc<Semaphore>,
+    replies: Replies,
     _slot: OwnedSemaphorePermit,
-}
-
-/// Event text that counts against the shared budget for unsent events until it is dropped.
-struct Counted {
-    text: String,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        self.text.as_bytes()
-    }
 }
 
 /// Returns the id of the last event that the client received.
 pub(super) fn last_event_id(request: &Request) -> Option<&str> {
-    request.text("last-event-id").filter(|id| !id.is_empty())
+    request.text(LAST_EVENT_ID).filter(|id| !id.is_empty())
 }
 
-/// Formats an event. The JSON must not contain line breaks, which would end the event.
-pub(super) fn event(id: Option<&str>, json: impl Display) -> String {
-    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
-    format!("{id}data: {json}\n\n")
+/// Returns whether a request comes from an `EventSource`: it reconnects with the last id, and
+/// bypasses caches from its first request on.
+pub(in crate::http) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
+    let is_uncached = headers.get(CACHE_CONTROL).is_some_and(|value| value == "no-cache");
+    (is_uncached || headers.contains_key(LAST_EVENT_ID))
+        && *method == Method::GET
+        && preferred(headers, &[EVENTS]).is_some()
+}
+
+/// Responds with a stream that reports `problem` and ends, so that an `EventSource` reconnects.
+pub(in crate::http) fn interrupted(problem: &Problem) -> Response<Body> {
+    let text = RETRY.to_owned() + &named("problem", &problem.to_json());
+    response::events(Bytes::from(text).into(), mpsc::channel(1).1)
+}
+
+/// Writes an event. The JSON that `data` writes has no line breaks, which would end the event.
+pub(super) fn event(writer: &mut Writer<'_>, id: Option<&str>, data: impl FnOnce(&mut Writer<'_>)) {
+    for part in id.into_iter().flat_map(|id| ["id: ", id, "\n"]) {
+        writer.text(part);
+    }
+    writer.text("data: ");
+    data(writer);
+    writer.text("\n\n");
 }
 
 /// Formats a named event. Named events report on the stream itself, such as errors or missed
 /// messages.
-pub(super) fn named(name: &str, json: &Value) -> String {
-    format!("event: {name}\n{}", event(None, json))
+fn named(name: &str, json: &Value) -> String {
+    format!("event: {name}\ndata: {json}\n\n")
 }
 
 /// Formats a heartbeat: an id without data.
@@ -86,32 +99,36 @@ where
     let slot = Arc::clone(slots).try_acquire_owned();
     let slot = slot.map_err(|_| Problem::busy("too many streams are open"))?;
     let (to, from) = mpsc::channel(1);
-    // The new channel has capacity for one message.
-    let _fits = to.try_send(Bytes::from_static(RETRY.as_bytes()));
     tokio::spawn(write(EventSender {
         to,
         credentials: request.credentials.clone(),
-        unsent: Arc::clone(&mesh.unsent),
+        replies: mesh.replies.clone(),
         _slot: slot,
     }));
-    Ok(response::streaming(EVENTS, from))
+    Ok(response::events(Bytes::from(RETRY).into(), from))
 }
 
 impl EventSender {
-    /// Sends an event. Returns whether the client is still connected and authorized.
-    pub(super) async fn send(&self, id: Option<&str>, data: &Value) -> bool {
-        self.put(event(id, data)).await
+    /// Sends the events that `write` produces. Returns whether the stream can continue: the client
+    /// is still connected and authorized, and the events fit into the memory budget.
+    pub(super) async fn send(&self, write: impl FnOnce(&mut Writer<'_>)) -> bool {
+        self.put(self.replies.write(write)).await
     }
 
-    /// Sends the resume position. Returns whether the client is still connected and authorized.
+    /// Sends the resume position. Returns whether the stream can continue.
     pub(super) async fn heartbeat(&self, id: &str) -> bool {
-        self.put(heartbeat(id)).await
+        self.put(Ok(Bytes::from(heartbeat(id)).into())).await
     }
 
-    /// Sends the error that ends the stream. On reconnecting, the client gets the same error as an
+    /// Sends a named event. Returns whether the stream can continue.
+    pub(super) async fn report(&self, name: &str, json: &Value) -> bool {
+        self.put(Ok(Bytes::from(named(name, json)).into())).await
+    }
+
+    /// Sends the error that ends the stream. If it is final, a client that reconnects gets it as an
     /// HTTP status.
     pub(super) async fn fail(&self, problem: &Problem) {
-        self.put(named("problem", &problem.to_json())).await;
+        self.report("problem", &problem.to_json()).await;
     }
 
     /// Waits for `next`. Returns `None` if a heartbeat is due or the client has disconnected.
@@ -128,17 +145,12 @@ impl EventSender {
         let _gone = timeout(RETRY_DELAY, self.to.closed()).await;
     }
 
-    /// Sends formatted events. Returns whether the stream can continue. If the shared budget for
-    /// unsent events is exhausted, this client must reconnect.
-    pub(super) async fn put(&self, text: String) -> bool {
-        let bytes = u32::try_from(text.len()).unwrap_or(u32::MAX);
-        let Ok(_permit) = Arc::clone(&self.unsent).try_acquire_many_owned(bytes) else {
-            drop(text);
-            let busy = Problem::busy("too many events are queued for clients");
-            let _gone = self.to.send(named("problem", &busy.to_json()).into()).await;
-            return false;
-        };
-        self.credentials.is_valid()
-            && self.to.send(Bytes::from_owner(Counted { text, _permit })).await.is_ok()
+    /// Like [`send`](Self::send), for events that have been written.
+    pub(super) async fn put(&self, events: Result<Output, Dropped>) -> bool {
+        let fits = events.is_ok();
+        let output = events.unwrap_or_else(|error| {
+            Bytes::from(named("problem", &Problem::from(error).of_read().to_json())).into()
+        });
+        self.credentials.is_valid() && self.to.send(output).await.is_ok() && fits
     }
 }

@@ -3,11 +3,13 @@
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 
+use super::topics::fields;
 use crate::http::mesh::Mesh;
+use crate::http::output::Writer;
 use crate::http::problem::Problem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
-use crate::log::groups::{Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
+use crate::log::groups::{Fetched, Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
 use crate::log::{NAME_BYTES_MAX, is_name};
 
 /// The maximum number of records per response.
@@ -55,7 +57,11 @@ async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
 }
 
 /// Delivers records to a consumer.
-pub(super) async fn fetch(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
+pub(super) async fn fetch(
+    mesh: &Mesh,
+    request: &Request,
+    group: Group,
+) -> Result<Response<Body>, Problem> {
     let parameters = request.query()?;
     let member =
         checked("the parameter \"member\"", parameters.get("member")?.unwrap_or_default())?;
@@ -63,13 +69,15 @@ pub(super) async fn fetch(request: &Request, group: Group) -> Result<Response<Bo
     let fetched =
         group.fetch_as(member, limit, parameters.wait("wait")?.unwrap_or_default()).await?;
     let path = format!("/v1/topics/{}/groups/{}/deliveries", group.topic().name(), group.name());
-    let records = fetched.iter().map(|fetched| {
-        let mut json = fetched.record.to_json_with(&fetched.headers);
+    let record = |writer: &mut Writer<'_>, fetched: &Fetched| {
+        let mut json = fields(&fetched.record, &fetched.headers);
         json["tries"] = fetched.tries.into();
         json["delivery"] = format!("{path}/{}", fetched.receipt).into();
-        json
-    });
-    Ok(response::json(StatusCode::OK, &json!({ "records": records.collect::<Vec<_>>() })))
+        writer.valued(json, fetched.record.value());
+    };
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&json!({}), "records", |writer| writer.list(&fetched, record));
+    })?)
 }
 
 /// Settles a delivery with the consumer's verdict.

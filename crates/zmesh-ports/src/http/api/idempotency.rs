@@ -33,7 +33,11 @@ pub(super) fn key(request: &Request) -> Result<Option<IdempotencyKey>, Problem> 
     let uri = uri.map_or(&b""[..], |uri| uri.as_str().as_bytes());
     let [if_match, if_none_match, kind] = [IF_MATCH, IF_NONE_MATCH, CONTENT_TYPE].map(header);
     let name = hash(&[request.credentials.token(), key]);
-    let content = hash(&[method, uri, if_match, if_none_match, kind, &request.body]);
+    // The trace context is left out, because a retry is a new span. Without message headers, the
+    // hash is the one that released gateways compute.
+    let own = request.message_headers()?;
+    let parts = [method, uri, if_match, if_none_match, kind, &request.body, own.as_bytes()];
+    let content = hash(&parts[..parts.len() - usize::from(own.is_empty())]);
     Ok(Some(IdempotencyKey::new(u128::from_le_bytes(name), u64::from_le_bytes(content))))
 }
 

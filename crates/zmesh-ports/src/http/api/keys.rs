@@ -6,25 +6,27 @@ use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::conditional::{Guarded, in_one_cluster, tagged};
 use super::idempotency;
+use super::leases;
 use super::watches::watch;
 use crate::error::{Effect, ErrorCode};
 use crate::http::conditions::Preconditions;
 use crate::http::entries::{entry, milliseconds, with_attributes};
+use crate::http::input;
 use crate::http::mesh::Mesh;
+use crate::http::output::Writer;
 use crate::http::problem::Problem;
 use crate::http::request::{Form, Request, decode_bytes};
 use crate::http::response::{self, BYTES, Body};
 use crate::http::ttl_leases::revoke_if_empty;
 use crate::http::watchers::Keys;
-use crate::kv::script;
+use crate::kv::script::Script;
 use crate::kv::{
-    Clear, Error, Failure, KeyRange, Kind, Kv, Revision, Set, Settled, StepResult, Written,
+    Clear, Entry, Error, Failure, KeyRange, Kind, Kv, Revision, Set, Settled, StepResult, Written,
 };
-use crate::protocol::json::Coding;
 
 /// The response headers with a key's type and its remaining TTL.
 const TYPE: HeaderName = HeaderName::from_static("zmesh-type");
@@ -32,15 +34,6 @@ const TTL: HeaderName = HeaderName::from_static("zmesh-ttl-ms");
 
 /// The default number of keys per page.
 const PAGE_SIZE: u32 = 1_000;
-
-/// The JSON body of a request that sets a key.
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-struct SetBody {
-    value: String,
-    #[serde(default)]
-    encoding: Coding,
-}
 
 /// Lists or watches the keys with a prefix.
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
@@ -73,10 +66,14 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
         let (prefix, next) = (quoted(&prefix), quoted(next));
         format!("/v1/keys?prefix={prefix}&from={next}&at={at}&limit={limit}&keys_only={keys_only}")
     });
-    let keys = page.entries.iter().zip(&attributes);
-    let keys: Vec<_> = keys.map(|(found, it)| with_attributes(found, it, keys_only)).collect();
-    let page = json!({ "revision": page.revision, "keys": keys, "next": next });
-    Ok(response::json(StatusCode::OK, &page))
+    let key = |writer: &mut Writer<'_>, (found, attributes): (&Entry, _)| match keys_only {
+        true => writer.json(&with_attributes(found, attributes)),
+        false => writer.valued(with_attributes(found, attributes), &found.value),
+    };
+    let fields = json!({ "revision": page.revision, "next": next });
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&fields, "keys", |it| it.list(page.entries.iter().zip(&attributes), key));
+    })?)
 }
 
 /// Gets, watches, sets or deletes one key.
@@ -91,7 +88,9 @@ pub(super) async fn one(
             let after = request.query()?.parsed("after")?;
             watch(mesh, request, Keys::One(key.clone()), after).await
         }
-        Method::GET | Method::HEAD => in_one_cluster(&mesh.kv, |kv| get(kv, request, key)).await,
+        Method::GET | Method::HEAD => {
+            in_one_cluster(&mesh.kv, |kv| get(mesh, kv, request, key)).await
+        }
         Method::PUT => in_one_cluster(&mesh.kv, |kv| put(mesh, kv, request, key)).await,
         Method::DELETE => in_one_cluster(&mesh.kv, |kv| delete(kv, request, key)).await,
         _ => Err(Problem::method("GET, HEAD, PUT, DELETE")),
@@ -103,7 +102,12 @@ pub(super) fn not_found() -> Problem {
     Problem::new(ErrorCode::NotFound, Effect::None, "key not found")
 }
 
-async fn get(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, Problem> {
+async fn get(
+    mesh: &Mesh,
+    kv: Kv,
+    request: &Request,
+    key: &Bytes,
+) -> Result<Response<Body>, Problem> {
     let at = request.query()?.parsed::<Revision>("at")?;
     let preconditions = Preconditions::of(request, kv.client().cluster())?;
     let get = at.into_iter().fold(kv.get(key.clone()), |get, at| get.at(at));
@@ -115,9 +119,9 @@ async fn get(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, P
     let mut response = match request.form() {
         _ if is_unmodified => response::empty(StatusCode::NOT_MODIFIED),
         Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value.clone()),
-        Form::Events | Form::Json => {
-            response::json(StatusCode::OK, &with_attributes(&found, &attributes, false))
-        }
+        Form::Events | Form::Json => response::written(&mesh.replies, |writer| {
+            writer.valued(with_attributes(&found, &attributes), &found.value);
+        })?,
     };
     response.headers_mut().insert(TYPE, HeaderValue::from_static(attributes.kind.name()));
     if let Some(ttl) = attributes.ttl {
@@ -133,16 +137,11 @@ async fn put(
     key: &Bytes,
 ) -> Result<Response<Body>, Problem> {
     let parameters = request.query()?;
-    let (ttl, lease) = (parameters.duration("ttl")?, parameters.parsed::<Revision>("lease")?);
+    let (ttl, lease) = (parameters.duration("ttl")?, leases::parameter(&parameters)?);
     if ttl.is_some() && lease.is_some() {
         return Err(Problem::invalid("specify a ttl or a lease, not both"));
     }
-    let value: Bytes = if request.is_json() {
-        let SetBody { value, encoding } = request.json()?;
-        encoding.decode(&value).map_err(Problem::invalid)?.into()
-    } else {
-        request.body.clone()
-    };
+    let value = input::value(request)?;
     let kv = lease.into_iter().fold(kv, |kv, lease| kv.of_revision(lease));
     let guarded = Guarded::new(&kv, request, key)?;
     let set = |ttl: Option<Duration>, lease: Option<u64>| {
@@ -182,8 +181,7 @@ fn written(kv: &Kv, Written { revision, .. }: &Written) -> Response<Body> {
 
 /// Runs a transaction.
 pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
-    let script = script::Script::parse(&request.body)
-        .map_err(|error| Problem::invalid(format!("invalid transaction: {error}")))?;
+    let script = input::script(request)?;
     let has_else = script.has_else();
     let kv = idempotency::store(mesh, request)?;
     let settled = script.txn(&kv).await?;
@@ -195,29 +193,46 @@ pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Respon
         );
         return Err(Problem::new(ErrorCode::CasFailed, Effect::None, message));
     }
-    Ok(response::json(StatusCode::OK, &script.condense(report(&settled))))
+    Ok(response::written(&mesh.replies, |writer| report(writer, &script, &settled))?)
 }
 
-fn report(settled: &Settled) -> Value {
-    let results = settled.results.iter().map(|result| match result {
-        StepResult::Added(number) => json!({ "number": number }),
-        StepResult::Cleared { was_there, .. } => json!({ "cleared": u8::from(*was_there) }),
-        StepResult::ClearedRange { cleared, has_more } => {
-            json!({ "cleared": cleared, "more": has_more })
-        }
-        StepResult::Got(found) => {
-            json!({ "entry": found.as_ref().map(|found| entry(found, false)) })
-        }
-        StepResult::Listed(page) => {
-            let entries = page.entries.iter().map(|found| entry(found, false));
-            json!({ "entries": entries.collect::<Vec<_>>() })
-        }
-        StepResult::Set { .. } => json!({ "set": true }),
+fn report(writer: &mut Writer<'_>, script: &Script, settled: &Settled) {
+    // The script selects the steps to report. It needs to know only whether they found an entry.
+    let outline = settled.results.iter().enumerate().map(|(step, result)| {
+        json!({ "step": step, "entry": matches!(result, StepResult::Got(Some(_))).then_some(true) })
     });
-    let results: Vec<_> = results.collect();
-    json!({
-        "succeeded": settled.unmet.is_none(), "revision": settled.revision, "results": results,
-    })
+    let report = script.condense(json!({
+        "succeeded": settled.unmet.is_none(), "revision": settled.revision,
+        "results": outline.collect::<Vec<_>>(),
+    }));
+    writer.object(&report, "results", |writer| {
+        writer.list(report["results"].as_array().into_iter().flatten(), |writer, item| {
+            let step = item["step"].as_u64().and_then(|step| usize::try_from(step).ok());
+            match step.and_then(|step| settled.results.get(step)) {
+                Some(result) => step_result(writer, result),
+                None => writer.json(item),
+            }
+        });
+    });
+}
+
+fn step_result(writer: &mut Writer<'_>, result: &StepResult) {
+    let valued = |writer: &mut Writer<'_>, found: &Entry| writer.valued(entry(found), &found.value);
+    match result {
+        StepResult::Added(number) => writer.json(&json!({ "number": number })),
+        StepResult::Cleared { was_there, .. } => {
+            writer.json(&json!({ "cleared": u8::from(*was_there) }));
+        }
+        StepResult::ClearedRange { cleared, has_more } => {
+            writer.json(&json!({ "cleared": cleared, "more": has_more }));
+        }
+        StepResult::Got(None) => writer.json(&json!({ "entry": null })),
+        StepResult::Got(Some(found)) => writer.object(&json!({}), "entry", |it| valued(it, found)),
+        StepResult::Listed(page) => {
+            writer.object(&json!({}), "entries", |it| it.list(&page.entries, valued));
+        }
+        StepResult::Set { .. } => writer.json(&json!({ "set": true })),
+    }
 }
 
 fn quoted(bytes: &[u8]) -> String {

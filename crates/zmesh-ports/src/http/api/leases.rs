@@ -7,7 +7,7 @@ use super::idempotency;
 use crate::error::{Effect, ErrorCode};
 use crate::http::mesh::Mesh;
 use crate::http::problem::Problem;
-use crate::http::request::{Request, decode_text};
+use crate::http::request::{Parameters, Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::kv::{Error, Fence, Kv, Lease, Revision};
 
@@ -25,7 +25,7 @@ pub(super) async fn one(
     request: &Request,
     id: &str,
 ) -> Result<Response<Body>, Problem> {
-    let id: Revision = decode_text(id)?.parse().map_err(|_| no_lease())?;
+    let id = checked(decode_text(id)?.parse().map_err(|_| no_lease())?)?;
     let kv = idempotency::store(mesh, request)?.of_revision(id);
     Ok(match request.method == Method::DELETE {
         true => revision_response(kv.revoke(id.number).await?.revision),
@@ -49,7 +49,7 @@ pub(super) async fn lock(
         }
         Method::PUT => {
             let parameters = request.query()?;
-            let lease: Revision = parameters.parsed("lease")?.ok_or_else(no_lease)?;
+            let lease = parameter(&parameters)?.ok_or_else(no_lease)?;
             let wait = parameters.wait("wait")?.unwrap_or_default();
             match mesh.kv.of_revision(lease).lock_by(&name, lease.number, wait).await {
                 Ok(Some(fence)) => Ok(holder_response(&fence)),
@@ -63,7 +63,7 @@ pub(super) async fn lock(
             }
         }
         Method::DELETE => {
-            let lease: Revision = request.query()?.parsed("lease")?.ok_or_else(no_lease)?;
+            let lease = parameter(&request.query()?)?.ok_or_else(no_lease)?;
             Ok(revision_response(mesh.kv.of_revision(lease).unlock_by(&name, lease.number).await?))
         }
         _ => Err(Problem::method("GET, HEAD, PUT, DELETE")),
@@ -77,6 +77,19 @@ fn lock_error(error: Error) -> Problem {
         true => Problem::new(error.code(), Effect::Unknown, error.to_string())
             .next("retry with the same lease, or revoke the lease"),
         false => error.into(),
+    }
+}
+
+/// Parses the parameter `lease`.
+pub(super) fn parameter(parameters: &Parameters) -> Result<Option<Revision>, Problem> {
+    parameters.parsed("lease")?.map(checked).transpose()
+}
+
+fn checked(id: Revision) -> Result<Revision, Problem> {
+    match id.number {
+        0 => Err(Problem::invalid("0 is not a lease id")
+            .next("get a lease with POST /v1/leases?ttl=30s; for a key without one, omit ?lease=")),
+        _ => Ok(id),
     }
 }
 

@@ -2,15 +2,16 @@
 
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::error::{Effect, ErrorCode};
+use crate::http::input::{self, Payload};
 use crate::http::mesh::Mesh;
 use crate::http::problem::Problem;
 use crate::http::request::{Form, Parameters, Request, decode_text};
 use crate::http::response::{self, BYTES, Body};
-use crate::node::route::{Choice, Filter};
-use crate::protocol::json::{InvalidJson, NoJsonForm, try_to_json};
+use crate::node::route::Filter;
+use crate::protocol::json::NoJsonForm;
 
 /// The header that names the replying node.
 const NODE: HeaderName = HeaderName::from_static("zmesh-node");
@@ -50,17 +51,19 @@ pub(super) async fn request(
     let parameters = request.query()?;
     let (to, subject) = (Recipient::of(&parameters)?, decode_text(subject)?);
     let timeout = parameters.wait("timeout")?;
-    let bytes = request.is_bytes().then(|| request.body.clone());
-    let value = if bytes.is_some() { Value::Null } else { payload(request)? };
     let node = mesh.node.with_headers(request.forwarded_headers()?);
-    let call = match (to, bytes) {
-        (Recipient::Node(to), Some(bytes)) => node.request_raw(to, &subject, bytes).undecoded(),
-        (Recipient::Node(to), None) => node.request::<_, Value>(to, &subject, &value).undecoded(),
-        (Recipient::Any(filter) | Recipient::All(filter), Some(bytes)) => {
-            node.any(filter).request_raw(&subject, bytes).undecoded()
+    let call = match (to, input::payload(request)?) {
+        (Recipient::Node(to), Payload::Json(value)) => {
+            node.request::<_, ()>(to, &subject, &value).undecoded()
         }
-        (Recipient::Any(filter) | Recipient::All(filter), None) => {
-            node.request_any::<_, Value>(&filter, &subject, &value).undecoded()
+        (Recipient::Node(to), Payload::Raw(bytes)) => {
+            node.request_raw(to, &subject, bytes).undecoded()
+        }
+        (Recipient::Any(filter) | Recipient::All(filter), Payload::Json(value)) => {
+            node.any(filter).request::<_, ()>(&subject, &value).undecoded()
+        }
+        (Recipient::Any(filter) | Recipient::All(filter), Payload::Raw(bytes)) => {
+            node.any(filter).request_raw(&subject, bytes).undecoded()
         }
     };
     let reply = match timeout {
@@ -70,8 +73,12 @@ pub(super) async fn request(
     let mut response = match request.form() {
         Form::Bytes => response::buffered(StatusCode::OK, BYTES, reply.payload),
         Form::Events | Form::Json => {
-            let value = try_to_json(reply.format, &reply.payload);
-            response::json(StatusCode::OK, &value.map_err(|error| no_json_form(&error))?)
+            let mut converted = Ok(());
+            let response = response::written(&mesh.replies, |writer| {
+                converted = writer.payload(reply.format, &reply.payload);
+            });
+            converted.map_err(|error| no_json_form(&error))?;
+            response?
         }
     };
     if let Ok(node) = HeaderValue::from_str(reply.peer.as_str()) {
@@ -94,27 +101,19 @@ pub(super) fn tick(
     subject: &str,
 ) -> Result<Response<Body>, Problem> {
     let to = Recipient::of(&request.query()?)?;
-    let (subject, payload) = (decode_text(subject)?, payload(request)?);
+    let (subject, payload) = (&decode_text(subject)?, input::payload(request)?);
     let node = mesh.node.with_headers(request.forwarded_headers()?);
-    let sent = match to {
-        Recipient::All(filter) => node.tick_all(&filter, &subject, &payload)?,
-        Recipient::Any(filter) => {
-            node.tick_any(&filter, &Choice::default(), &subject, &payload).map(|_| 1)?
+    let sent = match (to, payload) {
+        (Recipient::All(filter), Payload::Json(it)) => node.tick_all(&filter, subject, &it),
+        (Recipient::All(filter), Payload::Raw(it)) => node.tick_all_raw(&filter, subject, it),
+        (Recipient::Any(filter), Payload::Json(it)) => {
+            node.any(filter).tick(subject, &it).and(Ok(1))
         }
-        Recipient::Node(to) => node.tick(to, &subject, &payload).map(|()| 1)?,
-    };
+        (Recipient::Any(filter), Payload::Raw(it)) => {
+            node.any(filter).tick_raw(subject, it).and(Ok(1))
+        }
+        (Recipient::Node(to), Payload::Json(it)) => node.tick(to, subject, &it).and(Ok(1)),
+        (Recipient::Node(to), Payload::Raw(it)) => node.tick_raw(to, subject, it).and(Ok(1)),
+    }?;
     Ok(response::json(StatusCode::ACCEPTED, &json!({ "sent": sent })))
-}
-
-/// Parses the body as JSON. An empty body is `null`.
-pub(super) fn payload(request: &Request) -> Result<Value, Problem> {
-    if request.body.is_empty() {
-        return Ok(Value::Null);
-    }
-    request.json().map_err(|problem| {
-        problem.next(format!(
-            "send JSON ({}), or raw bytes with `Content-Type: application/octet-stream`",
-            InvalidJson::ADVICE
-        ))
-    })
 }

@@ -3,16 +3,19 @@
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 
-use super::events::{self, EventSender, event, last_event_id, named};
-use super::messages::payload;
+use super::events::{self, EventSender, event, last_event_id};
 use super::topics::start_position;
 use crate::error::Effect;
+use crate::http::input::{self, Payload};
 use crate::http::mesh::Mesh;
+use crate::http::output::Writer;
 use crate::http::problem::Problem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::Topic;
-use crate::publish::{History, Loss, Subscribe, SubscribeError, Subscription};
+use crate::protocol::envelope::Format;
+use crate::protocol::json::Coding;
+use crate::publish::{History, Loss, Message, Subscribe, SubscribeError, Subscription};
 
 /// The queue limit per client, in messages and in bytes. Beyond it, the oldest messages are
 /// dropped.
@@ -35,9 +38,9 @@ pub(super) async fn subject(
 
 async fn publish(mesh: &Mesh, request: &Request, subject: &str) -> Result<Response<Body>, Problem> {
     let node = mesh.node.with_headers(request.forwarded_headers()?);
-    let mut message = match request.is_bytes() {
-        true => node.publish_raw(subject, request.body.clone()),
-        false => node.publish(subject, &payload(request)?),
+    let mut message = match input::payload(request)? {
+        Payload::Json(value) => node.publish(subject, &value),
+        Payload::Raw(bytes) => node.publish_raw(subject, bytes),
     };
     if let Some(topic) = request.query()?.get("topic")? {
         message = message.keep(&mesh.log.topic(topic));
@@ -61,7 +64,7 @@ async fn subscribe(
                 group.into_iter().fold(subscribe, Subscribe::group).await.map_err(refused)?;
             let is_reconnect = resumed.is_some();
             events::respond(mesh, &mesh.streams, request, async move |out| {
-                if !is_reconnect || out.put(named("missed", &json!({ "count": null }))).await {
+                if !is_reconnect || out.report("missed", &json!({ "count": null })).await {
                     follow(messages, None, LIVE.to_owned(), out).await;
                 }
             })
@@ -92,7 +95,7 @@ async fn follow(
 ) {
     while out.heartbeat(&id).await {
         while let Some(next) = out.wait(messages.next()).await {
-            let text = match next {
+            let continues = match next {
                 Ok(Some(message)) => {
                     if let Some((topic, next)) = topic.as_ref().zip(message.offset.map(|it| it + 1))
                     {
@@ -100,11 +103,11 @@ async fn follow(
                             .bookmark(next)
                             .map_or_else(|| next.to_string(), |it| it.to_string());
                     }
-                    event(Some(&id), message.to_json())
+                    out.send(|writer| event(writer, Some(&id), |it| write(it, message))).await
                 }
                 Ok(None) => return,
                 Err(Loss::Missed { count, .. } | Loss::Removed { count }) => {
-                    named("missed", &json!({ "count": count }))
+                    out.report("missed", &json!({ "count": count })).await
                 }
                 // Keep the stream open after a transient error.
                 Err(Loss::Log(error)) if error.is_retryable() => {
@@ -117,10 +120,26 @@ async fn follow(
                         .await;
                 }
             };
-            if !out.put(text).await {
+            if !continues {
                 return;
             }
         }
+    }
+}
+
+/// Writes a message as [`Message::to_json`] describes it.
+fn write(writer: &mut Writer<'_>, mut message: Message) {
+    let payload = std::mem::take(&mut message.payload);
+    let format = std::mem::replace(&mut message.format, Format::Raw);
+    let mut fields = message.to_json();
+    if format == Format::Raw {
+        return writer.valued(fields, &payload);
+    }
+    fields["encoding"] = "message-pack".into();
+    let value = |writer: &mut Writer<'_>| writer.payload(format, &payload);
+    if let Err(refusal) = writer.attempt(|writer| writer.object(&fields, "value", value)) {
+        fields["error"] = refusal.to_string().into();
+        writer.valued_in(Some(Coding::Base64), fields, &payload);
     }
 }
 

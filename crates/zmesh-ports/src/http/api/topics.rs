@@ -1,48 +1,26 @@
 //! Handlers for topics: listing them, and reading, tailing and appending records.
 
-use bytes::Bytes;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::events::{self, EventSender, last_event_id};
+use super::events::{self, EventSender, event, last_event_id};
 use super::idempotency;
 use crate::error::{Effect, ErrorCode};
+use crate::http::input;
 use crate::http::mesh::Mesh;
+use crate::http::output::Writer;
 use crate::http::problem::Problem;
 use crate::http::request::{Form, Request, decode_text};
 use crate::http::response::{self, BYTES, Body};
 use crate::log::{
-    Bookmark, Error, PAGE_ROWS_MAX, ReadLimits, Record, Start, Tail, Topic, TopicView, WithHeaders,
+    Bookmark, Error, PAGE_ROWS_MAX, ReadLimits, Start, Stored, Tail, Topic, TopicView,
 };
 use crate::protocol::headers::Headers;
-use crate::protocol::json::Coding;
 
 /// The default number of records per page.
 const PAGE_SIZE: u32 = 1_000;
 /// The read-ahead size of a stream, in bytes. A stream buffers up to twice this amount.
 const READ_AHEAD_BYTES: u32 = 256 << 10;
-
-/// A record in a JSON request body.
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RecordBody {
-    key: Option<String>,
-    #[serde(default)]
-    key_encoding: Coding,
-    value: String,
-    #[serde(default)]
-    encoding: Coding,
-    #[serde(default)]
-    headers: Headers,
-}
-
-/// One record, or a batch that is appended atomically.
-#[derive(serde::Deserialize)]
-#[serde(untagged)]
-enum Batch {
-    Many(Vec<RecordBody>),
-    One(RecordBody),
-}
 
 /// The position to start reading from.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +74,7 @@ pub(super) async fn records(
         Method::GET | Method::HEAD if request.form() == Form::Events => {
             tail(mesh, request, topic).await
         }
-        Method::GET | Method::HEAD => read(request, &topic).await,
+        Method::GET | Method::HEAD => read(mesh, request, &topic).await,
         Method::POST => append(request, &topic).await,
         _ => Err(Problem::method("GET, HEAD, POST")),
     }
@@ -122,31 +100,21 @@ pub(super) async fn record(
     };
     Ok(match request.form() {
         Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value().clone()),
-        Form::Events | Form::Json => response::json(StatusCode::OK, &found.to_json_with(headers)),
+        Form::Events | Form::Json => {
+            response::written(&mesh.replies, |it| it.valued(fields(found, headers), found.value()))?
+        }
     })
 }
 
 async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
     let parameters = request.query()?;
-    let key = parameters.bytes("key");
     // Forward trace headers only if all members support record headers. Otherwise they would cause
     // the record to be rejected.
     let headers = match topic.takes_headers().await? {
         true => request.forwarded_headers()?,
         false => request.message_headers()?,
     };
-    let record = |given| record_of(given, &headers);
-    let records = if request.is_json() {
-        if key.is_some() {
-            return Err(Problem::invalid("with a JSON body, put the key in the record"));
-        }
-        match request.json()? {
-            Batch::Many(records) => records.into_iter().map(record).collect::<Result<_, _>>()?,
-            Batch::One(one) => vec![record(one)?],
-        }
-    } else {
-        vec![Record { key, value: request.body.clone() }.with_headers(headers)]
-    };
+    let records = input::records(request, headers)?;
     let appended = match (idempotency::key(request)?, parameters.parsed("at")?) {
         (Some(key), at) => topic.append_once(key, at, &records).await?,
         (None, Some(at)) => topic.append_at(at, &records).await?,
@@ -157,19 +125,14 @@ async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Prob
     Ok(response::json(StatusCode::CREATED, &appended))
 }
 
-/// Builds a record. Its own headers override the request-wide `headers`.
-fn record_of(given: RecordBody, headers: &Headers) -> Result<WithHeaders, Problem> {
-    let bytes = |coding: Coding, text: String| {
-        coding.decode(&text).map(Bytes::from).map_err(Problem::invalid)
-    };
-    let key = given.key.map(|key| bytes(given.key_encoding, key)).transpose()?;
-    let value = bytes(given.encoding, given.value)?;
-    let all = headers.iter().chain(given.headers.iter());
-    let all = Headers::from_pairs(all).map_err(|error| Problem::invalid(error.to_string()))?;
-    Ok(Record { key, value }.with_headers(all))
+/// Converts a record to JSON, except for its value, which the [`Writer`] adds.
+pub(super) fn fields(found: &Stored, headers: &Headers) -> Value {
+    let mut found = found.clone();
+    found.record.value.clear();
+    found.to_json_with(headers)
 }
 
-async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
+async fn read(mesh: &Mesh, request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
     let parameters = request.query()?;
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
     if limit == 0 {
@@ -193,10 +156,13 @@ async fn read(request: &Request, topic: &Topic) -> Result<Response<Body>, Proble
     let next = next.and_then(|next| topic.bookmark(next));
     let next =
         next.map(|next| format!("/v1/topics/{}/records?from={next}&limit={limit}", topic.name()));
-    let records = page.records.iter().zip(&headers);
-    let records: Vec<_> = records.map(|(found, headers)| found.to_json_with(headers)).collect();
-    let page = json!({ "records": records, "first": page.first, "end": page.end, "next": next });
-    Ok(response::json(StatusCode::OK, &page))
+    let record = |writer: &mut Writer<'_>, (found, headers): (&Stored, _)| {
+        writer.valued(fields(found, headers), found.value());
+    };
+    let rest = json!({ "first": page.first, "end": page.end, "next": next });
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&rest, "records", |it| it.list(page.records.iter().zip(&headers), record));
+    })?)
 }
 
 async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<Body>, Problem> {
@@ -206,8 +172,12 @@ async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<B
         Some(begin) => (topic.tail_at(&begin), begin.to_string()),
         None => (topic.tail(Start::First), "0".to_owned()),
     };
-    let tail = tail.with_limits(ReadLimits { bytes: READ_AHEAD_BYTES, ..ReadLimits::default() });
-    events::respond(mesh, &mesh.tails, request, |out| follow(tail, id, out))
+    let tail = tail.with_limits(ReadLimits { bytes: READ_AHEAD_BYTES, records: PAGE_SIZE });
+    let memory = mesh.replies.reserve(2 * READ_AHEAD_BYTES as usize)?;
+    events::respond(mesh, &mesh.tails, request, async move |out| {
+        follow(tail, id, out).await;
+        drop(memory);
+    })
 }
 
 /// Resolves a stream's start position. Returns `None` if the topic does not exist yet.
@@ -246,12 +216,17 @@ async fn follow(mut tail: Tail, mut id: String, out: EventSender) {
                     if let Some(next) = tail.bookmark() {
                         id = next.to_string();
                     }
-                    if !out.send(Some(&id), &record.to_json_with(tail.headers())).await {
+                    let fields = fields(&record, tail.headers());
+                    let data = |writer: &mut Writer<'_>| writer.valued(fields, record.value());
+                    if !out.send(|writer| event(writer, Some(&id), data)).await {
                         return;
                     }
                 }
-                // Keep the stream open after a transient error.
-                Err(Error::Client(error)) if error.is_retryable() => out.back_off().await,
+                // Keep the stream open after a transient error. A proxy needs heartbeats for that.
+                Err(Error::Client(error)) if error.is_retryable() => {
+                    out.back_off().await;
+                    break;
+                }
                 Err(error) => return out.fail(&Problem::from(error).of_read()).await,
             }
         }

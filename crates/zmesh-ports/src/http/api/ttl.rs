@@ -39,7 +39,7 @@ async fn describe(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Bod
     let (found, attributes) = kv.get(key.clone()).with_attributes().await?.ok_or_else(not_found)?;
     // The TTL changes without the revision, so the response is never "not modified".
     preconditions.is_unmodified(found.revision)?;
-    let response = response::json(StatusCode::OK, &with_attributes(&found, &attributes, true));
+    let response = response::json(StatusCode::OK, &with_attributes(&found, &attributes));
     Ok(tagged(response, &kv, found.revision))
 }
 

@@ -9,10 +9,11 @@ use super::events::{self, EventSender, event, last_event_id};
 use crate::http::entries::change;
 use crate::http::feed::{WatcherHandle, current_revision, page};
 use crate::http::mesh::Mesh;
+use crate::http::output::{Dropped, Output, Replies, Writer};
 use crate::http::problem::Problem;
 use crate::http::request::Request;
 use crate::http::response::Body;
-use crate::http::watchers::{BACKLOG_BYTES_MAX, Change, Keys};
+use crate::http::watchers::{BACKLOG_BYTES_MAX, Keys};
 use crate::kv::{Error, KeyRange, Kv, Position, Query, Revision};
 
 /// One client's watch.
@@ -22,6 +23,7 @@ struct Watch {
     /// The position of the first change not yet sent to the client.
     next: Position,
     catching_up: Arc<Semaphore>,
+    replies: Replies,
 }
 
 /// Responds with a stream of the changes to `keys`, in order.
@@ -42,14 +44,15 @@ pub(super) async fn watch(
     // Reject overlong keys before they reach the shared feed.
     Query::Events(page(range.clone(), next, 0)).encode().map_err(Error::from)?;
     let kv = mesh.kv.of_revision(after).pinned().await?;
-    let watch = Watch { kv, range, next, catching_up: Arc::clone(&mesh.catching_up) };
+    let (catching_up, replies) = (Arc::clone(&mesh.catching_up), mesh.replies.clone());
+    let watch = Watch { kv, range, next, catching_up, replies };
     events::respond(mesh, &mesh.streams, request, |out| watch.follow(mesh.feed.watch(keys), out))
 }
 
 impl Watch {
     async fn follow(mut self, watcher: WatcherHandle, out: EventSender) {
         // A client that disconnects before the first change resumes from this id.
-        let mut text = self.text(&[]);
+        let mut text = self.position();
         while out.put(text).await {
             out.wait(watcher.changed()).await;
             let mut changes = Vec::new();
@@ -70,7 +73,8 @@ impl Watch {
                     self.next = self.next.max(Position::after(seen.number));
                 }
             }
-            text = self.text(&changes);
+            let changes = changes.iter().map(|(revision, text)| (*revision, &**text));
+            text = self.text(changes, |writer, text| writer.append(text));
         }
     }
 
@@ -82,7 +86,7 @@ impl Watch {
             let text = match self.next_page().await {
                 Ok(text) => text,
                 // Keep the stream open after a transient error.
-                Err(error) if error.is_retryable() => self.text(&[]),
+                Err(error) if error.is_retryable() => self.position(),
                 Err(error) => {
                     out.fail(&Problem::from(error).of_read()).await;
                     return false;
@@ -98,24 +102,35 @@ impl Watch {
         true
     }
 
-    async fn next_page(&mut self) -> Result<String, Error> {
+    async fn next_page(&mut self) -> Result<Result<Output, Dropped>, Error> {
         let _permit = self.catching_up.acquire().await;
         let found = self.kv.changes(page(self.range.clone(), self.next, BACKLOG_BYTES_MAX)).await?;
         self.next = found.next;
-        let changes = found.events.iter().map(|it| (it.revision, change(it).to_string().into()));
-        Ok(self.text(&changes.collect::<Vec<_>>()))
+        Ok(self.text(found.events.iter().map(|it| (it.revision, it)), change))
+    }
+
+    /// Formats a heartbeat with the resume position.
+    fn position(&self) -> Result<Output, Dropped> {
+        self.text(std::iter::empty(), |_, ()| {})
     }
 
     /// Formats `changes` as events, followed by a heartbeat with the resume position. The changes
     /// must end just before `self.next`.
-    fn text(&self, changes: &[Change]) -> String {
+    fn text<T>(
+        &self,
+        changes: impl Iterator<Item = (u64, T)>,
+        write: impl Fn(&mut Writer<'_>, T),
+    ) -> Result<Output, Dropped> {
         let id = |number| Revision { cluster: self.kv.client().cluster(), number }.to_string();
-        let later =
-            changes.iter().skip(1).map(|(revision, _)| *revision).chain([self.next.revision]);
-        // The changes of one transaction share a revision, so only the last one carries the id.
-        let events = changes.iter().zip(later).map(|((revision, data), later)| {
-            event((*revision < later).then(|| id(*revision)).as_deref(), data)
-        });
-        events.chain([events::heartbeat(&id(self.next.revision.saturating_sub(1)))]).collect()
+        let mut changes = changes.peekable();
+        self.replies.write(|writer| {
+            while let Some((revision, change)) = changes.next() {
+                // The changes of one transaction share a revision, so only the last one has the id.
+                let later = changes.peek().map_or(self.next.revision, |(later, _)| *later);
+                let id = (revision < later).then(|| id(revision));
+                event(writer, id.as_deref(), |writer| write(writer, change));
+            }
+            writer.text(events::heartbeat(&id(self.next.revision.saturating_sub(1))));
+        })
     }
 }

@@ -7,6 +7,9 @@
 
 use std::fmt::Write;
 
+use hyper::HeaderMap;
+
+use crate::http::request::preferred;
 use crate::time::histogram::{self, Durations};
 
 /// An exposition format.
@@ -18,10 +21,10 @@ pub(in crate::http) enum Format {
 
 impl Format {
     /// Selects the format from an `Accept` header.
-    pub(in crate::http) fn accepted(accept: Option<&str>) -> Self {
-        match accept {
-            Some(accept) if accept.contains("application/openmetrics-text") => Self::OpenMetrics,
-            Some(_) | None => Self::Prometheus,
+    pub(in crate::http) fn accepted(headers: &HeaderMap) -> Self {
+        match preferred(headers, &["application/openmetrics-text", "text/plain"]) {
+            Some("text/plain") | None => Self::Prometheus,
+            Some(_) => Self::OpenMetrics,
         }
     }
 
@@ -201,8 +204,14 @@ mod tests {
     fn format_is_the_one_that_is_accepted() {
         let prometheus =
             "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5";
-        assert_eq!(Format::accepted(Some(prometheus)), Format::OpenMetrics);
-        assert_eq!(Format::accepted(Some("*/*")), Format::Prometheus);
-        assert_eq!(Format::accepted(None), Format::Prometheus);
+        let accepted = |accept: &str| {
+            Format::accepted(
+                &[(hyper::header::ACCEPT, accept.parse().unwrap())].into_iter().collect(),
+            )
+        };
+        assert_eq!(accepted(prometheus), Format::OpenMetrics);
+        assert_eq!(accepted("*/*"), Format::Prometheus);
+        assert_eq!(accepted("application/openmetrics-text;q=0"), Format::Prometheus);
+        assert_eq!(Format::accepted(&HeaderMap::new()), Format::Prometheus);
     }
 }

@@ -1,0 +1,112 @@
+//! Shell: Reads a request body into reserved memory.
+//!
+//! A body of known length waits briefly for its memory, including the part that its parsed form
+//! usually needs, so that concurrent uploads take turns instead of all failing halfway.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{EXPECT, HeaderMap};
+use tokio::time::timeout;
+
+use super::contract;
+use super::half_close::HalfClose;
+use super::input::COPIES;
+use super::problem::Problem;
+use crate::error::{Effect, ErrorCode};
+use crate::memory::{Priority, Reservation};
+use crate::port::REQUEST_TIMEOUT;
+use crate::port::caller::Caller;
+use crate::port::charge::{self, FREE_BYTES};
+
+/// The maximum size of a request body: the largest value in base64, plus a margin.
+const BODY_BYTES_MAX: usize = 16 << 20;
+
+/// Reads a request body. Returns it with its reservation.
+pub(super) async fn read(
+    headers: &HeaderMap,
+    body: Incoming,
+    caller: &Caller,
+    half_close: &HalfClose,
+) -> Result<(Bytes, Reservation), Problem> {
+    // Such a client sends nothing before the first read.
+    let is_sending = !headers.contains_key(EXPECT);
+    let mut upload = Upload { body, half_close, received: 0 };
+    let read = async {
+        let read = upload.read(caller).await;
+        // Most clients read no response before they have sent the whole body.
+        let is_refused =
+            read.as_ref().is_err_and(|problem| problem.status != StatusCode::BAD_REQUEST);
+        if is_refused && (is_sending || upload.received > 0) {
+            while let Ok(Some(_discarded)) = upload.next().await {}
+        }
+        read
+    };
+    timeout(REQUEST_TIMEOUT, read).await.unwrap_or_else(|_late| {
+        let message = format!("the body did not arrive within {REQUEST_TIMEOUT:?}");
+        let late = Problem::new(ErrorCode::Expired, Effect::None, message);
+        Err(late.status(StatusCode::REQUEST_TIMEOUT))
+    })
+}
+
+struct Upload<'a> {
+    body: Incoming,
+    half_close: &'a HalfClose,
+    received: usize,
+}
+
+impl Upload<'_> {
+    async fn read(&mut self, caller: &Caller) -> Result<(Bytes, Reservation), Problem> {
+        let declared = self.length()?;
+        let largest = caller.budget().largest(Priority::Request);
+        let usual = match (1 + COPIES) * declared {
+            ..=FREE_BYTES => 0,
+            bytes => bytes.min(largest).max(declared),
+        };
+        let mut memory = charge::wait(caller, Priority::Request, usual).await?;
+        let mut whole = Vec::with_capacity(declared);
+        while let Some(part) = self.next().await? {
+            if self.received > whole.capacity() {
+                let size = self.received.next_power_of_two();
+                memory.try_grow(size.saturating_sub(memory.bytes()))?;
+                whole.reserve_exact(size - whole.len());
+            }
+            whole.extend_from_slice(&part);
+        }
+        whole.shrink_to_fit();
+        Ok((whole.into(), memory))
+    }
+
+    /// Returns the next part of the body.
+    async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
+        self.length()?;
+        let frame = poll_fn(|cx| match Pin::new(&mut self.body).poll_frame(cx) {
+            Poll::Pending if self.half_close.has_happened() => Poll::Ready(Some(None)),
+            polled => polled.map(|frame| frame.map(Result::ok)),
+        });
+        let Some(frame) = frame.await else { return Ok(None) };
+        let frame = frame.ok_or_else(|| Problem::invalid("the body is truncated"))?;
+        let mut trailers = frame.trailers_ref().into_iter().flat_map(HeaderMap::keys);
+        if let Some(name) = trailers.find(|name| contract::is_guard(name, false)) {
+            return Err(Problem::invalid(format!("{name} is not supported as a trailer")));
+        }
+        let part = frame.into_data().unwrap_or_default();
+        self.received += part.len();
+        self.length().map(|_| Some(part))
+    }
+
+    /// Returns the length of the body as far as it is known, unless that exceeds the limit.
+    fn length(&self) -> Result<usize, Problem> {
+        let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
+        Some(self.received.saturating_add(rest)).filter(|it| *it <= BODY_BYTES_MAX).ok_or_else(
+            || {
+                let message = format!("the body is larger than {BODY_BYTES_MAX} bytes");
+                Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message)
+            },
+        )
+    }
+}
