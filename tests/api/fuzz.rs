@@ -116,4 +116,7 @@ macro_rules! fuzz {
     };
 }
 
-fuzz!(client, config, envelope, frames, metadata, model, payload, segment, snapshot, system, tcp);
+fuzz!(
+    client, config, envelope, frames, metadata, model, payload, redis, segment, snapshot, system,
+    tcp
+);

@@ -451,7 +451,7 @@ async fn write_with_an_idempotency_key_is_applied_once_across_gateways() {
     }
 }
 
-/// The liveness probe still responds when idle clients occupy all connections.
+/// Connections that send nothing make way for probes and for clients.
 #[tokio::test]
 async fn probes_are_answered_when_all_connections_are_taken() {
     // The descriptor limit is process-wide.
@@ -461,12 +461,13 @@ async fn probes_are_answered_when_all_connections_are_taken() {
     let served = serve(None).await;
     let connect = || TcpStream::connect(served.address).unwrap();
     zmesh::transport::libzmq::check_descriptors();
-    let silent: Vec<_> = (0..2_048).map(|_| connect()).collect();
+    let mut silent: Vec<_> = (0..2_400).map(|_| connect()).collect();
     assert_eq!(get(&served, "/livez").await.status, 200);
-    let refused = get(&served, "/v1/keys").await;
-    assert_eq!((refused.status, &refused.json()["code"]), (503, &json!("BUSY")));
-    assert_eq!(refused.header("retry-after"), Some("1"));
-    drop(silent);
+    assert_eq!(get(&served, "/v1/keys").await.status, 200);
+    let mut refusal = String::new();
+    silent[0].set_read_timeout(Some(DEADLINE)).unwrap();
+    silent[0].read_to_string(&mut refusal).unwrap();
+    assert!(refusal.starts_with("HTTP/1.1 503") && refusal.contains("BUSY"), "{refusal}");
 }
 
 #[tokio::test]

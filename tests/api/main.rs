@@ -22,6 +22,7 @@ mod members;
 mod mesh;
 mod metrics;
 mod mirror;
+mod ports;
 mod publish;
 mod raft_groups;
 mod rebuilt;

@@ -18,7 +18,6 @@ mod input;
 pub(crate) mod listen;
 mod output;
 pub(crate) mod problem;
-mod sharing;
 mod slots;
 pub(crate) mod socket;
 pub(crate) mod tokens;

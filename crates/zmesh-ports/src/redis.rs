@@ -16,6 +16,7 @@ mod shared;
 mod socket;
 mod store;
 mod topics;
+mod transaction;
 mod waiters;
 
 pub use decoder::{Decoder, Scanned};

@@ -21,7 +21,7 @@ use zmesh::protocol::handlers::Pattern;
 use zmesh::protocol::payload;
 use zmesh::protocol::system::System;
 use zmesh::replica::{Core, Effects, Machine, NoAppliedLog, Sessions, Store, image_bytes, settle};
-use zmesh::tcp::{self, Decode, Decoded};
+use zmesh::tcp::{self, Decode, Decoded, RedisDecoder, Scanned};
 use zmesh::wal::{self, Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
 use zmesh::{Address, NodeId, Time};
 
@@ -39,6 +39,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("metadata", metadata),
     ("model", model),
     ("payload", payloads),
+    ("redis", redis),
     ("segment", segment),
     ("snapshot", snapshot),
     ("system", system),
@@ -353,6 +354,38 @@ fn requests<D: Decode>(data: &[u8], chunk: usize) -> Vec<D::Request> {
                 }
                 Err(_) => return found,
             }
+        }
+    }
+    found
+}
+
+/// Fuzzes the Redis decoder. The first byte is the size of the chunks in which the input arrives.
+pub fn redis(data: &[u8]) {
+    let Some((chunk, data)) = data.split_first() else { return };
+    assert_eq!(commands(data, usize::from(*chunk).max(1)), commands(data, 1));
+}
+
+/// Decodes the Redis commands in `data`, and checks the memory that the port would reserve: it must
+/// cover each command, and be bounded by the input.
+fn commands(data: &[u8], chunk: usize) -> Vec<Vec<Bytes>> {
+    let (mut decoder, mut input, mut found) =
+        (RedisDecoder::default(), BytesMut::new(), Vec::new());
+    for chunk in data.chunks(chunk) {
+        input.extend_from_slice(chunk);
+        loop {
+            let memory = match decoder.scan(&input) {
+                Ok(Scanned::Command { memory }) => memory,
+                Ok(Scanned::Wants(bytes)) => {
+                    assert!(bytes > input.len() && bytes <= input.len() + (9 << 20), "{bytes}");
+                    break;
+                }
+                Err(_) => return found,
+            };
+            let received = input.len();
+            let Ok(words) = decoder.take(&mut input) else { return found };
+            assert!(words.capacity() * size_of::<Bytes>() <= memory);
+            assert!(memory <= 256 + 66 * (received - input.len()), "{memory} bytes are reserved");
+            found.push(words);
         }
     }
     found

@@ -41,7 +41,7 @@ fn seeds_match_the_current_code() {
     }
 }
 
-fn seeds() -> [(&'static str, Vec<Vec<u8>>); 11] {
+fn seeds() -> [(&'static str, Vec<Vec<u8>>); 12] {
     [
         ("client", clients()),
         ("config", CONFIGS.iter().map(|text| text.as_bytes().to_vec()).collect()),
@@ -50,6 +50,7 @@ fn seeds() -> [(&'static str, Vec<Vec<u8>>); 11] {
         ("metadata", vec![vec![0, 1, 2, 3], vec![], [&[9][..], &[0; 256]].concat()]),
         ("model", vec![b"\x00\x01\x02\x02\x01\x00\x03\x00\x00\x01\x02\x04\x00\x07\x09".to_vec()]),
         ("payload", payloads()),
+        ("redis", REDIS.iter().map(|bytes| bytes.to_vec()).collect()),
         // Position, kind of corruption, and the bytes written there.
         (
             "segment",
@@ -79,6 +80,13 @@ const CONFIGS: &[&str] = &[
     "1GiB",
     "math.*.>",
     "^(a|b)+[0-9]{1,3}$",
+];
+
+/// Redis commands, each prefixed with the chunk size in which they arrive.
+const REDIS: &[&[u8]] = &[
+    b"\x03*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\r\n\r\n*0\r\n*1\r\n$4\r\nPING\r\n",
+    b"\x01set \"a \\x41\" 'it\\'s'\r\n\r\nget a\n",
+    b"\x07*262144\r\n$0\r\n\r\n$8000000\r\nvalue",
 ];
 
 /// Requests of both plain TCP protocols, each prefixed with the chunk size in which it arrives.

@@ -3,16 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::problem::Problem;
-use super::sharing::Sharing;
 use super::slots::Slots;
 use super::tokens::{Credentials, Tokens};
 use super::traffic::Traffic;
-use crate::memory::{Budget, Exhausted, Priority};
+use crate::memory::{Budget, Priority};
 use crate::time::Clock;
 
 /// The client of one connection. Dropping it frees the connection's slot.
@@ -57,12 +55,6 @@ impl Caller {
         &self.gate.budget
     }
 
-    /// Reserves memory for a large part of a reply. Equal parts of the port's unsent replies share
-    /// one buffer and one reservation.
-    pub(crate) fn share(&self, bytes: &Bytes) -> Result<Bytes, Exhausted> {
-        self.gate.sharing.share(bytes, self.budget(), self.priority(Priority::Reply))
-    }
-
     /// Returns the port's counters.
     pub(crate) fn traffic(&self) -> &Traffic {
         &self.gate.traffic
@@ -100,7 +92,6 @@ pub(super) struct Gate {
     tokens: Option<Arc<Tokens>>,
     slots: Mutex<Slots<oneshot::Sender<()>>>,
     budget: Budget,
-    sharing: Sharing,
     clock: Clock,
     traffic: Traffic,
 }
@@ -114,7 +105,7 @@ impl Gate {
         traffic: Traffic,
     ) -> Arc<Self> {
         let (tokens, slots) = (tokens.map(Arc::new), Mutex::new(Slots::new(connections_max)));
-        Arc::new(Self { tokens, slots, budget, sharing: Sharing::default(), clock, traffic })
+        Arc::new(Self { tokens, slots, budget, clock, traffic })
     }
 
     /// Registers a new connection. The receiver gets a message if the connection is evicted.

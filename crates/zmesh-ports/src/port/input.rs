@@ -12,8 +12,6 @@ use crate::memory::Priority;
 
 /// The buffer size for a pipeline of small requests.
 const PIPELINE_BYTES: usize = 64 << 10;
-/// The largest buffer for requests that arrive while an earlier one is answered.
-const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// Received bytes that are not decoded yet.
 #[derive(Debug, Default)]
@@ -54,10 +52,10 @@ impl Input {
     }
 
     /// Returns whether more can be read while earlier requests are still in use, after enlarging
-    /// the buffer if necessary.
-    pub(super) fn grow_for_backlog(&mut self, caller: &Caller) -> bool {
+    /// the buffer to at most `bytes_max` if necessary.
+    pub(super) fn grow_for_backlog(&mut self, caller: &Caller, bytes_max: usize) -> bool {
         let received = self.bytes.len();
-        let size = (2 * received).clamp(FREE_BYTES, BACKLOG_BYTES_MAX).max(self.size);
+        let size = (2 * received).clamp(FREE_BYTES, bytes_max).max(self.size);
         // A buffer that stays almost full would be copied for every small read.
         !self.is_full() || received <= size / 4 * 3 && self.resize(caller, size).is_ok()
     }

@@ -1,6 +1,6 @@
 //! The unsent replies of a connection, which are reserved before they are encoded.
 //!
-//! Small fields are copied into buffers. Large values are sent from where they are.
+//! Small fields are copied into buffers. Large values are not: all their readers share one buffer.
 //!
 //! Pure.
 
@@ -12,9 +12,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::caller::Caller;
 use super::charge::FREE_BYTES;
 use crate::codec::Sink;
-use crate::memory::{Exhausted, Priority, Reservation};
+use crate::memory::{Exhausted, Priority, Reservation, SMALL_BYTES_MAX};
 
-/// The size of each further buffer, and the size from which a value is shared instead of copied.
+/// The least size of each buffer after the first.
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// Encoded replies, in order.
@@ -38,7 +38,7 @@ impl Output {
         let mut plan = Plan::default();
         encode(&mut plan);
         for value in &mut plan.shared {
-            *value = caller.share(value)?;
+            *value = caller.budget().share(value.clone(), caller.priority(Priority::Reply))?;
         }
         if self.tail.capacity() - self.tail.len() < plan.copied {
             self.add_buffer(caller, plan.copied)?;
@@ -111,7 +111,11 @@ impl Sink for Plan {
     }
 
     fn share(&mut self, bytes: &Bytes) {
-        if bytes.len() < CHUNK_BYTES { self.copy(bytes) } else { self.shared.push(bytes.clone()) }
+        if bytes.len() <= SMALL_BYTES_MAX {
+            self.copy(bytes)
+        } else {
+            self.shared.push(bytes.clone())
+        }
     }
 }
 
@@ -127,7 +131,7 @@ impl Sink for Writer<'_> {
     }
 
     fn share(&mut self, bytes: &Bytes) {
-        if bytes.len() < CHUNK_BYTES {
+        if bytes.len() <= SMALL_BYTES_MAX {
             return self.copy(bytes);
         }
         self.output.seal();

@@ -19,6 +19,11 @@ use super::{REQUEST_TIMEOUT, Stream};
 use crate::codec::Sink;
 use crate::time::Time;
 
+/// The largest buffer for requests that arrive while the client does not read its replies.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// The largest buffer for requests that are read only to see a disconnect behind them.
+const LOOKAHEAD_BYTES_MAX: usize = 1 << 20;
+
 /// A client's stream and its buffers.
 pub(crate) struct Socket<'a, S = Stream> {
     stream: &'a mut S,
@@ -67,7 +72,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     /// Waits until the client has closed the connection, or its sending side. Requests that arrive
     /// meanwhile are buffered; behind more than can be buffered, the end is not seen. Cancel safe.
     pub(crate) async fn closed(&mut self) {
-        while self.input.grow_for_backlog(self.caller) {
+        while self.input.grow_for_backlog(self.caller, LOOKAHEAD_BYTES_MAX) {
             if !poll_fn(|cx| self.poll_read(cx)).await {
                 return;
             }
@@ -93,7 +98,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
         poll_fn(|cx| {
             let flushed = self.poll_flush(cx);
             while flushed.is_pending() && may_read {
-                may_read = self.input.grow_for_backlog(self.caller) && ready!(self.poll_read(cx));
+                may_read = self.input.grow_for_backlog(self.caller, BACKLOG_BYTES_MAX)
+                    && ready!(self.poll_read(cx));
             }
             flushed.map_err(|_| Ended::Gone)
         })

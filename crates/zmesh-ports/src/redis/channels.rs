@@ -3,112 +3,153 @@
 //! Bytes that are invalid in a subject are percent-encoded, and an empty word becomes `%`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
 use crate::error::Effect;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, Reply};
+use crate::memory::Priority;
 use crate::node::Node;
+use crate::port::caller::Caller;
+use crate::port::charge::Charge;
 use crate::port::problem::Problem;
 use crate::protocol::envelope::Format;
 use crate::protocol::json::to_json;
-use crate::publish::Subscription;
+use crate::publish::{Message, OnSlow, PatternId, SubscribeError, Subscription};
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
-/// The queue limit per subscription, in messages and in bytes.
-const QUEUED_MAX: (usize, usize) = (16_384, 2 << 20);
+/// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
+/// the overhead that the queue counts for each message.
+const LAG_BYTES_MAX: usize = 40 << 20;
+/// The memory of a subscription, apart from its name and its messages.
+const SUBSCRIPTION_BYTES: usize = 1 << 10;
 
 /// Whether a subscription is to a pattern, and its channel or pattern.
 type Name = (bool, Bytes);
-type Sender = mpsc::Sender<(Name, Answer)>;
 
-/// The subscriptions of one connection.
+/// The subscriptions of one connection. They share one queue, which keeps each publisher's order.
+#[derive(Default)]
 pub(super) struct Channels {
-    /// The forwarding task of each subscription. Dropping its `JoinSet` aborts the task.
-    tasks: BTreeMap<Name, JoinSet<()>>,
-    sender: Sender,
-    receiver: mpsc::Receiver<(Name, Answer)>,
-}
-
-impl Default for Channels {
-    fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(16);
-        Self { tasks: BTreeMap::new(), sender, receiver }
-    }
+    messages: Option<Subscription>,
+    ids: BTreeMap<Name, PatternId>,
+    names: BTreeMap<PatternId, (Bytes, Option<Glob>)>,
+    /// The memory of the subscriptions, and its reservation.
+    memory: usize,
+    charge: Charge,
 }
 
 impl Channels {
     pub(super) fn len(&self) -> usize {
-        self.tasks.len()
+        self.ids.len()
     }
 
     pub(super) fn names(&self, of_patterns: bool) -> Vec<Bytes> {
-        self.tasks.keys().filter(|name| name.0 == of_patterns).map(|name| name.1.clone()).collect()
+        self.ids.keys().filter(|name| name.0 == of_patterns).map(|name| name.1.clone()).collect()
     }
 
-    /// Subscribes, and returns once every linked publisher has registered the subscription.
+    /// Subscribes, and returns once the linked publishers have registered the subscription.
     pub(super) async fn subscribe(
         &mut self,
         node: &Node,
+        caller: &Caller,
         is_pattern: bool,
-        name: &[u8],
+        name: &Bytes,
     ) -> Answer<()> {
-        let glob = is_pattern.then(|| Glob::new(name)).transpose()?;
-        let subjects = glob.as_ref().map_or_else(|| subject(name), subjects);
-        if let std::collections::btree_map::Entry::Vacant(entry) =
-            self.tasks.entry((is_pattern, Bytes::copy_from_slice(name)))
-        {
-            let messages = node.subscribe(&subjects).echo().queue(QUEUED_MAX.0, QUEUED_MAX.1).await;
-            let messages = messages
-                .map_err(|error| Problem::new(error.code(), Effect::None, error.to_string()))?;
-            let task = forward(messages, entry.key().clone(), glob, self.sender.clone());
-            entry.insert(JoinSet::new()).spawn(task);
+        if self.ids.contains_key(&(is_pattern, name.clone())) {
+            return Ok(());
         }
+        let glob = is_pattern.then(|| Glob::new(name)).transpose()?;
+        let memory = self.memory + memory_of(name);
+        self.charge.set(caller, Priority::Subscription, memory)?;
+        let added = self.add(node, &glob.as_ref().map_or_else(|| subject(name), subjects)).await;
+        if added.is_ok() {
+            self.memory = memory;
+        }
+        self.settle(caller);
+        let id = added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
+        let name = Bytes::copy_from_slice(name);
+        self.ids.insert((is_pattern, name.clone()), id);
+        self.names.insert(id, (name, glob));
         Ok(())
     }
 
-    pub(super) fn unsubscribe(&mut self, is_pattern: bool, name: &Bytes) {
-        self.tasks.remove(&(is_pattern, name.clone()));
+    pub(super) fn unsubscribe(&mut self, caller: &Caller, is_pattern: bool, name: &Bytes) {
+        let Some(id) = self.ids.remove(&(is_pattern, name.clone())) else { return };
+        self.names.remove(&id);
+        match &mut self.messages {
+            Some(messages) if !self.ids.is_empty() => messages.remove(id),
+            Some(_) | None => self.messages = None,
+        }
+        self.memory -= memory_of(name);
+        self.settle(caller);
     }
 
-    /// Returns the next messages. An error in the list marks lost messages. Cancel safe.
-    pub(super) async fn next(&mut self) -> Vec<Answer> {
-        let mut all = Vec::new();
-        self.receiver.recv_many(&mut all, usize::MAX).await;
-        all.into_iter()
-            .filter(|(name, _)| self.tasks.contains_key(name))
-            .map(|(_, message)| message)
-            .collect()
+    /// Waits for the next message. After an error, messages are lost. Cancel safe.
+    pub(super) async fn next(&mut self) -> Answer {
+        loop {
+            let Some(messages) = &mut self.messages else { return std::future::pending().await };
+            match messages.next().await {
+                Ok(Some(message)) => {
+                    if let Some(push) = self.push(message) {
+                        return Ok(push);
+                    }
+                }
+                Ok(None) => return Err("ERR the node has stopped".into()),
+                // A publisher vanished. Redis does not report that either.
+                Err(loss) if loss.is_possible_gap() => {}
+                Err(loss) => return Err(format!("ERR {loss}").into()),
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but does not wait.
+    pub(super) fn try_next(&mut self) -> Option<Answer> {
+        match pin!(self.next()).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(answer) => Some(answer),
+            Poll::Pending => None,
+        }
+    }
+
+    async fn add(&mut self, node: &Node, subjects: &str) -> Result<PatternId, SubscribeError> {
+        if let Some(messages) = &mut self.messages {
+            return messages.add(subjects).await;
+        }
+        let first = node.subscribe(subjects).echo().on_slow(OnSlow::Fail);
+        self.messages = Some(first.queue(usize::MAX, LAG_BYTES_MAX).await?);
+        Ok(PatternId::FIRST)
+    }
+
+    /// Releases the memory that no subscription uses.
+    fn settle(&mut self, caller: &Caller) {
+        let _shrinks = self.charge.set(caller, Priority::Subscription, self.memory);
+    }
+
+    /// Returns the reply for a message, unless the client has unsubscribed or its glob differs.
+    fn push(&self, message: Message) -> Option<Reply> {
+        let mut reply = match self.names.get(&message.pattern)? {
+            (name, None) => vec![Bytes::from_static(b"message").into(), name.into()],
+            (name, Some(glob)) => {
+                let channel =
+                    Some(channel(message.subject())).filter(|it| glob.matches(it, &mut 0));
+                vec![Bytes::from_static(b"pmessage").into(), name.into(), channel?.into()]
+            }
+        };
+        reply.push(match message.format {
+            Format::Raw => message.payload.into(),
+            Format::MessagePack => to_json(message.format, &message.payload).to_string().into(),
+        });
+        Some(Reply::Push(reply))
     }
 }
 
-async fn forward(mut messages: Subscription, name: Name, glob: Option<Glob>, sender: Sender) {
-    while let Some(next) = messages.next().await.transpose() {
-        let reply = next.map_err(|loss| format!("ERR {loss}").into()).map(|message| {
-            let mut reply =
-                vec![if name.0 { "pmessage" } else { "message" }.into(), Reply::from(&name.1)];
-            if let Some(glob) = &glob {
-                reply.push(
-                    Some(channel(message.subject())).filter(|it| glob.matches(it, &mut 0))?.into(),
-                );
-            }
-            reply.push(match message.format {
-                Format::Raw => message.payload.into(),
-                Format::MessagePack => to_json(message.format, &message.payload).to_string().into(),
-            });
-            Some(Reply::Push(reply))
-        });
-        if let Some(reply) = reply.transpose()
-            && sender.send((name.clone(), reply)).await.is_err()
-        {
-            return;
-        }
-    }
+/// Returns the memory of a subscription: its name is also kept as a glob and as a subject.
+fn memory_of(name: &[u8]) -> usize {
+    SUBSCRIPTION_BYTES + 4 * name.len()
 }
 
 /// Runs `PUBLISH`.

@@ -37,7 +37,7 @@ pub struct Decoder {
 pub enum Scanned {
     /// It is complete.
     Command {
-        /// An upper bound of the bytes that its decoded form takes in addition to the input.
+        /// The bytes to reserve for its decoded form, in addition to the input.
         memory: usize,
     },
     /// It needs at least this many bytes in total.
@@ -124,7 +124,7 @@ impl Decoder {
     }
 }
 
-/// Returns an upper bound of the memory that a command takes in addition to the text of its words.
+/// Returns the bytes to reserve for a command, in addition to the text of its words.
 pub(super) fn memory(words: usize) -> usize {
     128 + words * 2 * size_of::<Bytes>()
 }

@@ -8,15 +8,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::watch;
 use tokio::time::sleep;
-use uuid::Uuid;
 
 use super::channels::{self, Channels};
 use super::clients::Registered;
-use super::decoder::{self, COMMAND_BYTES_MAX};
 use super::request::{Executor, Request};
 use super::shared::Shared;
 use super::socket::{Closed, Socket};
-use super::{clients, introspection, scripts};
+use super::transaction::{Transaction, memory_of};
+use super::{clients, decoder, introspection, scripts};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
@@ -52,6 +51,7 @@ pub(super) async fn serve(port: &Shared, Connection { stream, caller, stop }: Co
         state: State::default(),
         batch: Vec::new(),
         batch_bytes: 0,
+        batch_memory: 0,
     };
     let Err(closed) = session.serve_requests().await;
     drop((registered, session.state));
@@ -67,7 +67,9 @@ struct Session<'a> {
     state: State,
     /// Store commands that have not been sent yet.
     batch: Vec<Request>,
+    /// Their size when encoded, and the memory of their decoded form.
     batch_bytes: usize,
+    batch_memory: usize,
 }
 
 /// The connection state that `RESET` clears.
@@ -77,42 +79,6 @@ struct State {
     credentials: Option<Credentials>,
     transaction: Transaction,
     channels: Channels,
-}
-
-#[derive(Default)]
-struct Transaction {
-    watched: Vec<(u64, Bytes)>,
-    /// The cluster that the watched versions belong to.
-    cluster: Option<Uuid>,
-    /// The commands queued since `MULTI`.
-    queued: Option<Vec<Request>>,
-    has_failed: bool,
-    bytes: usize,
-    /// The memory of the queued commands and watched keys, and its reservation.
-    memory: usize,
-    charge: Charge,
-}
-
-impl Transaction {
-    /// Counts command arguments against the transaction's size limit and the memory budget, and
-    /// copies them so that they do not pin the input buffer until `EXEC`.
-    fn keep(&mut self, caller: &Caller, words: &[Bytes]) -> Answer<Vec<Bytes>> {
-        self.bytes += batch::size(words) + size_of_val(words);
-        require(self.bytes <= COMMAND_BYTES_MAX, "ERR a transaction has at most 8 MiB")?;
-        self.reserve(caller, memory_of(words))?;
-        Ok(words.iter().map(|word| Bytes::copy_from_slice(word)).collect())
-    }
-
-    fn reserve(&mut self, caller: &Caller, bytes: usize) -> Answer<()> {
-        self.charge.set(caller, Priority::Request, self.memory + bytes)?;
-        self.memory += bytes;
-        Ok(())
-    }
-}
-
-/// Returns the memory of a command that outlives the input buffer: a copy, and its form in a batch.
-fn memory_of(words: &[Bytes]) -> usize {
-    2 * (batch::size(words) + decoder::memory(words.len()))
 }
 
 impl Session<'_> {
@@ -127,16 +93,17 @@ impl Session<'_> {
                 unauthenticated_since.map_or(Duration::ZERO, |since| self.now() - since),
             );
             require(!left.is_zero(), NO_AUTH)?;
-            let next = self.socket.command(self.batch.is_empty());
+            let next = self.socket.command(self.batch_memory);
             self.enter(matches!(next, Ok(Some(_))) || self.socket.wants > FREE_BYTES)?;
             if let Ok(Some(words)) = next {
                 self.dispatch(words).await?;
                 continue;
             }
+            let had_batch = !self.batch.is_empty();
             self.run_batch().await?;
             next?;
-            if self.socket.has_output() {
-                // Flushing may also read further commands, so check the input again.
+            if had_batch || self.socket.has_output() {
+                // A batch or a flush may also read further commands, so check the input again.
                 self.socket.flush().await?;
                 continue;
             }
@@ -148,13 +115,22 @@ impl Session<'_> {
             )?;
             tokio::select! {
                 filled = self.socket.fill() => filled?,
-                messages = self.state.channels.next() => for message in messages {
-                    self.write(&message?);
-                },
+                message = self.state.channels.next() => self.deliver(message)?,
                 () = sleep(left), if !is_authenticated => return Err(NO_AUTH.into()),
                 _ = self.stop.changed() => return Err(Closed(None)),
             }
         }
+    }
+
+    /// Buffers a published message, and those behind it while the buffer has space.
+    fn deliver(&mut self, message: Answer) -> Answer<()> {
+        self.write(&message?);
+        while !self.socket.is_full()
+            && let Some(message) = self.state.channels.try_next()
+        {
+            self.write(&message?);
+        }
+        Ok(())
     }
 
     /// Admits the client of a port without passwords, once it has sent a command or needs memory
@@ -231,6 +207,7 @@ impl Session<'_> {
         match request {
             Ok(request) if is_batched => {
                 self.batch_bytes += bytes;
+                self.batch_memory += decoder::memory(request.words.len());
                 self.batch.push(request);
             }
             Ok(request)
@@ -268,7 +245,7 @@ impl Session<'_> {
         let (mut requests, port) = (std::mem::take(&mut self.batch), self.port);
         let mut batch =
             self.batch_of(requests.iter_mut().map(|it| std::mem::take(&mut it.words)).collect());
-        self.batch_bytes = 0;
+        (self.batch_bytes, self.batch_memory) = (0, 0);
         while !requests.is_empty() {
             let started = self.now();
             let outcome =
@@ -449,8 +426,13 @@ impl Session<'_> {
         };
         for (number, name) in (1..).zip(&names) {
             match command.ends_with("unsubscribe") {
-                true => self.state.channels.unsubscribe(is_pattern, name),
-                false => self.state.channels.subscribe(&self.port.node, is_pattern, name).await?,
+                true => self.state.channels.unsubscribe(self.caller, is_pattern, name),
+                false => {
+                    self.state
+                        .channels
+                        .subscribe(&self.port.node, self.caller, is_pattern, name)
+                        .await?
+                }
             }
             if number < names.len() {
                 self.write(&confirmation(Some(name), &self.state.channels));

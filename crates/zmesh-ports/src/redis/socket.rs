@@ -40,8 +40,8 @@ pub(super) struct Socket<'a> {
     decoder: Decoder,
     /// The least size of the partial command.
     pub(super) wants: usize,
-    /// The size and the reservation of the decoded commands that have not finished.
-    decoded: (usize, Charge),
+    /// The memory of the decoded commands that have not finished.
+    decoded: Charge,
     /// Why a reply was lost. No later reply is sent, since the client would misattribute it.
     lost: Option<Problem>,
 }
@@ -53,26 +53,22 @@ impl<'a> Socket<'a> {
         Self { socket, caller, decoder, wants: 0, decoded, lost: None }
     }
 
-    /// Returns the next command, if it has fully arrived. `is_first` means that all earlier
-    /// commands have finished.
-    pub(super) fn command(&mut self, is_first: bool) -> Answer<Option<Vec<Bytes>>> {
-        if is_first {
-            self.decoded = Default::default();
-        }
+    /// Returns the next command, if it has fully arrived. `pending` is the memory of the earlier
+    /// commands that have not finished.
+    pub(super) fn command(&mut self, pending: usize) -> Answer<Option<Vec<Bytes>>> {
         loop {
             match self.decoder.scan(self.socket.input())? {
                 Scanned::Command { memory } => {
-                    let (bytes, charge) = &mut self.decoded;
-                    charge.set(self.caller, Priority::Request, *bytes + memory)?;
+                    self.decoded.set(self.caller, Priority::Request, pending + memory)?;
                     self.socket.end_request();
                     let words = self.decoder.take(self.socket.input())?;
                     if !words.is_empty() {
-                        *bytes += memory;
                         return Ok(Some(words));
                     }
                 }
                 Scanned::Wants(bytes) if self.socket.fill_now(bytes) => {}
                 Scanned::Wants(bytes) => {
+                    self.decoded.set(self.caller, Priority::Request, pending)?;
                     self.wants = bytes;
                     return Ok(None);
                 }

@@ -92,7 +92,7 @@ async fn replies_arrive_in_order_and_one_that_does_not_fit_leaves_no_trace() {
     let (caller, mut stream, mut client) = connect();
     caller.authenticate(b"").unwrap();
     let (mut socket, mut expected) = (Socket::new(&mut stream, &caller), BytesMut::new());
-    for (byte, size) in (0..).zip([10, 4_000, MIB, 100, 30_000, 30_000, 5 * MIB, 50_000, 0]) {
+    for (byte, size) in (0..).zip([10, 4_000, MIB, 100, 30_000, 30_000, 5 * MIB, 70_000, 0]) {
         let value = Bytes::from(vec![byte; size]);
         let encode = |out: &mut dyn Sink| {
             out.copy(b"<");

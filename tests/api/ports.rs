@@ -1,0 +1,260 @@
+//! The Redis and plain TCP ports under load, within a small memory budget.
+#![cfg(all(feature = "tcp", feature = "testing"))]
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use zmesh::memory::Priority;
+use zmesh::route::Filter;
+use zmesh::tcp::Server;
+use zmesh::tcp::kv::Replies;
+use zmesh::testing::TestCluster;
+use zmesh::{Address, Node};
+use zmesh_testkit::waiting::{DEADLINE, until};
+
+const MIB: usize = 1 << 20;
+
+/// A node without a replica that serves Redis, and the cluster behind it.
+struct Served {
+    cluster: TestCluster,
+    node: Node,
+    redis: Server,
+}
+
+impl Served {
+    async fn start(memory_max: usize, passwords: Option<&Path>) -> Self {
+        let cluster = TestCluster::start(1).await.unwrap();
+        let node = Node::builder("port").memory_max(memory_max);
+        let node = node.connect(cluster.node(0).address().unwrap()).start().unwrap();
+        node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
+        let redis = Server::redis(&node, None, &anywhere(), passwords).unwrap();
+        Self { cluster, node, redis }
+    }
+
+    async fn client(&self) -> Client {
+        Client::of(&self.redis).await
+    }
+
+    fn used(&self, priority: Priority) -> usize {
+        self.node.budget().usage(priority).used
+    }
+
+    async fn until_nothing_is_reserved(&self) {
+        let is_free = || Priority::ALL.iter().all(|priority| self.used(*priority) == 0);
+        until("the memory is released", async || is_free().then_some(())).await;
+    }
+}
+
+fn anywhere() -> Address {
+    "tcp://127.0.0.1:0".parse().unwrap()
+}
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    async fn of(server: &Server) -> Self {
+        Self(BufReader::new(TcpStream::connect(server.address()).await.unwrap()))
+    }
+
+    async fn send(&mut self, bytes: impl AsRef<[u8]>) {
+        timeout(DEADLINE, self.0.write_all(bytes.as_ref())).await.unwrap().unwrap();
+    }
+
+    /// Returns the next line, which is empty at the end of the stream.
+    async fn line(&mut self) -> String {
+        let mut line = String::new();
+        timeout(DEADLINE, self.0.read_line(&mut line)).await.unwrap().unwrap();
+        line.trim_end().to_owned()
+    }
+
+    /// Sends a command and returns the first line of the reply.
+    async fn ask(&mut self, words: &[&str]) -> String {
+        self.send(command(words)).await;
+        self.line().await
+    }
+
+    /// Returns the last element of the next array, which has no line breaks; or the error.
+    async fn push(&mut self) -> Result<String, String> {
+        let mut line = self.line().await;
+        let Some(Ok(count)) = line.strip_prefix('*').map(str::parse) else { return Err(line) };
+        for _ in 0..count {
+            line = self.line().await;
+            if line.starts_with('$') {
+                line = self.line().await;
+            }
+        }
+        Ok(line)
+    }
+}
+
+fn command(words: &[&str]) -> String {
+    let all: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    format!("*{}\r\n{all}", words.len())
+}
+
+/// The budget has space for three copies, and none of the clients reads beyond the header.
+#[tokio::test]
+async fn readers_of_one_value_share_its_bytes() {
+    let served = Served::start(128 * MIB, None).await;
+    let (kv, value) = (served.cluster.kv(), vec![7; 7_000_000]);
+    until("the value is set", async || kv.set("big", value.clone()).await.ok()).await;
+    let simple = Server::kv(&served.node, None, &anywhere(), Replies::Code).unwrap();
+    let mut readers = Vec::new();
+    for _ in 0..8 {
+        let (mut redis, mut plain) = (served.client().await, Client::of(&simple).await);
+        assert_eq!(redis.ask(&["GET", "big"]).await, "$7000000");
+        plain.send(b"\0\0\0\0\0\0\x03big").await;
+        let head = (plain.0.read_u16().await.unwrap(), plain.0.read_u32().await.unwrap());
+        assert_eq!(head, (0, 7_000_000));
+        readers.extend([redis, plain]);
+    }
+    assert!(served.used(Priority::Reply) < 15_000_000, "one copy for each protocol");
+    for mut reader in readers.into_iter().step_by(5) {
+        let mut found = vec![0; value.len()];
+        reader.0.read_exact(&mut found).await.unwrap();
+        assert!(found == value);
+    }
+    served.until_nothing_is_reserved().await;
+}
+
+#[tokio::test]
+async fn a_reply_that_does_not_fit_is_an_error_and_small_commands_still_work() {
+    let served = Served::start(64 * MIB, None).await;
+    let mut client = served.client().await;
+    assert_eq!(client.ask(&["SET", "big", &"x".repeat(100_000)]).await, "+OK");
+    let (budget, mut held) = (served.node.budget(), Vec::new());
+    for priority in Priority::ALL {
+        held.extend(std::iter::from_fn(|| budget.try_reserve(4 << 10, *priority).ok()));
+    }
+    let refusal = client.ask(&["GET", "big"]).await;
+    assert!(refusal.starts_with("-TRYAGAIN") && refusal.contains("memory budget"), "{refusal}");
+    assert_eq!(client.ask(&["STRLEN", "big"]).await, ":100000");
+    assert_eq!(served.client().await.ask(&["SET", "small", "1"]).await, "+OK");
+}
+
+/// Neither is large on the wire, compared to what it takes in memory.
+#[tokio::test]
+async fn many_arguments_and_long_transactions_are_charged() {
+    let served = Served::start(16 * MIB, None).await;
+    let mut client = served.client().await;
+    let words: Vec<_> = ["DEL"].into_iter().chain(std::iter::repeat_n("", 50_000)).collect();
+    let refusal = client.ask(&words).await;
+    assert!(refusal.contains("memory budget") && refusal.ends_with("(nothing was done)"));
+
+    let mut client = served.client().await;
+    client.send("MULTI\r\n".to_owned() + &"INCR n\r\n".repeat(10_000) + "EXEC\r\n").await;
+    let mut replies = Vec::new();
+    for _ in 0..10_002 {
+        replies.push(client.line().await);
+    }
+    assert!(replies[10_000].contains("memory budget"), "{}", replies[10_000]);
+    assert!(replies[10_001].starts_with("-EXECABORT"), "{}", replies[10_001]);
+    served.until_nothing_is_reserved().await;
+}
+
+#[tokio::test]
+async fn clients_without_the_password_take_no_memory_from_those_with_it() {
+    let (dir, password) = (tempfile::tempdir().unwrap(), "0123456789abcdef");
+    let file = dir.path().join("passwords");
+    fs::write(&file, password).unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+    let served = Served::start(16 * MIB, Some(&file)).await;
+    let mut others = Vec::new();
+    for _ in 0..50 {
+        others.push(served.client().await);
+        others.last_mut().unwrap().send("*2\r\n$4\r\nAUTH\r\n$16000\r\n").await;
+    }
+    let is_full = || served.node.budget().usage(Priority::Anonymous).waiting > 0;
+    until("their share is exhausted", async || is_full().then_some(())).await;
+    assert_eq!(served.used(Priority::Request), 0);
+
+    let mut client = served.client().await;
+    client.send(command(&["AUTH", password]) + &command(&["SET", "k", &"x".repeat(MIB)])).await;
+    assert_eq!([client.line().await, client.line().await], ["+OK", "+OK"]);
+    let mut other = served.client().await;
+    other.send("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8000000\r\n").await;
+    assert!(other.line().await.starts_with("-NOAUTH"));
+}
+
+/// The commands behind the first arrive while its reply is being sent.
+#[tokio::test]
+async fn a_pipeline_is_answered_although_its_client_reads_only_afterwards() {
+    let served = Served::start(512 * MIB, None).await;
+    let mut client = served.client().await;
+    assert_eq!(client.ask(&["SET", "big", &"x".repeat(6 * MIB)]).await, "+OK");
+    assert!(client.ask(&["GET", "big"]).await.starts_with('$'));
+    client.send(command(&["ECHO", &"y".repeat(5_000)]).repeat(2_000) + "STRLEN big\r\n").await;
+    assert_eq!(client.line().await.len(), 6 * MIB);
+    for _ in 0..2_000 {
+        assert_eq!((client.line().await.len(), client.line().await.len()), (5, 5_000));
+    }
+    assert_eq!(client.line().await, format!(":{}", 6 * MIB));
+    served.until_nothing_is_reserved().await;
+}
+
+#[tokio::test]
+async fn a_subscriber_gets_one_publishers_messages_in_order_across_channels() {
+    let served = Served::start(64 * MIB, None).await;
+    let (mut subscriber, mut publisher) = (served.client().await, served.client().await);
+    subscriber.send("SUBSCRIBE gone data done\r\nPSUBSCRIBE log.*\r\nUNSUBSCRIBE gone\r\n").await;
+    for count in [":1", ":2", ":3", ":4", ":3"] {
+        assert_eq!(subscriber.push().await.unwrap(), count);
+    }
+    let channels = ["data", "done", "log.a", "gone"].into_iter().cycle();
+    let all = channels.zip(0..400).map(|(channel, n)| format!("PUBLISH {channel} {n}\r\n"));
+    publisher.send(all.collect::<String>()).await;
+    for number in (0..400).filter(|number| number % 4 != 3) {
+        assert_eq!(subscriber.push().await.unwrap(), number.to_string());
+    }
+}
+
+#[tokio::test]
+async fn a_subscriber_may_lag_by_32_mb_and_is_notified_beyond_that() {
+    let served = Served::start(512 * MIB, None).await;
+    let (mut subscriber, mut publisher) = (served.client().await, served.client().await);
+    subscriber.send("SUBSCRIBE news\r\n").await;
+    subscriber.push().await.unwrap();
+    let message = "x".repeat(MIB);
+    for _ in 0..32 {
+        assert_eq!(publisher.ask(&["PUBLISH", "news", &message]).await, ":1");
+    }
+    for _ in 0..32 {
+        assert!(subscriber.push().await.unwrap() == message);
+    }
+    for _ in 0..80 {
+        publisher.ask(&["PUBLISH", "news", &message]).await;
+    }
+    let error = until("the error", async || subscriber.push().await.err()).await;
+    assert!(error.starts_with("-ERR the subscriber is too slow"), "{error}");
+    served.until_nothing_is_reserved().await;
+}
+
+#[tokio::test]
+async fn a_publisher_that_vanishes_disconnects_no_subscriber() {
+    let mut served = Served::start(64 * MIB, None).await;
+    let mut subscriber = served.client().await;
+    subscriber.send("SUBSCRIBE news\r\n").await;
+    subscriber.push().await.unwrap();
+    let mut witness = served.node.subscribe("news").await.unwrap();
+    served.cluster.node(0).publish_raw("news", "first").await.unwrap();
+    assert_eq!(subscriber.push().await.unwrap(), "first");
+    witness.next().await.unwrap();
+    served.cluster.kill(0);
+    served.cluster.restart(0).await.unwrap();
+    assert!(timeout(DEADLINE, witness.next()).await.unwrap().unwrap_err().is_possible_gap());
+    served.client().await.ask(&["PUBLISH", "news", "second"]).await;
+    assert_eq!(subscriber.push().await.unwrap(), "second");
+}
+
+#[tokio::test]
+async fn reset_clears_the_name_of_the_client() {
+    let served = Served::start(64 * MIB, None).await;
+    let mut client = served.client().await;
+    assert_eq!(client.ask(&["CLIENT", "SETNAME", "ann"]).await, "+OK");
+    assert_eq!(client.ask(&["RESET"]).await, "+RESET");
+    assert_eq!(client.ask(&["CLIENT", "GETNAME"]).await, "$-1");
+}
