@@ -25,6 +25,7 @@ mod failure;
 mod forward;
 mod handler;
 mod handler_queue;
+pub(crate) mod lifecycle;
 mod peers;
 mod register;
 mod registry;
@@ -138,7 +139,7 @@ struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.with(|core, now| core.stop(now));
+        self.shared.stop();
     }
 }
 
@@ -739,7 +740,7 @@ impl Node {
     ///
     /// Dropping the future after it was polled does not cancel the stop.
     pub async fn stop(&self) {
-        self.handle.shared.with(|core, now| core.stop(now));
+        self.handle.shared.stop();
         let mut finished = self.handle.finished.clone();
         // An error means that the driver has ended, which is what we wait for.
         drop(finished.wait_for(|finished| *finished).await);

@@ -365,7 +365,7 @@ impl Builder {
         }
         let clock = Clock::start();
         let core = Core::new(clock.now(), self.settings(Arc::new(identity)), rng);
-        let shared = Arc::new(Shared::new(clock, core, self.events_max));
+        let shared = Arc::new(Shared::new(clock, core, self.events_max, runtime.clone()));
         let (finish, finished) = watch::channel(false);
         for seed in seeds {
             shared.with(|core, now| core.connect(now, seed))?;

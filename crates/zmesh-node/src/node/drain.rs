@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use super::Node;
 use super::core::{Core, DRAINING_LABEL};
+use super::lifecycle::{Phase, Stage};
 
 /// A subject that no node handles: the response proves that a peer has read all earlier messages.
 const BARRIER_SUBJECT: &str = "_drain";
@@ -43,7 +43,8 @@ impl Node {
     /// # }
     /// ```
     pub async fn drain(&self, limit: Duration) -> usize {
-        let left = self.finish(limit).await;
+        let stages = [Stage::Intake, Stage::Work, Stage::Output, Stage::Claims];
+        let left = self.run_stages(&stages, limit).await;
         self.stop().await;
         left
     }
@@ -56,22 +57,39 @@ impl Node {
     ///
     /// The same as for [`drain`](Self::drain).
     pub async fn finish(&self, limit: Duration) -> usize {
-        let (shared, end) = (&self.handle.shared, Instant::now() + limit);
+        self.run_stages(&[Stage::Intake, Stage::Output], limit).await
+    }
+
+    /// Runs `stages` for at most `limit`, and returns how much of their work is unfinished.
+    async fn run_stages(&self, stages: &[Stage], limit: Duration) -> usize {
+        let shared = &self.handle.shared;
+        shared.lifecycle.advance(Phase::Draining);
         let finish = async {
             self.announce_drain();
-            self.barrier().await;
-            shared.refuses.store(true, Ordering::SeqCst);
-            tokio::time::sleep(TRANSIT_GRACE).await;
-            shared.unfinished.idle().await;
+            for &stage in stages {
+                let mut tasks = JoinSet::new();
+                for participant in shared.lifecycle.participants() {
+                    tasks.spawn_on(participant.drain(stage), self.runtime());
+                }
+                if stage == Stage::Intake {
+                    self.barrier().await;
+                    shared.refuses.store(true, Ordering::SeqCst);
+                    tokio::time::sleep(TRANSIT_GRACE).await;
+                }
+                while tasks.join_next().await.is_some() {}
+                shared.unfinished.idle().await;
+            }
             // Wait for replies queued for slow readers, and for forwarded requests.
             let is_done = |core: &Core<_>| core.forwarded() == 0 && core.is_drained();
             shared.until(|core, _| (is_done(core) || core.is_stopped()).then_some(())).await;
         };
-        if tokio::time::timeout_at(end, finish).await.is_err() {
+        if tokio::time::timeout(limit, finish).await.is_err() {
             tracing::warn!(?limit, "timed out waiting for in-flight requests to finish");
         }
         shared.refuses.store(true, Ordering::SeqCst);
-        shared.unfinished.messages()
+        let participants = shared.lifecycle.participants();
+        let of_stage = |&stage: &Stage| participants.iter().map(move |it| it.unfinished(stage));
+        shared.unfinished.messages() + stages.iter().flat_map(of_stage).sum::<usize>()
     }
 
     /// Withdraws the application labels, so that even peers without drain support stop choosing

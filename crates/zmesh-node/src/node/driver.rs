@@ -307,7 +307,7 @@ impl Drop for Driver {
         // The runtime may shut down before the node is stopped. Waiting callers and event
         // subscribers must still be notified. The core's other outputs need a runtime, so they are
         // discarded.
-        self.shared.with(|core, now| core.stop(now));
+        self.shared.stop();
         self.advance();
         for output in std::mem::take(&mut self.outputs) {
             match output {

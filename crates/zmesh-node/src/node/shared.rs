@@ -11,9 +11,10 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
 
 use super::burst::{BURST_BYTES_MAX, Burst};
-use super::core::{Core, Reply};
+use super::core::{Core, Message, Reply};
 use super::error::RequestError;
 use super::event::Event;
+use super::lifecycle::{Lifecycle, Phase};
 use super::registry::Registry;
 use super::route::{Choice, Filter};
 use super::unfinished::Unfinished;
@@ -46,6 +47,7 @@ impl Ticket {
 /// The state shared by a node's handles and its driver.
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
+    pub(super) lifecycle: Lifecycle,
     state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) events: broadcast::Sender<Event>,
@@ -88,9 +90,15 @@ impl State {
 }
 
 impl Shared {
-    pub(crate) fn new(clock: Clock, core: Core<Ticket>, events_max: usize) -> Self {
+    pub(crate) fn new(
+        clock: Clock,
+        core: Core<Ticket>,
+        events_max: usize,
+        runtime: tokio::runtime::Handle,
+    ) -> Self {
         Self {
             clock,
+            lifecycle: Lifecycle::new(runtime),
             state: Mutex::new(State {
                 core,
                 burst: None,
@@ -108,6 +116,24 @@ impl Shared {
             moved: Notify::new(),
             waits: AtomicUsize::new(0),
         }
+    }
+
+    /// Stops the node: queues the participants' last ticks and the goodbyes, and wakes every waiter.
+    pub(super) fn stop(&self) {
+        if self.read(Core::is_stopped) {
+            return;
+        }
+        let participants = self.lifecycle.participants();
+        let ticks: Vec<_> = participants.iter().flat_map(|it| it.last_ticks()).collect();
+        self.with(|core, now| {
+            for (to, subject, payload) in &ticks {
+                // A tick that does not fit in the queue is counted as dropped.
+                drop(core.tick(now, to.as_str(), Message::of_system(subject, payload)));
+            }
+            core.stop(now);
+        });
+        self.lifecycle.advance(Phase::Stopped);
+        self.moved();
     }
 
     /// Calls into the core until `call` returns a result, retrying whenever messages have left a
