@@ -103,7 +103,7 @@ async fn print_all(args: &Args, client: &Client, out: Output) -> Result<(), Fail
         None => subscribe,
     };
     let refused = |error: SubscribeError| Failure::from_code(error.code(), Effect::None, &error);
-    let mut subscription = subscribe.timeout(client.time_left()).await.map_err(refused)?;
+    let mut subscription = subscribe.await.map_err(refused)?;
     let mut left = args.count.unwrap_or(u64::MAX);
     while left > 0 {
         let Some(message) = next(&mut subscription, out).await? else { break };
@@ -119,7 +119,7 @@ async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Mes
         match subscription.next().await {
             Ok(message) => return Ok(message),
             Err(Loss::Missed { from, count }) if out.is_json() => {
-                out.json(&json!({ "missed": count, "from": from }))?;
+                out.json(&json!({ "missed": count, "from": from, "possible_gap": count == 0 }))?;
             }
             Err(loss @ (Loss::Missed { .. } | Loss::Removed { .. })) => tracing::warn!("{loss}"),
             // Keep the subscription open after a transient error.

@@ -23,6 +23,7 @@ mod mesh;
 mod metrics;
 mod mirror;
 mod publish;
+mod publish_outages;
 mod raft_groups;
 mod rebuilt;
 mod replica;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use zmesh::link::greeting::Heartbeat;
 use zmesh::protocol::system::Labels;
-use zmesh::publish::{History, Loss, Message, OnSlow, PublishError, SubscribeError, Subscription};
+use zmesh::publish::{
+    History, Loss, Message, OnSlow, PatternId, PublishError, SubscribeError, Subscription,
+};
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::transport::memory::{Faults, Network, Station};
@@ -240,6 +242,33 @@ async fn queue_groups_share_a_subject() {
     done.sort_unstable();
     assert_eq!(done, (0..30).collect::<Vec<_>>());
     assert_eq!(number(&mut all).await, 0);
+}
+
+/// Consecutive messages that match the same patterns travel as one burst; others do not.
+#[tokio::test]
+async fn one_publishers_messages_stay_in_order_across_patterns() {
+    let nodes = mesh(&["publisher", "reader"]).await;
+    let mut all = nodes[1].subscribe("job.data").timeout(DEADLINE).await.unwrap();
+    let (done, any) = (all.add("job.done").await.unwrap(), all.add("job.*").await.unwrap());
+    let kinds = [("job.data", PatternId::FIRST), ("job.done", done)];
+    let kind = |n: u64| kinds[usize::from(n % 5 == 4)];
+    for n in 0..100 {
+        assert_eq!(nodes[0].publish(kind(n).0, &n).await, Ok(2));
+    }
+    for n in 0..100 {
+        for pattern in [kind(n).1, any] {
+            let message = next(&mut all).await.unwrap().unwrap();
+            assert_eq!((message.decode(), message.pattern), (Ok(n), pattern));
+        }
+    }
+    all.remove(PatternId::FIRST);
+    all.remove(any);
+    nodes[0].publish("job.data", &100).await.unwrap();
+    nodes[0].publish("job.done", &101).await.unwrap();
+    assert_eq!(number(&mut all).await, 101);
+    until("one pattern is left", async || (nodes[0].subscribers().len() == 1).then_some(())).await;
+    assert_eq!(nodes[0].publications().published, 102);
+    assert_eq!(nodes[1].publications().received, 201);
 }
 
 #[tokio::test]

@@ -4,11 +4,13 @@
 //! subscribers of its subject.
 //!
 //! - **The first message is not lost.** A subscription is established when every linked publisher
-//!   has confirmed it. A node that joins later is notified immediately.
+//!   has confirmed it, except [unresponsive ones](Subscription::unconfirmed). A node that joins
+//!   later is notified immediately.
 //! - **Subscriptions survive a reconnect.** A publisher remembers a disconnected subscriber for
 //!   five minutes. When the subscriber returns, it is notified of how many messages it missed.
 //! - **Every loss is reported** to the subscriber at its position in the stream ([`Loss`]), and
-//!   counted at the publisher ([`Node::subscribers`]).
+//!   counted at the publisher ([`Node::subscribers`]). A loss that nobody can count is reported as
+//!   a [possible gap](Loss::is_possible_gap).
 //! - Messages of one publisher arrive in order, each once. A node does not receive its own
 //!   messages, unless it opts in with [`Subscribe::echo`].
 //! - **A slow subscriber chooses** the overflow policy: [`OnSlow`]. Its queue is bounded.
@@ -39,7 +41,9 @@
 //! # Limits
 //!
 //! A node has up to 10,000 subscriptions, and serves up to 250,000 subscriptions of other nodes.
+//! Each [added pattern](Subscription::add) counts as one.
 
+mod counters;
 mod error;
 mod inbox;
 mod index;
@@ -56,10 +60,11 @@ mod wire;
 use bytes::Bytes;
 use serde::Serialize;
 
+pub use counters::Publications;
 pub use error::{PublishError, SubscribeError};
 pub use inbox::OnSlow;
 pub use kept::History;
-pub use message::{Loss, Message};
+pub use message::{Loss, Message, PatternId};
 pub use publisher::{SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_SERVED_MAX, SubscriberView};
 pub use sending::Publish;
 pub(crate) use start::start_service;
@@ -95,7 +100,8 @@ impl Node {
 
     /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest,
     /// as for handlers. Awaiting the result returns the [`Subscription`] once every linked
-    /// publisher has confirmed it.
+    /// publisher has confirmed it, or after [one second](Subscribe::timeout). It never fails
+    /// because of another node.
     ///
     /// # Errors
     ///
@@ -108,5 +114,10 @@ impl Node {
     /// Includes its own subscriptions with [`Subscribe::echo`].
     pub fn subscribers(&self) -> Vec<SubscriberView> {
         Service::of(self).subscribers(self)
+    }
+
+    /// This node's totals of published, received and lost messages.
+    pub fn publications(&self) -> Publications {
+        Service::of(self).publications()
     }
 }

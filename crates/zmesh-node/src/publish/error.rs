@@ -93,14 +93,17 @@ pub enum SubscribeError {
         /// The length of the name in bytes.
         bytes: usize,
     },
+    /// A pattern cannot be added to a subscription that reads a topic.
+    #[error("a subscription with a history has one pattern: use wildcards, or subscribe again")]
+    HasHistory,
     /// The topic could not be read.
     #[error(transparent)]
     Log(#[from] log::Error),
     /// The node is at its label limit, and needs one more label for pub/sub.
     #[error("the node has 64 labels, and needs one of them for pub/sub")]
     NoLabel,
-    /// Some nodes have not confirmed the subscription. To continue without them, subscribe again
-    /// after they have left.
+    /// Never returned: subscribing does not fail because of another node. See
+    /// [`Subscription::unconfirmed`](super::Subscription::unconfirmed).
     #[error(
         "the subscription was not confirmed by {} within {after:?}{}",
         names(nodes),
@@ -117,7 +120,7 @@ pub enum SubscribeError {
     /// The pattern is malformed.
     #[error(transparent)]
     Pattern(#[from] InvalidPattern),
-    /// This node has stopped.
+    /// This node has stopped, or is draining and joins no queue group.
     #[error("this node has stopped")]
     Stopped,
     /// Subjects that start with `_` are reserved for the system.
@@ -155,7 +158,7 @@ impl SubscribeError {
                 ErrorCode::InvalidSubject
             }
             Self::Log(error) => error.code(),
-            Self::NoLabel => ErrorCode::Refused,
+            Self::HasHistory | Self::NoLabel => ErrorCode::Refused,
             Self::NotKnown { .. } => ErrorCode::RequestTimeout,
             Self::Stopped => ErrorCode::ShuttingDown,
             Self::TooMany => ErrorCode::Busy,
@@ -165,7 +168,7 @@ impl SubscribeError {
 }
 
 /// Formats the first few of many names.
-fn names(nodes: &[NodeId]) -> String {
+pub(super) fn names(nodes: &[NodeId]) -> String {
     let first: Vec<&str> = nodes.iter().take(3).map(NodeId::as_str).collect();
     let first = first.join(", ");
     match nodes.len().saturating_sub(3) {

@@ -5,14 +5,18 @@
 //! connections, so messages can be reordered when one of them joins: early messages wait briefly
 //! for their predecessors.
 //!
+//! A subscription may have several patterns. Each is counted separately, as a [`Feed`], and all
+//! share one queue in arrival order.
+//!
 //! Pure: time enters as `now`.
 //!
-//! Invariant: messages of one publisher are delivered in the order in which it sent them, each
+//! Invariant: the messages of one feed are delivered in the order in which they were sent, each
 //! once.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::counters::Received;
 use super::message::{Loss, Message};
 use super::wire::{Counts, Progress};
 use crate::id::{Incarnation, NodeId};
@@ -34,7 +38,7 @@ const OVERHEAD_BYTES_MAX: usize = 9 << 10;
 pub enum OnSlow {
     /// Each publisher waits at most this long for capacity, and then drops the message. After such
     /// a timeout, the publisher does not wait again until the subscriber has consumed a message.
-    /// The queue limits apply per publisher.
+    /// The queue limits apply per publisher and pattern.
     Block(Duration),
     /// The oldest messages are dropped.
     DropOldest,
@@ -45,12 +49,21 @@ pub enum OnSlow {
     KeepLatest,
 }
 
+/// The messages of one publisher for one pattern.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Feed {
+    pub(super) publisher: Incarnation,
+    /// The pattern's id on the wire.
+    pub(super) id: u64,
+}
+
 /// The queued messages and losses of one subscription.
 #[derive(Debug)]
 pub(super) struct Inbox {
     pub(super) on_slow: OnSlow,
     pub(super) messages_max: usize,
     pub(super) bytes_max: usize,
+    pub(super) received: Received,
     waiting: VecDeque<Item>,
     bytes: usize,
     /// The sequence number of the first queued item; items are numbered consecutively.
@@ -59,9 +72,12 @@ pub(super) struct Inbox {
     latest: BTreeMap<Box<str>, u64>,
     /// Losses that precede the first queued item, by publisher.
     missing: BTreeMap<NodeId, u64>,
-    sources: BTreeMap<Incarnation, Source>,
-    /// Publishers that may need a progress report.
-    changed: BTreeMap<NodeId, Incarnation>,
+    /// Publishers with a possible gap before the first queued item.
+    gaps: BTreeSet<NodeId>,
+    /// The feeds whose counts are not zero.
+    sources: BTreeMap<Feed, Source>,
+    /// Feeds that may need a progress report, and their publishers.
+    changed: BTreeMap<Feed, NodeId>,
     ended: Option<usize>,
     /// Whether the terminal error was returned.
     end_reported: bool,
@@ -69,11 +85,12 @@ pub(super) struct Inbox {
 
 #[derive(Debug)]
 enum Item {
-    Message(Incarnation, Message),
+    Gap(NodeId),
+    Message(Feed, Message),
     Missing(NodeId, u64),
 }
 
-/// The state of one publisher.
+/// The state of one feed.
 #[derive(Debug)]
 struct Source {
     node: NodeId,
@@ -106,11 +123,13 @@ impl Inbox {
             on_slow,
             messages_max,
             bytes_max,
+            received: Received::default(),
             waiting: VecDeque::new(),
             bytes: 0,
             first: 0,
             latest: BTreeMap::new(),
             missing: BTreeMap::new(),
+            gaps: BTreeSet::new(),
             sources: BTreeMap::new(),
             changed: BTreeMap::new(),
             ended: None,
@@ -118,20 +137,20 @@ impl Inbox {
         }
     }
 
-    /// Adds a received message. `node` and `incarnation` identify the sender that maintains
+    /// Adds a received message. `node` and `feed` identify the sender that maintains
     /// `counts`, which may be a relay rather than the original publisher.
     pub(super) fn receive(
         &mut self,
         now: Time,
         node: &NodeId,
-        incarnation: Incarnation,
+        feed: Feed,
         counts: Counts,
         message: Message,
     ) {
         if self.ended.is_some() {
             return;
         }
-        let source = self.source(incarnation, node);
+        let source = self.source(feed, node);
         // Ignore a message that was already declared lost: its successors may have been read.
         if counts.sent <= source.counts.sent {
             return;
@@ -139,7 +158,7 @@ impl Inbox {
         let is_next = counts == Counts { sent: source.counts.sent + 1, ..source.counts };
         if is_next && source.announced == source.counts {
             (source.counts, source.announced) = (counts, counts);
-            return self.push(incarnation, message);
+            return self.push(feed, message);
         }
         source.announce(counts);
         source.early_bytes += size(&message);
@@ -147,30 +166,36 @@ impl Inbox {
         if let Some(twice) = source.early.insert(counts.sent, early) {
             source.early_bytes -= size(&twice.message);
         }
-        self.advance(now, incarnation);
+        self.advance(now, feed);
     }
 
     /// Records a publisher's counts, which show how many messages to expect.
-    pub(super) fn record_counts(
-        &mut self,
-        now: Time,
-        incarnation: Incarnation,
-        node: &NodeId,
-        counts: Counts,
-    ) {
-        if self.ended.is_none() {
-            self.source(incarnation, node).announce(counts);
-            self.advance(now, incarnation);
+    pub(super) fn record_counts(&mut self, now: Time, feed: Feed, node: &NodeId, counts: Counts) {
+        if self.ended.is_none() && counts != Counts::default() {
+            self.source(feed, node).announce(counts);
+            self.advance(now, feed);
         }
+    }
+
+    /// Reports that an unknown number of a publisher's messages may be missing.
+    pub(super) fn push_gap(&mut self, node: &NodeId) {
+        match self.waiting.back() {
+            _ if self.ended.is_some() => return,
+            Some(Item::Gap(last)) if last == node => return,
+            None if self.gaps.contains(node) => return,
+            None => drop(self.gaps.insert(node.clone())),
+            Some(_) => self.waiting.push_back(Item::Gap(node.clone())),
+        }
+        self.received.gaps += 1;
     }
 
     /// Declares messages lost that have not arrived in time.
     pub(super) fn handle_timeout(&mut self, now: Time) {
         let is_due = |source: &Source| source.due().is_some_and(|due| due <= now);
-        while let Some((incarnation, _)) = self.sources.iter().find(|(_, source)| is_due(source)) {
-            let incarnation = *incarnation;
-            self.skip(incarnation);
-            self.advance(now, incarnation);
+        while let Some((feed, _)) = self.sources.iter().find(|(_, source)| is_due(source)) {
+            let feed = *feed;
+            self.skip(feed);
+            self.advance(now, feed);
         }
     }
 
@@ -187,7 +212,11 @@ impl Inbox {
         if let Some((from, count)) = self.missing.pop_first() {
             return Some(Err(Loss::Missed { from, count }));
         }
+        if let Some(from) = self.gaps.pop_first() {
+            return Some(Err(Loss::Missed { from, count: 0 }));
+        }
         match self.pop(false)? {
+            Item::Gap(from) => Some(Err(Loss::Missed { from, count: 0 })),
             Item::Message(_, message) => Some(Ok(message)),
             Item::Missing(from, count) => Some(Err(Loss::Missed { from, count })),
         }
@@ -198,9 +227,28 @@ impl Inbox {
         self.end_reported
     }
 
+    /// The number of messages that the application has not taken, or that are still expected.
+    pub(super) fn unread(&self) -> usize {
+        let queued = self.waiting.iter().filter(|item| matches!(item, Item::Message(..))).count();
+        let expected = self.sources.values().map(|it| it.announced.sent - it.counts.sent);
+        let expected = usize::try_from(expected.fold(0, u64::saturating_add));
+        queued.saturating_add(expected.unwrap_or(usize::MAX))
+    }
+
+    /// Whether nothing is queued.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Whether a publisher has ever had a message for this subscription.
+    pub(super) fn has_heard(&self, publisher: Incarnation) -> bool {
+        let (first, last) = (Feed { publisher, id: 0 }, Feed { publisher, id: u64::MAX });
+        self.sources.range(first..=last).next().is_some()
+    }
+
     /// A publisher's counts up to which every message has been queued or declared lost.
-    pub(super) fn counts(&self, incarnation: Incarnation) -> Counts {
-        self.sources.get(&incarnation).map_or_else(Counts::default, |source| source.counts)
+    pub(super) fn counts(&self, feed: Feed) -> Counts {
+        self.sources.get(&feed).map_or_else(Counts::default, |source| source.counts)
     }
 
     pub(super) fn has_changed(&self) -> bool {
@@ -208,41 +256,41 @@ impl Inbox {
     }
 
     /// Takes the publishers whose progress has changed since the last call.
-    pub(super) fn take_changed(&mut self) -> BTreeMap<NodeId, Incarnation> {
+    pub(super) fn take_changed(&mut self) -> BTreeMap<Feed, NodeId> {
         std::mem::take(&mut self.changed)
     }
 
     /// The progress in consuming a publisher's messages.
-    pub(super) fn progress(&self, incarnation: Incarnation) -> Option<Progress> {
-        self.sources.get(&incarnation).map(Source::progress)
+    pub(super) fn progress(&self, feed: Feed) -> Option<Progress> {
+        self.sources.get(&feed).map(Source::progress)
     }
 
     /// Whether a publisher may be waiting for the next report.
-    pub(super) fn is_urgent(&self, incarnation: Incarnation) -> bool {
-        let Some(source) = self.sources.get(&incarnation) else { return false };
+    pub(super) fn is_urgent(&self, feed: Feed) -> bool {
+        let Some(source) = self.sources.get(&feed) else { return false };
         let taken = source.progress().taken - source.reported.taken;
         matches!(self.on_slow, OnSlow::Block(_)) && taken >= (self.messages_max as u64).div_ceil(2)
     }
 
     /// Records that `progress` was reported to a publisher.
-    pub(super) fn reported(&mut self, incarnation: Incarnation, progress: Progress) {
-        if let Some(source) = self.sources.get_mut(&incarnation) {
+    pub(super) fn reported(&mut self, feed: Feed, progress: Progress) {
+        if let Some(source) = self.sources.get_mut(&feed) {
             source.reported = progress;
         }
     }
 
-    /// Forgets a publisher that will not come back.
-    pub(super) fn forget(&mut self, incarnation: Incarnation) {
-        self.sources.remove(&incarnation);
+    /// Forgets the feeds that will not continue. Their queued messages stay.
+    pub(super) fn forget(&mut self, is_over: impl Fn(Feed) -> bool) {
+        self.sources.retain(|feed, _| !is_over(*feed));
     }
 
     /// When a publisher's missing messages are declared lost.
-    pub(super) fn due(&self, incarnation: Incarnation) -> Option<Time> {
-        self.sources.get(&incarnation)?.due()
+    pub(super) fn due(&self, feed: Feed) -> Option<Time> {
+        self.sources.get(&feed)?.due()
     }
 
-    fn source(&mut self, incarnation: Incarnation, node: &NodeId) -> &mut Source {
-        self.sources.entry(incarnation).or_insert_with(|| Source {
+    fn source(&mut self, feed: Feed, node: &NodeId) -> &mut Source {
+        self.sources.entry(feed).or_insert_with(|| Source {
             node: node.clone(),
             counts: Counts::default(),
             announced: Counts::default(),
@@ -256,14 +304,14 @@ impl Inbox {
     }
 
     /// Moves a publisher's messages that are now in order into the queue.
-    fn advance(&mut self, now: Time, incarnation: Incarnation) {
+    fn advance(&mut self, now: Time, feed: Feed) {
         loop {
             let bytes_max = self.bytes_max;
-            let Some(source) = self.sources.get_mut(&incarnation) else { return };
+            let Some(source) = self.sources.get_mut(&feed) else { return };
             let next = source.counts.sent + 1;
             let Some(Early { dropped, message, .. }) = source.early.remove(&next) else {
                 if source.early.len() > EARLY_MAX || source.early_bytes > bytes_max {
-                    self.skip(incarnation);
+                    self.skip(feed);
                     continue;
                 }
                 if source.counts.sent < source.announced.sent {
@@ -272,32 +320,32 @@ impl Inbox {
                     return;
                 }
                 let dropped = source.announced.dropped;
-                return self.note_dropped(incarnation, dropped);
+                return self.note_dropped(feed, dropped);
             };
             source.counts.sent = next;
             source.early_bytes -= size(&message);
             source.incomplete = None;
-            self.note_dropped(incarnation, dropped);
-            self.push(incarnation, message);
+            self.note_dropped(feed, dropped);
+            self.push(feed, message);
         }
     }
 
     /// Declares a publisher's next messages lost, up to the first that has arrived.
-    fn skip(&mut self, incarnation: Incarnation) {
-        let Some(source) = self.sources.get_mut(&incarnation) else { return };
+    fn skip(&mut self, feed: Feed) {
+        let Some(source) = self.sources.get_mut(&feed) else { return };
         let next = source.early.keys().next().map_or(source.announced.sent, |next| next - 1);
         let lost = next.saturating_sub(source.counts.sent);
         source.counts.sent = next;
         source.lost += lost;
         source.incomplete = None;
         let node = source.node.clone();
-        self.changed.insert(node.clone(), incarnation);
+        self.changed.insert(feed, node.clone());
         self.push_missing(node, lost);
     }
 
     /// Records the total number of messages that the publisher has dropped.
-    fn note_dropped(&mut self, incarnation: Incarnation, dropped: u64) {
-        let Some(source) = self.sources.get_mut(&incarnation) else { return };
+    fn note_dropped(&mut self, feed: Feed, dropped: u64) {
+        let Some(source) = self.sources.get_mut(&feed) else { return };
         let missing = dropped.saturating_sub(source.counts.dropped);
         source.counts.dropped += missing;
         let node = source.node.clone();
@@ -305,17 +353,19 @@ impl Inbox {
     }
 
     fn push_missing(&mut self, node: NodeId, count: u64) {
+        self.received.missed = self.received.missed.saturating_add(count);
         match self.waiting.back_mut() {
             _ if count == 0 => {}
             Some(Item::Missing(last, before)) if *last == node => *before += count,
             None => *self.missing.entry(node).or_default() += count,
-            Some(Item::Message(..) | Item::Missing(..)) => {
+            Some(Item::Gap(_) | Item::Message(..) | Item::Missing(..)) => {
                 self.waiting.push_back(Item::Missing(node, count));
             }
         }
     }
 
-    fn push(&mut self, incarnation: Incarnation, mut message: Message) {
+    fn push(&mut self, feed: Feed, mut message: Message) {
+        self.received.messages += 1;
         if self.on_slow == OnSlow::KeepLatest {
             let end = self.first + self.waiting.len() as u64;
             let place = self.latest.get(message.subject()).copied();
@@ -324,17 +374,17 @@ impl Inbox {
             {
                 message.replaced = old.replaced + 1;
                 self.bytes = self.bytes + size(&message) - size(old);
-                let before = std::mem::replace(before, incarnation);
+                let before = std::mem::replace(before, feed);
                 *old = message;
                 self.left(before, true);
-                self.entered(incarnation);
+                self.entered(feed);
                 return self.shrink();
             }
             self.latest.insert(message.subject().into(), end);
         }
         self.bytes += size(&message);
-        self.waiting.push_back(Item::Message(incarnation, message));
-        self.entered(incarnation);
+        self.waiting.push_back(Item::Message(feed, message));
+        self.entered(feed);
         self.shrink();
     }
 
@@ -344,12 +394,21 @@ impl Inbox {
         while self.is_over() {
             if self.on_slow == OnSlow::Fail {
                 self.ended = Some(self.waiting.len());
+                self.received.missed = self.received.missed.saturating_add(self.unread() as u64);
                 self.waiting.clear();
                 self.sources.clear();
                 return;
             }
             let (node, count) = match self.pop(true) {
-                Some(Item::Message(_, message)) => (message.from, 1 + message.replaced),
+                Some(Item::Gap(node)) => {
+                    self.gaps.insert(node);
+                    continue;
+                }
+                Some(Item::Message(_, message)) => {
+                    let count = 1 + message.replaced;
+                    self.received.missed = self.received.missed.saturating_add(count);
+                    (message.from, count)
+                }
                 Some(Item::Missing(node, count)) => (node, count),
                 None => return,
             };
@@ -373,25 +432,26 @@ impl Inbox {
     fn pop(&mut self, is_lost: bool) -> Option<Item> {
         let item = self.waiting.pop_front()?;
         self.first += 1;
-        if let Item::Message(incarnation, message) = &item {
+        if let Item::Message(feed, message) = &item {
             self.bytes -= size(message);
             if self.on_slow == OnSlow::KeepLatest {
                 self.latest.remove(message.subject());
             }
-            self.left(*incarnation, is_lost);
+            self.left(*feed, is_lost);
         }
         Some(item)
     }
 
-    fn entered(&mut self, incarnation: Incarnation) {
-        if let Some(source) = self.sources.get_mut(&incarnation) {
+    fn entered(&mut self, feed: Feed) {
+        if let Some(source) = self.sources.get_mut(&feed) {
             source.waiting += 1;
         }
     }
 
-    fn left(&mut self, incarnation: Incarnation, is_lost: bool) {
-        let Some(source) = self.sources.get_mut(&incarnation) else { return };
-        source.waiting -= 1;
+    fn left(&mut self, feed: Feed, is_lost: bool) {
+        let Some(source) = self.sources.get_mut(&feed) else { return };
+        // The feed may have been forgotten and recreated since the message was queued.
+        source.waiting = source.waiting.saturating_sub(1);
         source.lost += u64::from(is_lost);
         // A non-blocking subscription reports only losses. A blocking subscription also reports
         // progress: the first consumed message schedules a report, and consuming half of the queue
@@ -399,7 +459,7 @@ impl Inbox {
         let taken = source.progress().taken - source.reported.taken;
         let is_reportable = taken == 1 || taken == (self.messages_max as u64).div_ceil(2);
         if is_lost || is_reportable && matches!(self.on_slow, OnSlow::Block(_)) {
-            self.changed.insert(source.node.clone(), incarnation);
+            self.changed.insert(feed, source.node.clone());
         }
     }
 }

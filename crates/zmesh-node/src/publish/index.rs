@@ -44,6 +44,11 @@ impl<K: Ord> Index<K> {
         self.by_pattern(subject).flatten()
     }
 
+    /// Every subscription with exactly this pattern.
+    pub(super) fn with_pattern(&self, pattern: &str) -> impl Iterator<Item = &K> {
+        self.exact.get(pattern).or_else(|| self.wildcards.get(pattern)).into_iter().flatten()
+    }
+
     /// Whether two subjects match the same patterns.
     pub(super) fn match_alike(&self, one: &str, other: &str) -> bool {
         self.by_pattern(one).map(ptr::from_ref).eq(self.by_pattern(other).map(ptr::from_ref))

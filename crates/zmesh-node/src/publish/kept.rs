@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, ready};
 
 use super::error::SubscribeError;
-use super::message::{Loss, Message};
+use super::message::{Loss, Message, PatternId};
 use super::subscriber::Options;
 use super::wire::{Content, Kept};
 use crate::id::Incarnation;
@@ -177,8 +177,9 @@ impl Reader {
         }
         let Kept { origin, from, content } = Kept::decode(stored.value().clone()).ok()?;
         let Content { format, subject, payload, .. } = content;
-        let offset = Some(stored.offset);
-        let message = Message { from, format, payload, headers, replaced: 0, offset, subject };
+        let (offset, pattern) = (Some(stored.offset), PatternId::FIRST);
+        let message =
+            Message { from, format, payload, headers, replaced: 0, offset, pattern, subject };
         (self.excluded != Some(origin)).then_some(message)
     }
 }

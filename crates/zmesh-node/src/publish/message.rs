@@ -29,7 +29,18 @@ pub struct Message {
     pub replaced: u64,
     /// The message's offset in its topic, for subscribers with a [`History`](super::History).
     pub offset: Option<u64>,
+    /// Which pattern of the subscription matched: see [`Subscription::add`](super::Subscription::add).
+    pub pattern: PatternId,
     pub(super) subject: Subject,
+}
+
+/// Identifies one pattern of a [`Subscription`](super::Subscription), which never reuses an id.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct PatternId(pub(super) u64);
+
+impl PatternId {
+    /// The pattern with which the subscription was created.
+    pub const FIRST: Self = Self(0);
 }
 
 impl Message {
@@ -90,11 +101,12 @@ pub enum Loss {
     #[error(transparent)]
     Log(#[from] log::Error),
     /// Messages of one publisher are missing at this position; later messages follow.
-    #[error("{count} messages from {from} are missing")]
+    #[error("{}", missed(from, *count))]
     Missed {
         /// The publisher.
         from: NodeId,
-        /// The number of missing messages.
+        /// The number of missing messages; 0 for a [possible gap](Loss::is_possible_gap), whose
+        /// size is unknown.
         count: u64,
     },
     /// The topic no longer retains these messages; the oldest retained message follows.
@@ -111,7 +123,21 @@ pub enum Loss {
     },
 }
 
+fn missed(from: &NodeId, count: u64) -> String {
+    match count {
+        0 => format!("an unknown number of messages from {from} may be missing"),
+        count => format!("{count} messages from {from} are missing"),
+    }
+}
+
 impl Loss {
+    /// Whether messages may be missing, but nobody has counted them: their publisher vanished
+    /// without a goodbye, had forgotten this subscriber, or learned of the subscription late. If
+    /// the publisher returns with its counts, an exact [`Missed`](Self::Missed) follows.
+    pub fn is_possible_gap(&self) -> bool {
+        matches!(self, Self::Missed { count: 0, .. })
+    }
+
     /// The stable code of this error.
     pub fn code(&self) -> ErrorCode {
         match self {

@@ -16,15 +16,18 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::counters::Publications;
 use super::index::Index;
-use super::wire::{Answer, Counts, Interest, Progress, TARGETS_MAX, Wanted};
+use super::wire::{Answer, Continuity, Counts, Interest, Progress, TARGETS_MAX, Wanted};
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::handlers::{InvalidPattern, Pattern};
 use crate::time::{Time, earliest};
 
 mod bursts;
+mod groups;
 
 pub(super) use bursts::Audience;
+pub(super) use groups::Distance;
 
 /// The maximum number of subscriptions of one node.
 pub const SUBSCRIPTIONS_MAX: usize = 10_000;
@@ -47,8 +50,13 @@ pub(super) struct Publisher {
     index: Index<Key>,
     /// Subscriptions in the index.
     served: usize,
-    /// Counts the messages to queue groups, for round-robin delivery.
-    turns: usize,
+    /// Makes this publisher's order of a queue group's members differ from that of others.
+    seed: u64,
+    /// The number of [`Peer`] records ever created.
+    epochs: u64,
+    last_published: Option<Time>,
+    /// Only the publisher's fields are set.
+    pub(super) totals: Publications,
 }
 
 /// A linked node.
@@ -57,13 +65,17 @@ pub(super) struct Link {
     pub(super) incarnation: Incarnation,
     /// Whether the node has, or once had, subscriptions.
     pub(super) subscribes: bool,
+    pub(super) distance: Distance,
 }
 
 #[derive(Debug)]
 struct Peer {
     incarnation: Incarnation,
+    /// See [`Continuity::epoch`].
+    epoch: u64,
     revision: u64,
     supports_bursts: bool,
+    distance: Distance,
     /// When the link was lost.
     disconnected: Option<Time>,
     subscriptions: BTreeMap<u64, Subscription>,
@@ -77,6 +89,10 @@ struct Subscription {
     counts: Counts,
     progress: Progress,
     credit: Option<Credit>,
+    /// The publisher's total of sent copies when this subscription was last served.
+    turn: u64,
+    /// How many of the dropped messages its queue group missed while no member was connected.
+    unclaimed: u64,
 }
 
 /// The flow-control credit of a blocking subscription.
@@ -167,6 +183,10 @@ pub struct SubscriberView {
 }
 
 impl Publisher {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { seed, ..Self::default() }
+    }
+
     // ---- subscriptions ---------------------------------------------------------------------
 
     /// Updates the set of linked nodes.
@@ -176,6 +196,7 @@ impl Publisher {
         for (node, peer) in &mut self.peers {
             match linked.get(node) {
                 Some(link) if link.incarnation == peer.incarnation => {
+                    peer.distance = link.distance;
                     // The node's subscriptions may have changed while it was disconnected.
                     if peer.disconnected.take().is_some() {
                         self.expected.insert(node.clone(), now + INTEREST_WAIT);
@@ -206,10 +227,12 @@ impl Publisher {
     /// Applies a node's subscription changes and progress reports.
     pub(super) fn apply(
         &mut self,
+        now: Time,
         node: &NodeId,
-        incarnation: Incarnation,
+        link: Link,
         interest: Interest,
     ) -> Result<Answer, Refusal> {
+        let Link { incarnation, distance, .. } = link;
         let known = self.peers.get(node).filter(|peer| peer.incarnation == incarnation);
         if interest.base != 0 && known.is_none_or(|peer| peer.revision != interest.base) {
             return Ok(Answer::Unknown);
@@ -218,11 +241,14 @@ impl Publisher {
         let patterns = self.check(node, &interest)?;
         if known.is_none() {
             self.forget(node);
+            self.epochs += 1;
         }
         let peer = self.peers.entry(node.clone()).or_insert_with(|| Peer {
             incarnation,
+            epoch: self.epochs,
             revision: 0,
             supports_bursts: interest.supports_bursts,
+            distance,
             disconnected: None,
             subscriptions: BTreeMap::new(),
         });
@@ -234,11 +260,15 @@ impl Publisher {
             }
             _ => interest.removed,
         };
-        removed.into_iter().for_each(|id| self.unsubscribe(node, id));
+        let idle = self.last_published.map(|at| now.saturating_since(at));
+        let continuity = Continuity { epoch: peer.epoch, idle };
+        // The final counts show a draining subscriber which messages are still in transit.
+        let removed = removed.into_iter().filter_map(|id| Some((id, self.unsubscribe(node, id)?)));
+        let mut counts: Vec<_> = removed.collect();
         let added = interest.added.into_iter().zip(patterns);
-        let counts = added.map(|(wanted, pattern)| self.subscribe(node, wanted, pattern)).collect();
+        counts.extend(added.map(|(wanted, pattern)| self.subscribe(node, wanted, pattern)));
         interest.progress.into_iter().for_each(|progress| self.progress(node, progress));
-        Ok(Answer::Known(counts))
+        Ok(Answer::Known(counts, Some(continuity)))
     }
 
     /// Checks the subscription limits, and returns the parsed patterns of the added subscriptions.
@@ -261,6 +291,7 @@ impl Publisher {
 
     fn subscribe(&mut self, node: &NodeId, wanted: Wanted, pattern: Pattern) -> (u64, Counts) {
         let id = wanted.id;
+        self.claim_losses(node, id);
         let Some(peer) = self.peers.get_mut(node) else { return (id, wanted.counts) };
         let known = peer.subscriptions.entry(id).or_insert_with(|| {
             self.served += 1;
@@ -270,18 +301,20 @@ impl Publisher {
         (id, known.counts)
     }
 
-    fn unsubscribe(&mut self, node: &NodeId, id: u64) {
-        let peer = self.peers.get_mut(node);
-        if let Some(removed) = peer.and_then(|peer| peer.subscriptions.remove(&id)) {
-            self.served -= 1;
-            self.index.remove(&removed.pattern, &(node.clone(), id));
-        }
+    /// Removes a subscription, and returns its final counts.
+    fn unsubscribe(&mut self, node: &NodeId, id: u64) -> Option<Counts> {
+        let removed = self.peers.get_mut(node)?.subscriptions.remove(&id)?;
+        self.served -= 1;
+        self.index.remove(&removed.pattern, &(node.clone(), id));
+        Some(removed.counts)
     }
 
     fn forget(&mut self, node: &NodeId) {
         let ids = self.peers.get(node).into_iter().flat_map(|peer| peer.subscriptions.keys());
         let ids: Vec<u64> = ids.copied().collect();
-        ids.into_iter().for_each(|id| self.unsubscribe(node, id));
+        for id in ids {
+            self.unsubscribe(node, id);
+        }
         self.peers.remove(node);
     }
 
@@ -297,6 +330,8 @@ impl Publisher {
 
     /// Finds the recipients of a message of `bytes` bytes that `from` has published.
     pub(super) fn offer(&mut self, now: Time, from: &NodeId, subject: &str, bytes: usize) -> Offer {
+        self.totals.published += 1;
+        self.last_published = Some(now);
         let mut open = Vec::new();
         let mut groups: BTreeMap<Box<str>, Vec<Key>> = BTreeMap::new();
         for key in self.index.matching(subject) {
@@ -307,19 +342,15 @@ impl Publisher {
             }
             match (&*subscription.group, peer.disconnected) {
                 ("", None) => open.push(Open(vec![key.clone()])),
-                ("", Some(_)) => subscription.counts.dropped += 1,
-                (group, None) => groups.entry(group.into()).or_default().push(key.clone()),
-                // Another subscription of its queue group gets the message.
-                (_, Some(_)) => {}
+                ("", Some(_)) => {
+                    subscription.counts.dropped += 1;
+                    self.totals.dropped += 1;
+                }
+                (group, _) => groups.entry(group.into()).or_default().push(key.clone()),
             }
         }
-        if !groups.is_empty() {
-            self.turns = self.turns.wrapping_add(1);
-        }
         for mut members in groups.into_values() {
-            members.sort_unstable();
-            let turn = self.turns % members.len();
-            members.rotate_left(turn);
+            members.sort_unstable_by(|one, other| self.compare_members(one, other));
             open.push(Open(members));
         }
         Offer { began: now, bytes, open, full: BTreeSet::new(), sent: 0 }
@@ -371,7 +402,9 @@ impl Publisher {
             Sent::Yes => {
                 offer.sent += batch.targets.len();
                 for (id, counts) in batch.targets {
+                    self.totals.sent += 1;
                     if let Some(subscription) = peer.subscriptions.get_mut(&id) {
+                        subscription.turn = self.totals.sent;
                         subscription.sent(counts, offer.bytes);
                     }
                 }
@@ -418,14 +451,15 @@ impl Publisher {
     /// Counts a message that none of the candidates gets.
     fn count_drop(&mut self, candidates: &[Key], timed_out: bool) {
         for (node, id) in candidates {
-            let peer = self.peers.get_mut(node);
-            let Some(subscription) = peer.and_then(|peer| peer.subscriptions.get_mut(id)) else {
-                continue;
-            };
-            if let Some(credit) = &mut subscription.credit {
+            let Some(peer) = self.peers.get_mut(node) else { continue };
+            let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
+            if peer.disconnected.is_some() {
+                subscription.unclaimed += 1;
+            } else if let Some(credit) = &mut subscription.credit {
                 credit.stalled |= timed_out;
             }
             subscription.counts.dropped += 1;
+            self.totals.dropped += 1;
             // Only one candidate would have received the message.
             return;
         }
@@ -434,6 +468,15 @@ impl Publisher {
     /// Drops the message for all recipients that have not received it.
     pub(super) fn abandon(&mut self, offer: &mut Offer) {
         std::mem::take(&mut offer.open).iter().for_each(|open| self.count_drop(&open.0, false));
+    }
+
+    /// The counts that a stopping publisher sends to each node for which it has had messages.
+    pub(super) fn final_counts(&self) -> impl Iterator<Item = (&NodeId, Vec<(u64, Counts)>)> {
+        self.peers.iter().filter(|(_, peer)| peer.supports_bursts).filter_map(|(node, peer)| {
+            let counts = peer.subscriptions.iter().map(|(id, it)| (*id, it.counts));
+            let counts: Vec<_> = counts.filter(|(_, it)| *it != Counts::default()).collect();
+            (!counts.is_empty()).then_some((node, counts))
+        })
     }
 
     /// Every subscription, by node.
@@ -468,7 +511,7 @@ impl Subscription {
         });
         let progress = Progress { id: wanted.id, taken: wanted.counts.sent, lost: 0 };
         let Wanted { pattern, group, echo, counts, .. } = wanted;
-        Self { pattern, group, echo, counts, progress, credit }
+        Self { pattern, group, echo, counts, progress, credit, turn: 0, unclaimed: 0 }
     }
 
     fn sent(&mut self, counts: Counts, bytes: usize) {

@@ -68,6 +68,9 @@ impl Publish {
         let Body { format, payload, headers, .. } = body?;
         let mut content = Content { format, subject: subject?, payload, headers };
         let check = |content: &Content| node.check(content.subject.as_str(), &content.payload);
+        let service = Service::of(&node);
+        // The append and the relay wait for other nodes, so a drain must know of the message.
+        let _pending = (topic.is_some() || via.is_some()).then(|| service.pending());
         // Futures that the burst path does not need are boxed, to keep this future small.
         if let Some(topic) = topic {
             check(&content)?;
@@ -75,7 +78,7 @@ impl Publish {
         }
         let span = Span::publication(content.subject.as_str(), &mut content.headers);
         if via.is_none()
-            && let Some((sent, messages)) = Service::of(&node).extend_burst(&node, &content)
+            && let Some((sent, messages)) = service.extend_burst(&node, &content)
         {
             // Every fourth message consumes one unit of tokio's cooperative budget, so the task
             // yields about once per full burst.

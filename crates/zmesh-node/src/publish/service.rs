@@ -1,53 +1,58 @@
 //! Shell: Pub/sub on a node: feeds messages from other nodes into the publisher and subscriber
 //! state machines, and sends their output.
 //!
-//! A task, started by the first subscription, sends this node's subscriptions to the publishers.
+//! This file has the publishing side; `subscribing` and `drain` have the rest.
 //!
 //! Lock order: publisher, subscriber, node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::message::{Loss, Message};
-use super::publisher::{Audience, Batch, Link, Offer, Publisher, Sent, SubscriberView};
-use super::subscriber::{Options, Subscriber, Update};
-use super::wire::{Answer, BURST, Content, Envelope, INTEREST, Interest, MESSAGE};
+use super::counters::{Publications, Received};
+use super::publisher::{Audience, Batch, Distance, Link, Offer, Publisher, Sent, SubscriberView};
+use super::wire::{Answer, BURST, Content, Envelope, Interest, MESSAGE};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
+use crate::node::route::ZONE_LABEL;
 use crate::node::{
-    Burst, Event, Events, HandlerError, Node, PUBLISH_LABEL, RequestError, RequiredLabel,
-    SUBSCRIBES_LABEL, TickError, WeakNode,
+    Burst, HandlerError, Node, PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL, TickError,
+    UPLINK_LABEL, WeakNode,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
-use crate::protocol::system::LABELS_MAX;
 use crate::time::{Clock, Time};
 
-/// How long a publisher may take to answer.
-const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+mod drain;
+mod subscribing;
+
+pub(super) use subscribing::CONFIRM_TIMEOUT;
+use subscribing::Subscribing;
+
 /// How often a publisher checks for subscribers that are permanently gone.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The pub/sub service of one node.
 pub(super) struct Service {
+    node: WeakNode,
     own: NodeId,
     incarnation: Incarnation,
     clock: Clock,
     publishing: Mutex<Publishing>,
     /// Notified when subscribers join, leave or consume messages.
     changed: Notify,
+    /// The number of publications that have begun and are waiting.
+    pending: AtomicUsize,
     subscribing: Mutex<Subscribing>,
     /// Wakes the background task.
     work: Notify,
-    /// Notified when a publisher responds.
-    pub(super) answered: Notify,
+    /// Notified when a publisher responds or leaves, and at every step of a drain.
+    progressed: Notify,
     has_task: AtomicBool,
 }
 
@@ -68,35 +73,23 @@ struct Links {
     announced: BTreeMap<NodeId, RequiredLabel>,
 }
 
-struct Subscribing {
-    table: Subscriber,
-    wakers: BTreeMap<u64, Waker>,
-    /// When the task's timer fires.
-    wakes_at: Option<Time>,
-    has_stopped: bool,
-}
-
 impl Service {
     pub(super) fn new(node: &Node) -> Self {
-        let (publisher, subscriber) = (Publisher::default(), Subscriber::default());
         Self {
+            node: node.downgrade(),
             own: node.id().clone(),
             incarnation: node.incarnation(),
             clock: node.clock(),
             publishing: Mutex::new(Publishing {
-                table: publisher,
+                table: Publisher::new(node.incarnation().0),
                 links: Arc::default(),
                 audience: None,
             }),
             changed: Notify::new(),
-            subscribing: Mutex::new(Subscribing {
-                table: subscriber,
-                wakers: BTreeMap::new(),
-                wakes_at: None,
-                has_stopped: false,
-            }),
+            pending: AtomicUsize::new(0),
+            subscribing: Mutex::default(),
             work: Notify::new(),
-            answered: Notify::new(),
+            progressed: Notify::new(),
             has_task: AtomicBool::new(false),
         }
     }
@@ -104,8 +97,6 @@ impl Service {
     pub(super) fn of(node: &Node) -> Arc<Self> {
         node.attached().expect("every node gets a service when it starts")
     }
-
-    // ---- publishing ------------------------------------------------------------------------
 
     /// Finds the recipients of a message published by `from`. If a newly linked node has not sent
     /// its subscriptions yet, returns `Err` with the deadline for waiting on them.
@@ -130,6 +121,7 @@ impl Service {
     /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the
     /// deadline that the last attempt returned.
     pub(super) async fn wait<T>(&self, mut attempt: impl FnMut() -> Result<T, Time>) -> T {
+        let _pending = self.pending();
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
             // Register before the attempt, so that no notification is missed.
@@ -290,18 +282,24 @@ impl Service {
         publishing.table.subscribers()
     }
 
+    /// The totals of this node.
+    pub(super) fn publications(&self) -> Publications {
+        let totals = self.publishing.lock().counted().totals;
+        let Received { messages, missed, gaps } = self.subscribing.lock().table.received();
+        Publications { received: messages, missed, gaps, ..totals }
+    }
+
     /// Updates the table with the last burst and the currently linked nodes.
     fn refresh(&self, node: &Node, now: Time, publishing: &mut Publishing) {
-        let Publishing { table, links, audience } = publishing;
-        audience.take().into_iter().for_each(|audience| table.count(audience));
+        publishing.counted();
+        let Publishing { table, links, .. } = publishing;
         let is_same = links.revision == Some(node.peers_revision());
         if is_same && now.saturating_since(links.refreshed) < REFRESH_INTERVAL {
             return;
         }
         let mut found = Links::of(node, now);
-        found
-            .nodes
-            .insert(self.own.clone(), Link { incarnation: self.incarnation, subscribes: false });
+        let (incarnation, distance) = (self.incarnation, Distance::default());
+        found.nodes.insert(self.own.clone(), Link { incarnation, subscribes: false, distance });
         table.linked(now, &found.nodes);
         *links = Arc::new(found);
         self.changed.notify_waiters();
@@ -315,157 +313,26 @@ impl Service {
         interest: Interest,
     ) -> Result<Answer, HandlerError> {
         let mut publishing = self.publishing.lock();
-        self.refresh(node, self.clock.now(), &mut publishing);
+        let now = self.clock.now();
+        self.refresh(node, now, &mut publishing);
         let Publishing { table, links, .. } = &mut *publishing;
         let unknown = || {
             HandlerError::new(ErrorCode::Busy, "the sender's _publish label has not arrived yet")
         };
         let link = links.nodes.get(from).ok_or_else(unknown)?;
-        let answer = table.apply(from, link.incarnation, interest);
+        let answer = table.apply(now, from, *link, interest);
         self.changed.notify_waiters();
         answer.map_err(|refusal| HandlerError::refused(refusal.to_string()))
     }
+}
 
-    // ---- subscribing -----------------------------------------------------------------------
-
-    /// Adds a subscription, and returns its id; `None` if there are too many.
-    pub(super) fn subscribe(self: &Arc<Self>, node: &Node, options: Options) -> Option<u64> {
-        // Without this label, publishers that join later may publish before they know the
-        // subscriptions.
-        if node.labels().len() < LABELS_MAX {
-            node.set_system_label(SUBSCRIBES_LABEL, Some("1".to_owned()));
+impl Publishing {
+    /// Ends the last burst, and returns the table with its messages counted.
+    fn counted(&mut self) -> &Publisher {
+        if let Some(audience) = self.audience.take() {
+            self.table.count(audience);
         }
-        let id = self.subscribing.lock().table.subscribe(options)?;
-        if !self.has_task.swap(true, Ordering::AcqRel) {
-            tokio::spawn(Arc::clone(self).run(node.downgrade(), node.events()));
-        }
-        self.send_updates(node);
-        Some(id)
-    }
-
-    pub(super) fn unsubscribe(&self, id: u64) {
-        let mut subscribing = self.subscribing.lock();
-        subscribing.table.unsubscribe(id);
-        subscribing.wakers.remove(&id);
-        drop(subscribing);
-        self.work.notify_one();
-    }
-
-    /// The publishers that have not confirmed a subscription, and the error from one of them.
-    pub(super) fn unaware(&self, id: u64) -> (Vec<NodeId>, Option<String>) {
-        let subscribing = self.subscribing.lock();
-        let unaware: Vec<_> = subscribing.table.unaware(id).collect();
-        let reason = unaware.iter().find_map(|(_, reason)| *reason).map(str::to_owned);
-        (unaware.into_iter().map(|(node, _)| node.clone()).collect(), reason)
-    }
-
-    /// The next message or loss of a subscription; `None` when it has ended.
-    pub(super) fn poll(&self, cx: &Context<'_>, id: u64) -> Poll<Option<Result<Message, Loss>>> {
-        let mut subscribing = self.subscribing.lock();
-        let taken = subscribing.table.take(|| self.clock.now(), id);
-        if taken.is_none() && !subscribing.has_stopped && !subscribing.table.has_ended(id) {
-            subscribing.wakers.insert(id, cx.waker().clone());
-            return Poll::Pending;
-        }
-        let is_due = subscribing.is_due();
-        drop(subscribing);
-        if is_due {
-            self.work.notify_one();
-        }
-        Poll::Ready(taken)
-    }
-
-    /// Delivers received messages to the local subscriptions.
-    pub(super) fn receive(&self, from: &NodeId, envelope: Envelope) {
-        let mut subscribing = self.subscribing.lock();
-        let taken = subscribing.table.receive(self.clock.now(), from, envelope);
-        let wakers: Vec<Waker> =
-            taken.iter().filter_map(|id| subscribing.wakers.remove(id)).collect();
-        let is_due = subscribing.is_due();
-        drop(subscribing);
-        wakers.into_iter().for_each(Waker::wake);
-        if is_due {
-            self.work.notify_one();
-        }
-    }
-
-    // ---- the task --------------------------------------------------------------------------
-
-    async fn run(self: Arc<Self>, node: WeakNode, mut events: Events) {
-        while let Some(node) = node.upgrade().filter(|node| !node.is_stopped()) {
-            let until = self.send_updates(&node);
-            drop(node);
-            let sleep = async {
-                match until {
-                    Some(until) => tokio::time::sleep_until(self.clock.instant(until)).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                event = events.next() => match event {
-                    Ok(Some(Event::PeerJoined { peer, .. })) => {
-                        self.subscribing.lock().table.joined(Some(&peer.node));
-                    }
-                    Ok(Some(Event::NodeReachable { node, .. })) => {
-                        self.subscribing.lock().table.joined(Some(&node));
-                    }
-                    Err(_lagged) => self.subscribing.lock().table.joined(None),
-                    Ok(_) => {}
-                },
-                () = self.work.notified() => {}
-                () = sleep => {}
-            }
-        }
-        let mut subscribing = self.subscribing.lock();
-        subscribing.has_stopped = true;
-        let wakers = std::mem::take(&mut subscribing.wakers);
-        drop(subscribing);
-        wakers.into_values().for_each(Waker::wake);
-        self.answered.notify_waiters();
-    }
-
-    /// Sends the due interest updates to publishers, and returns the next wake-up time.
-    fn send_updates(self: &Arc<Self>, node: &Node) -> Option<Time> {
-        let now = self.clock.now();
-        let mut publishing = self.publishing.lock();
-        self.refresh(node, now, &mut publishing);
-        let links = Arc::clone(&publishing.links);
-        drop(publishing);
-        let mut subscribing = self.subscribing.lock();
-        subscribing.table.linked(now, &links.nodes);
-        let late = subscribing.table.handle_timeout(now);
-        let wakers: Vec<Waker> =
-            late.iter().filter_map(|id| subscribing.wakers.remove(id)).collect();
-        drop(subscribing);
-        wakers.into_iter().for_each(Waker::wake);
-        loop {
-            let update = self.subscribing.lock().table.poll_update(now);
-            let Some(update) = update else { break };
-            if update.node == self.own {
-                let answer = self.apply(node, &self.own, update.interest.clone());
-                self.take_answer(&update, answer.map_err(|error| error.message));
-                continue;
-            }
-            let announced = links.announced.get(&update.node).cloned();
-            let request = node.system_request(&update.node, INTEREST, update.interest.encode());
-            let response = request.provided(announced).timeout(INTEREST_TIMEOUT).into_future();
-            let service = Arc::clone(self);
-            tokio::spawn(async move {
-                let answer = response.await.map_err(|error: RequestError| error.to_string());
-                let malformed = |_| "malformed response".to_owned();
-                let answer = answer.and_then(|bytes| Answer::decode(bytes).map_err(malformed));
-                service.take_answer(&update, answer);
-            });
-        }
-        let mut subscribing = self.subscribing.lock();
-        subscribing.wakes_at = subscribing.table.poll_timeout();
-        subscribing.wakes_at
-    }
-
-    fn take_answer(&self, update: &Update, answer: Result<Answer, String>) {
-        self.subscribing.lock().table.answered(self.clock.now(), update, answer);
-        self.answered.notify_waiters();
-        self.work.notify_one();
+        &self.table
     }
 }
 
@@ -484,23 +351,29 @@ fn sent(result: Result<(), TickError>) -> Result<Sent, TickError> {
 impl Links {
     fn of(node: &Node, now: Time) -> Self {
         let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
-        let revision = node.for_each_peer(|peer, labels| {
+        let zone = node.labels().remove(ZONE_LABEL);
+        let mut site = BTreeSet::new();
+        // If the peers change between the two passes, the earlier revision causes another refresh.
+        let revision = node.for_each_linked(|link| {
+            if link.uplink.is_none() && !link.labels.contains_key(UPLINK_LABEL) {
+                site.insert(link.node.clone());
+            }
+        });
+        node.for_each_peer(|peer, labels| {
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
             // Later builds may append fields.
             let incarnation = value.split(' ').next().unwrap_or_default();
             let Ok(incarnation) = u64::from_str_radix(incarnation, 16) else { return };
             let subscribes = labels.contains_key(SUBSCRIBES_LABEL);
-            nodes.insert(peer.clone(), Link { incarnation: Incarnation(incarnation), subscribes });
+            let distance = Distance {
+                is_other_zone: zone.is_some() && labels.get(ZONE_LABEL) != zone.as_ref(),
+                is_other_site: !site.contains(peer),
+            };
+            let incarnation = Incarnation(incarnation);
+            nodes.insert(peer.clone(), Link { incarnation, subscribes, distance });
             let label = PUBLISH_LABEL.into();
             announced.insert(peer.clone(), RequiredLabel { label, value: value.as_str().into() });
         });
         Self { revision: Some(revision), refreshed: now, nodes, announced }
-    }
-}
-
-impl Subscribing {
-    /// Whether the task has to wake before its timer fires.
-    fn is_due(&self) -> bool {
-        self.table.is_due_before(self.wakes_at)
     }
 }

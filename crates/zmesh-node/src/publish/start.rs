@@ -21,6 +21,7 @@ const RELAYED_MAX: usize = 1_024;
 pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
     let service = Arc::new(Service::new(node));
     node.attach(Arc::clone(&service) as Arc<_>);
+    node.take_part(&service);
     handle(node, &service)
 }
 

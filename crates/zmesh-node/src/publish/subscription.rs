@@ -10,9 +10,10 @@ use std::time::Duration;
 use super::error::SubscribeError;
 use super::inbox::OnSlow;
 use super::kept::{History, Reader};
-use super::message::{Loss, Message};
-use super::service::Service;
+use super::message::{Loss, Message, PatternId};
+use super::service::{CONFIRM_TIMEOUT, Service};
 use super::subscriber::Options;
+use crate::id::NodeId;
 use crate::log::Topic;
 use crate::node::{Node, PUBLISH_LABEL};
 use crate::protocol::handlers::Pattern;
@@ -39,7 +40,7 @@ impl Subscribe {
             messages_max: 10_000,
             bytes_max: 64 << 20,
         });
-        Self { node, options, history: None, timeout: Duration::from_secs(5) }
+        Self { node, options, history: None, timeout: CONFIRM_TIMEOUT }
     }
 
     fn with(mut self, change: impl FnOnce(&mut Options)) -> Self {
@@ -64,7 +65,13 @@ impl Subscribe {
     }
 
     /// Joins a queue group: each message goes to only one of the group's subscriptions, which may
-    /// be on any node. The subscriptions are served round-robin, skipping any whose queue is full.
+    /// be on any node. A publisher prefers those in its own zone, then those in its own site,
+    /// and serves equally near ones round-robin. It skips one whose link is congested, or whose
+    /// queue is full with [`OnSlow::Block`].
+    ///
+    /// One subscription is notified of each message that the queue group misses. A
+    /// [drain](Node::drain) leaves the queue group, and ends the subscription when its queue is
+    /// empty.
     pub fn group(mut self, name: impl AsRef<str>) -> Self {
         let name = name.as_ref();
         if name.is_empty() || name.len() > GROUP_BYTES_MAX {
@@ -90,7 +97,9 @@ impl Subscribe {
         self
     }
 
-    /// How long the linked nodes may take to confirm the subscription [default: 5 s].
+    /// How long to wait for the linked nodes to confirm the subscription [default: 1 s]. A node
+    /// that has already been unresponsive for this long is not waited for. The subscription is
+    /// created either way: see [`Subscription::unconfirmed`].
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -109,17 +118,11 @@ impl Subscribe {
             return Err(SubscribeError::NoLabel);
         }
         let service = Service::of(&node);
-        let id = service.subscribe(&node, options).ok_or(SubscribeError::TooMany)?;
+        let id = service.subscribe(&node, options)?;
         // Dropping `live` unsubscribes, also if this future is cancelled.
-        let live = Live { node, service, id };
-        let confirmed = tokio::time::timeout(self.timeout, live.confirmed()).await;
-        match (confirmed, live.service.unaware(id)) {
-            (Ok(()), _) if live.node.is_stopped() => Err(SubscribeError::Stopped),
-            (Ok(()), _) => Ok(Subscription(Source::Live(live))),
-            (Err(_late), (nodes, reason)) => {
-                Err(SubscribeError::NotKnown { nodes, reason, after: self.timeout })
-            }
-        }
+        let live = Live { node, service, id, timeout: self.timeout };
+        live.service.establish(&live.node, id, live.timeout).await?;
+        Ok(Subscription(Source::Live(live)))
     }
 }
 
@@ -165,10 +168,13 @@ struct Live {
     node: Node,
     service: Arc<Service>,
     id: u64,
+    /// See [`Subscribe::timeout`].
+    timeout: Duration,
 }
 
 impl Subscription {
-    /// Waits for the next message; `None` after the node has stopped, or after [`Loss::TooSlow`].
+    /// Waits for the next message; `None` after the node has stopped, after a drain has left the
+    /// queue group, or after [`Loss::TooSlow`].
     ///
     /// Messages of one publisher arrive in the order in which it published them, each once. There
     /// is no order between publishers.
@@ -184,6 +190,65 @@ impl Subscription {
         poll_fn(|cx| self.poll_message(cx)).await.transpose()
     }
 
+    /// Adds a pattern, and waits for the publishers as [`Node::subscribe`] does.
+    ///
+    /// All patterns share the subscription's options and its one queue. So one publisher's messages
+    /// stay in order across them, which separate subscriptions cannot offer; only a reconnect or a
+    /// loss in transit can reorder messages of different patterns. A message arrives once for each
+    /// pattern that matches, with the returned id in [`Message::pattern`].
+    ///
+    /// # Errors
+    ///
+    /// [`SubscribeError`]: the subscription is unchanged.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future removes the pattern again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn example(node: zmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut job = node.subscribe("job.output").await?;
+    /// let done = job.add("job.done").await?;
+    /// while let Some(line) = job.next().await?.filter(|message| message.pattern != done) {
+    ///     println!("{}", line.decode::<String>()?);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn add(&mut self, pattern: &str) -> Result<PatternId, SubscribeError> {
+        check(pattern)?;
+        let Source::Live(live) = &self.0 else { return Err(SubscribeError::HasHistory) };
+        let id = live.service.add(live.id, pattern)?;
+        let mut adding = Adding { live, id: Some(id) };
+        live.service.establish(&live.node, id, live.timeout).await?;
+        adding.id = None;
+        Ok(PatternId(id - live.id))
+    }
+
+    /// Removes a pattern, which may be [the first](PatternId::FIRST). Its messages that are already
+    /// queued are still delivered. The subscription stays open, even without patterns. Has no
+    /// effect on a subscription with a [history](Subscribe::history).
+    pub fn remove(&mut self, pattern: PatternId) {
+        if let Source::Live(live) = &self.0 {
+            live.service.remove(live.id, live.id + pattern.0);
+        }
+    }
+
+    /// The linked nodes that have not confirmed the subscription, because they are slow or silent,
+    /// or have refused it.
+    ///
+    /// They are asked again until they respond. What such a node publishes before it learns of the
+    /// subscription is not delivered; everything afterwards is, as from any other publisher. If it
+    /// has published anything in between, a [possible gap](Loss::is_possible_gap) is reported when
+    /// it confirms.
+    pub fn unconfirmed(&self) -> Vec<NodeId> {
+        match &self.0 {
+            Source::Kept(_) => Vec::new(),
+            Source::Live(live) => live.service.unconfirmed(live.id),
+        }
+    }
+
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message, Loss>>> {
         match &mut self.0 {
             Source::Kept(reader) => reader.poll(cx),
@@ -192,17 +257,16 @@ impl Subscription {
     }
 }
 
-impl Live {
-    /// Waits until every linked publisher has confirmed the subscription.
-    async fn confirmed(&self) {
-        loop {
-            let mut answered = std::pin::pin!(self.service.answered.notified());
-            // Register before checking, so that no response is missed.
-            answered.as_mut().enable();
-            if self.node.is_stopped() || self.service.unaware(self.id).0.is_empty() {
-                return;
-            }
-            answered.await;
+/// Removes a pattern again unless [`Subscription::add`] completes.
+struct Adding<'a> {
+    live: &'a Live,
+    id: Option<u64>,
+}
+
+impl Drop for Adding<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = self.id {
+            self.live.service.remove(self.live.id, id);
         }
     }
 }

@@ -5,6 +5,8 @@
 //!
 //! Pure; decoding never panics, and never allocates based on a declared length.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{Malformed, Reader, Writer};
@@ -18,7 +20,8 @@ pub(super) const INTEREST: &str = "_publish.interest";
 pub(super) const RELAY: &str = "_publish.relay";
 /// The tick that carries a published message.
 pub(super) const MESSAGE: &str = "_publish.message";
-/// The tick that carries several messages for the same subscriptions.
+/// The tick that carries several messages for the same subscriptions. Without messages, it carries
+/// the final counts of a publisher that stops.
 pub(super) const BURST: &str = "_publish.burst";
 
 /// A node's subscription changes and progress reports.
@@ -78,10 +81,20 @@ pub(super) struct Progress {
 /// The response to an [`Interest`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Answer {
-    /// The publisher applied the update, and returns its counts for each added subscription.
-    Known(Vec<(u64, Counts)>),
+    /// The publisher applied the update, and returns its counts for each added or removed
+    /// subscription. Earlier releases and the Python client send no [`Continuity`].
+    Known(Vec<(u64, Counts)>, Option<Continuity>),
     /// The delta does not match the publisher's revision: it needs the full list.
     Unknown,
+}
+
+/// What a subscriber needs in order to detect messages that the counts do not cover.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Continuity {
+    /// Changes if the publisher has forgotten the subscriber since its previous response.
+    pub(super) epoch: u64,
+    /// The time since the publisher last published on any subject; `None` if it never has.
+    pub(super) idle: Option<Duration>,
 }
 
 /// Published messages for one node.
@@ -173,9 +186,14 @@ impl Answer {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
-            Self::Known(counts) => {
+            Self::Known(counts, continuity) => {
                 out.put_u8(0);
                 put_targets(&mut out, counts);
+                if let Some(Continuity { epoch, idle }) = continuity {
+                    let idle_ms = idle.and_then(|idle| u64::try_from(idle.as_millis()).ok());
+                    out.put_u64_le(*epoch);
+                    out.put_u64_le(idle_ms.unwrap_or(u64::MAX));
+                }
             }
             Self::Unknown => out.put_u8(1),
         }
@@ -183,10 +201,15 @@ impl Answer {
     }
 
     pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        match input.flag()? {
-            false => Ok(Self::Known(targets(&mut input)?)),
-            true => Ok(Self::Unknown),
+        if input.flag()? {
+            return Ok(Self::Unknown);
         }
+        let counts = targets(&mut input)?;
+        let continuity = input.u64().ok().zip(input.u64().ok()).map(|(epoch, idle_ms)| {
+            let idle = (idle_ms != u64::MAX).then(|| Duration::from_millis(idle_ms));
+            Continuity { epoch, idle }
+        });
+        Ok(Self::Known(counts, continuity))
     }
 }
 
@@ -427,10 +450,14 @@ mod tests {
         );
         assert_eq!(Envelope::decode_burst(burst.slice(..burst.len() - 1)), Err(Malformed));
         let kept = Kept { origin, from: "ada".parse().unwrap(), content: content.clone() };
-        let known = Answer::Known(vec![(3, Counts { sent: 7, dropped: 2 })]);
+        let counts = vec![(3, Counts { sent: 7, dropped: 2 })];
+        let continuity = Continuity { epoch: 4, idle: Some(Duration::from_secs(1)) };
+        let continued = Answer::Known(counts.clone(), Some(continuity));
+        let known = Answer::Known(counts, None);
         for (name, bytes) in [
             ("interest", interest().encode()),
             ("known", known.encode()),
+            ("continued", continued.encode()),
             ("unknown", Answer::Unknown.encode()),
             ("message", sent.clone()),
             ("burst", burst),
@@ -441,6 +468,7 @@ mod tests {
             assert!(document.contains(&row), "docs/internals/publish.md lacks {row}");
         }
         assert_eq!(Interest::decode(interest().encode()), Ok(interest()));
+        assert_eq!(Answer::decode(continued.encode()), Ok(continued));
         assert_eq!(Answer::decode(known.encode()), Ok(known));
         assert_eq!(Answer::decode(Answer::Unknown.encode()), Ok(Answer::Unknown));
         assert_eq!(Envelope::decode(sent, &Headers::new()), Ok(envelope));

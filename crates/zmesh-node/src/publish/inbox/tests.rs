@@ -3,8 +3,9 @@
 use super::*;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
+use crate::publish::message::PatternId;
 
-const INCARNATION: Incarnation = Incarnation(7);
+const FEED: Feed = Feed { publisher: Incarnation(7), id: 1 };
 
 fn secs(seconds: u64) -> Time {
     Time::from_start(Duration::from_secs(seconds))
@@ -22,6 +23,7 @@ fn message(subject: &str, number: u64) -> Message {
         headers: Headers::new(),
         replaced: 0,
         offset: None,
+        pattern: PatternId::FIRST,
         subject: Subject::new(subject).unwrap(),
     }
 }
@@ -29,7 +31,7 @@ fn message(subject: &str, number: u64) -> Message {
 /// Sends the message with this number, after `dropped` dropped messages.
 fn send(inbox: &mut Inbox, now: u64, number: u64, dropped: u64) {
     let counts = Counts { sent: number, dropped };
-    inbox.receive(secs(now), &node("p"), INCARNATION, counts, message("a", number));
+    inbox.receive(secs(now), &node("p"), FEED, counts, message("a", number));
 }
 
 /// Drains the inbox as text: the payload of each message, and `-n` for n missing messages.
@@ -70,7 +72,7 @@ fn lost_messages_are_reported_at_their_position() {
     assert_eq!(drain(&mut inbox), "-2 4");
     send(&mut inbox, 1, 2, 0);
     assert_eq!(drain(&mut inbox), "");
-    assert_eq!(inbox.progress(INCARNATION), Some(Progress { id: 0, taken: 4, lost: 2 }));
+    assert_eq!(inbox.progress(FEED), Some(Progress { id: 0, taken: 4, lost: 2 }));
 }
 
 /// Drops by the publisher need no timeout: it reports them with its next message or response.
@@ -79,14 +81,28 @@ fn publisher_drops_are_reported_immediately() {
     let mut inbox = inbox(OnSlow::DropOldest);
     send(&mut inbox, 0, 1, 0);
     send(&mut inbox, 0, 2, 5);
-    inbox.record_counts(secs(0), INCARNATION, &node("p"), Counts { sent: 2, dropped: 9 });
+    inbox.record_counts(secs(0), FEED, &node("p"), Counts { sent: 2, dropped: 9 });
     assert_eq!(drain(&mut inbox), "1 -5 2 -4");
     // New counts show one more drop and a message that never arrived. Both are reported after the
     // reorder timeout.
-    inbox.record_counts(secs(0), INCARNATION, &node("p"), Counts { sent: 3, dropped: 10 });
+    inbox.record_counts(secs(0), FEED, &node("p"), Counts { sent: 3, dropped: 10 });
     assert_eq!(drain(&mut inbox), "");
     inbox.handle_timeout(secs(1));
     assert_eq!(drain(&mut inbox), "-2");
+}
+
+#[test]
+fn possible_gap_keeps_its_position_and_survives_an_overflow() {
+    let mut inbox = inbox(OnSlow::DropOldest);
+    send(&mut inbox, 0, 1, 0);
+    (0..2).for_each(|_| inbox.push_gap(&node("p")));
+    send(&mut inbox, 0, 2, 0);
+    assert_eq!(drain(&mut inbox), "1 -0 2");
+    send(&mut inbox, 0, 3, 0);
+    inbox.push_gap(&node("p"));
+    (4..=6).for_each(|number| send(&mut inbox, 0, number, 0));
+    assert_eq!(drain(&mut inbox), "-1 -0 4 5 6");
+    assert_eq!(inbox.received, Received { messages: 6, missed: 1, gaps: 2 });
 }
 
 #[test]
@@ -120,15 +136,15 @@ fn latest_message_replaces_its_predecessor() {
     let mut inbox = inbox(OnSlow::KeepLatest);
     for (number, subject) in (1..).zip(["a", "b", "a", "a", "c"]) {
         let counts = Counts { sent: number, dropped: 0 };
-        inbox.receive(secs(0), &node("p"), INCARNATION, counts, message(subject, number));
+        inbox.receive(secs(0), &node("p"), FEED, counts, message(subject, number));
     }
     let first = inbox.take().unwrap().unwrap();
     assert_eq!((first.subject(), &first.payload[..], first.replaced), ("a", &b"4"[..], 2));
-    assert_eq!(inbox.progress(INCARNATION), Some(Progress { id: 0, taken: 3, lost: 2 }));
+    assert_eq!(inbox.progress(FEED), Some(Progress { id: 0, taken: 3, lost: 2 }));
     // A fourth subject is one too many for the queue.
     for (number, subject) in [(6, "d"), (7, "b"), (8, "e")] {
         let counts = Counts { sent: number, dropped: 0 };
-        inbox.receive(secs(0), &node("p"), INCARNATION, counts, message(subject, number));
+        inbox.receive(secs(0), &node("p"), FEED, counts, message(subject, number));
     }
     assert_eq!(drain(&mut inbox), "-2 5 6 8");
     assert!(inbox.latest.is_empty() && inbox.bytes == 0);
@@ -188,12 +204,12 @@ proptest::proptest! {
                 take(&mut inbox);
             }
         }
-        inbox.record_counts(secs(now), INCARNATION, &node("p"), Counts { sent: 40, dropped: 3 });
+        inbox.record_counts(secs(now), FEED, &node("p"), Counts { sent: 40, dropped: 3 });
         inbox.handle_timeout(secs(now + 1));
         inbox.handle_timeout(secs(now + 2));
         take(&mut inbox);
         assert_eq!(seen + missing, 43);
-        let progress = inbox.progress(INCARNATION).unwrap();
+        let progress = inbox.progress(FEED).unwrap();
         assert_eq!(progress.taken, 40);
         assert!(progress.lost + 3 >= missing);
     }

@@ -108,6 +108,10 @@ impl Publisher {
     /// Counts the messages of a burst that has ended.
     pub(in crate::publish) fn count(&mut self, audience: Audience) {
         let (messages, bytes) = (audience.sizes.len() as u64, audience.sizes.iter().sum::<usize>());
+        // The first message was counted when its offer was created.
+        self.totals.published += messages - 1;
+        self.totals.dropped += (messages - 1) * audience.disconnected.len() as u64;
+        self.totals.sent += messages * audience.keys.len() as u64;
         for (node, id) in audience.keys.iter().chain(&audience.disconnected) {
             let Some(peer) = self.peers.get_mut(node) else { continue };
             let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };

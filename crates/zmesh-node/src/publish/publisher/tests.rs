@@ -11,7 +11,7 @@ fn node(name: &str) -> NodeId {
 }
 
 fn link(incarnation: u64) -> Link {
-    Link { incarnation: Incarnation(incarnation), subscribes: true }
+    Link { incarnation: Incarnation(incarnation), subscribes: true, distance: Distance::default() }
 }
 
 fn wanted(id: u64, pattern: &str) -> Wanted {
@@ -39,8 +39,9 @@ fn everything(added: Vec<Wanted>) -> Interest {
 fn publisher(subscriptions: &[(&str, Wanted)]) -> Publisher {
     let mut publisher = Publisher::default();
     for (name, wanted) in subscriptions {
-        let answer = publisher.apply(&node(name), Incarnation(1), everything(vec![wanted.clone()]));
-        assert!(matches!(answer, Ok(Answer::Known(_))));
+        let answer =
+            publisher.apply(secs(0), &node(name), link(1), everything(vec![wanted.clone()]));
+        assert!(matches!(answer, Ok(Answer::Known(..))));
     }
     publisher
 }
@@ -71,11 +72,11 @@ fn every_matching_subscription_gets_a_message_once() {
     let mut publisher = publisher(&[("a", wanted(1, "x.*")), ("b", wanted(1, "x.y"))]);
     let more =
         Interest { base: 1, revision: 3, added: vec![wanted(3, ">")], ..Interest::default() };
-    assert!(matches!(publisher.apply(&node("b"), Incarnation(1), more), Ok(Answer::Known(_))));
+    assert!(matches!(publisher.apply(secs(0), &node("b"), link(1), more), Ok(Answer::Known(..))));
     assert_eq!(publish(&mut publisher, secs(0), "x.y").0, ["a1", "b1", "b3"]);
     assert_eq!(publish(&mut publisher, secs(0), "y").0, ["b3"]);
     let less = Interest { base: 3, revision: 4, removed: vec![1, 3], ..Interest::default() };
-    assert!(publisher.apply(&node("b"), Incarnation(1), less).is_ok());
+    assert!(publisher.apply(secs(0), &node("b"), link(1), less).is_ok());
     assert_eq!(publish(&mut publisher, secs(0), "x.y").0, ["a1"]);
     assert_eq!(publisher.served, 1);
 }
@@ -99,7 +100,7 @@ fn delta_with_a_wrong_base_requests_the_full_list() {
     let mut publisher = publisher(&[("a", wanted(1, "x"))]);
     let later = Interest { base: 2, revision: 3, ..Interest::default() };
     for (name, incarnation) in [("a", 1), ("a", 2), ("b", 1)] {
-        let answer = publisher.apply(&node(name), Incarnation(incarnation), later.clone());
+        let answer = publisher.apply(secs(0), &node(name), link(incarnation), later.clone());
         assert!(matches!(answer, Ok(Answer::Unknown)), "{name} {incarnation}");
     }
 }
@@ -114,8 +115,9 @@ fn subscriber_without_a_link_is_remembered_for_a_while() {
     assert_eq!(publish(&mut publisher, secs(1), "x"), (Vec::new(), None));
     assert_eq!(publish(&mut publisher, secs(1), "x"), (Vec::new(), None));
     let back = everything(vec![wanted(1, "x")]);
-    let answer = publisher.apply(&node("a"), Incarnation(1), back.clone()).unwrap();
-    assert_eq!(answer, Answer::Known(vec![(1, Counts { sent: 1, dropped: 2 })]));
+    let answer = publisher.apply(secs(0), &node("a"), link(1), back.clone()).unwrap();
+    let continuity = Some(Continuity { epoch: 1, idle: Some(Duration::ZERO) });
+    assert_eq!(answer, Answer::Known(vec![(1, Counts { sent: 1, dropped: 2 })], continuity));
     assert_eq!(publish(&mut publisher, secs(1), "x").0, ["a1"]);
 
     publisher.linked(secs(2), &BTreeMap::new());
@@ -125,7 +127,7 @@ fn subscriber_without_a_link_is_remembered_for_a_while() {
     assert_eq!((publisher.served, publisher.peers.len()), (0, 0));
 
     // A new process of the same name has nothing to do with the old one.
-    publisher.apply(&node("a"), Incarnation(1), back).unwrap();
+    publisher.apply(secs(0), &node("a"), link(1), back).unwrap();
     publisher.linked(secs(303), &[(node("a"), link(2))].into());
     assert_eq!(publish(&mut publisher, secs(303), "x").0, [""; 0]);
 }
@@ -139,7 +141,7 @@ fn messages_wait_for_the_subscriptions_of_a_new_node() {
     publisher.linked(secs(0), &linked);
     assert_eq!(publisher.expects_until(secs(0)), Some(secs(1)));
     assert_eq!(publisher.expects_until(secs(1)), None, "not for ever");
-    publisher.apply(&node("a"), Incarnation(1), everything(vec![wanted(1, "x")])).unwrap();
+    publisher.apply(secs(0), &node("a"), link(1), everything(vec![wanted(1, "x")])).unwrap();
     publisher.linked(secs(0), &linked);
     assert_eq!(publisher.expects_until(secs(0)), None);
     // The node may have added subscriptions while it had no link.
@@ -166,12 +168,12 @@ fn publisher_waits_for_a_blocking_subscriber_up_to_a_limit() {
     let taken = |taken| Progress { id: 1, taken, lost: 0 };
     let progress =
         |taken| Interest { base: 1, revision: 1, progress: vec![taken], ..Interest::default() };
-    publisher.apply(&node("a"), Incarnation(1), progress(taken(1))).unwrap();
+    publisher.apply(secs(0), &node("a"), link(1), progress(taken(1))).unwrap();
     assert_eq!(publish(&mut publisher, secs(2), "x").0, ["a1", "b1"]);
     assert_eq!(publish(&mut publisher, secs(2), "x").1, Some(secs(3)), "waited for again");
     // Stale reports, and reports about messages that were never sent, change nothing.
     for wrong in [0, 99] {
-        publisher.apply(&node("a"), Incarnation(1), progress(taken(wrong))).unwrap();
+        publisher.apply(secs(0), &node("a"), link(1), progress(taken(wrong))).unwrap();
     }
     assert_eq!(publish(&mut publisher, secs(3), "x").0, ["b1"]);
 }
@@ -222,13 +224,69 @@ fn one_subscription_of_a_queue_group_gets_a_message() {
     assert_eq!(lost(&publisher).iter().sum::<u64>(), 1, "one message, one loss");
 }
 
+fn member(group: &str, pattern: &str) -> Wanted {
+    Wanted { group: group.into(), ..wanted(1, pattern) }
+}
+
+#[test]
+fn each_queue_group_balances_by_itself() {
+    let (x, y) = (member("g", "x"), member("h", "y"));
+    let mut publisher = publisher(&[("a", x.clone()), ("b", x), ("c", y.clone()), ("d", y)]);
+    for subject in ["x", "y"].repeat(10) {
+        publish(&mut publisher, secs(0), subject);
+    }
+    assert!(publisher.subscribers().iter().all(|member| member.sent == 5));
+}
+
+/// Programs that each publish a single message must not all choose the same member.
+#[test]
+fn publishers_start_with_different_members() {
+    let first = |seed| {
+        let members = ["a", "b", "c"].map(|name| (name, member("g", "x")));
+        publish(&mut Publisher { seed, ..publisher(&members) }, secs(0), "x").0
+    };
+    assert_eq!((0..32).flat_map(first).collect::<BTreeSet<_>>().len(), 3);
+}
+
+#[test]
+fn queue_group_prefers_the_zone_and_then_the_site() {
+    let nearest_first =
+        [("d", false, false), ("c", false, true), ("b", true, false), ("a", true, true)];
+    let mut publisher = publisher(&nearest_first.map(|(name, ..)| (name, member("g", "x"))));
+    for gone in 0..4 {
+        let linked = nearest_first[gone..].iter().map(|&(name, is_other_zone, is_other_site)| {
+            (node(name), Link { distance: Distance { is_other_zone, is_other_site }, ..link(1) })
+        });
+        publisher.linked(secs(0), &linked.collect());
+        let nearest = format!("{}1", nearest_first[gone].0);
+        (0..3)
+            .for_each(|_| assert_eq!(publish(&mut publisher, secs(0), "x").0, [nearest.as_str()]));
+    }
+}
+
+#[test]
+fn first_member_to_return_gets_the_losses_of_its_queue_group() {
+    for order in [["a", "b"], ["b", "a"]] {
+        let mut publisher = publisher(&order.map(|name| (name, member("g", "x"))));
+        publisher.linked(secs(0), &BTreeMap::new());
+        (0..5).for_each(|_| assert_eq!(publish(&mut publisher, secs(0), "x"), (Vec::new(), None)));
+        let dropped = order.map(|name| {
+            let back = everything(vec![member("g", "x")]);
+            let answer = publisher.apply(secs(0), &node(name), link(1), back);
+            let Ok(Answer::Known(counts, _)) = answer else { panic!("{answer:?}") };
+            counts[0].1.dropped
+        });
+        assert_eq!((dropped, publisher.totals.dropped), ([5, 0], 5));
+    }
+}
+
 /// The refusal is fast and leaves no state.
 #[test]
 fn invalid_interest_is_refused_as_a_whole() {
     let mut publisher = publisher(&[("a", wanted(1, "x"))]);
     let many = (1..=SUBSCRIPTIONS_MAX as u64 + 1).map(|id| wanted(id, "y")).collect();
     let mut refused = |added| {
-        let answer = publisher.apply(&node("b"), Incarnation(1), everything(added));
+        let answer = publisher.apply(secs(0), &node("b"), link(1), everything(added));
         (answer.unwrap_err().to_string(), publisher.served, publisher.peers.len())
     };
     assert_eq!(refused(many), ("a node may have 10000 subscriptions".to_owned(), 1, 1));

@@ -1,9 +1,11 @@
 //! Tests of the updates that are sent to publishers.
 
+use super::publishers::RETRY_DELAY;
 use super::*;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
-use crate::publish::wire::{Content, Counts};
+use crate::publish::publisher::{Distance, Link};
+use crate::publish::wire::{Answer, Progress};
 
 fn secs(seconds: u64) -> Time {
     Time::from_start(Duration::from_secs(seconds))
@@ -25,7 +27,8 @@ fn options(pattern: &str) -> Options {
 }
 
 fn linked(name: &str, incarnation: u64) -> BTreeMap<NodeId, Link> {
-    [(node(name), Link { incarnation: Incarnation(incarnation), subscribes: false })].into()
+    let (incarnation, distance) = (Incarnation(incarnation), Distance::default());
+    [(node(name), Link { incarnation, subscribes: false, distance })].into()
 }
 
 /// A subscriber that is linked to the publisher `p`.
@@ -38,7 +41,7 @@ fn subscriber() -> Subscriber {
 /// Takes the next update and confirms it.
 fn confirm_next(subscriber: &mut Subscriber, now: Time) -> Option<Interest> {
     let update = subscriber.poll_update(now)?;
-    subscriber.answered(now, &update, Ok(Answer::Known(Vec::new())));
+    subscriber.answered(now, &update, Ok(Answer::Known(Vec::new(), None)));
     Some(update.interest)
 }
 

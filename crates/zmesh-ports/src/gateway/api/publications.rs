@@ -103,6 +103,7 @@ async fn follow(
                     event(Some(&id), message.to_json())
                 }
                 Ok(None) => return,
+                Err(loss) if loss.is_possible_gap() => named("missed", &json!({ "count": null })),
                 Err(Loss::Missed { count, .. } | Loss::Removed { count }) => {
                     named("missed", &json!({ "count": count }))
                 }

@@ -1,0 +1,58 @@
+//! Queue groups: which member gets a message, and which is notified of a loss.
+//!
+//! The nearest connected member that was served least recently gets a message. That state belongs
+//! to the member, so queue groups do not affect each other. A message that no member can get counts
+//! as dropped for exactly one of them.
+//!
+//! Pure.
+
+use std::cmp::Ordering;
+
+use super::{Key, Publisher, Subscription};
+use crate::id::NodeId;
+use crate::node::route::sticky_weight;
+
+/// How far a subscriber is from this node; nearer sorts first.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(in crate::publish) struct Distance {
+    pub(in crate::publish) is_other_zone: bool,
+    pub(in crate::publish) is_other_site: bool,
+}
+
+impl Publisher {
+    /// Orders the members of a queue group by their priority for the next message.
+    pub(super) fn compare_members(&self, one: &Key, other: &Key) -> Ordering {
+        let rank = |(node, id): &Key| {
+            let peer = self.peers.get(node)?;
+            Some((peer.disconnected.is_some(), peer.distance, peer.subscriptions.get(id)?.turn))
+        };
+        // Without this, all publishers would send their first message to the same member.
+        let weight = |(node, id): &Key| sticky_weight(&(self.seed ^ id).to_le_bytes(), node);
+        rank(one).cmp(&rank(other)).then_with(|| weight(one).cmp(&weight(other)))
+    }
+
+    /// Moves to a returning member the losses that were counted for disconnected members with the
+    /// same pattern, which may never return.
+    pub(super) fn claim_losses(&mut self, node: &NodeId, id: u64) {
+        let member = self.subscription_mut(node, id).filter(|member| !member.group.is_empty());
+        let Some(member) = member else { return };
+        let (pattern, group) = (member.pattern.clone(), member.group.clone());
+        let mut claimed = 0;
+        for (other, id) in self.index.with_pattern(&pattern) {
+            let peer = self.peers.get_mut(other).filter(|peer| peer.disconnected.is_some());
+            let absent = peer.and_then(|peer| peer.subscriptions.get_mut(id));
+            if let Some(absent) = absent.filter(|absent| absent.group == group) {
+                absent.counts.dropped -= absent.unclaimed;
+                claimed += std::mem::take(&mut absent.unclaimed);
+            }
+        }
+        if let Some(member) = self.subscription_mut(node, id) {
+            member.counts.dropped += claimed;
+            member.unclaimed = 0;
+        }
+    }
+
+    fn subscription_mut(&mut self, node: &NodeId, id: u64) -> Option<&mut Subscription> {
+        self.peers.get_mut(node)?.subscriptions.get_mut(&id)
+    }
+}

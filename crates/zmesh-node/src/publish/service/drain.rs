@@ -1,0 +1,98 @@
+//! Shell: The part of pub/sub in a node's drain and stop.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::{CONFIRM_TIMEOUT, Service};
+use crate::node::lifecycle::{Draining, LastTick, Participant, Stage};
+use crate::publish::subscriber::Subscriber;
+use crate::publish::wire::{BURST, Envelope};
+
+/// How long to wait for messages in transit from publishers that confirm without final counts.
+const TRANSIT_GRACE: Duration = Duration::from_millis(50);
+/// How long the application may work on the last message of a subscription. Nothing shows whether
+/// it is still reading, so this wait has a limit of its own.
+const LAST_MESSAGE_GRACE: Duration = Duration::from_secs(1);
+
+impl Participant for Service {
+    fn drain(self: Arc<Self>, stage: Stage) -> Draining {
+        Box::pin(async move {
+            match stage {
+                Stage::Intake => self.leave_groups().await,
+                Stage::Work => {
+                    self.until(Subscriber::is_all_taken).await;
+                    let processed = self.until(Subscriber::is_all_processed);
+                    drop(tokio::time::timeout(LAST_MESSAGE_GRACE, processed).await);
+                }
+                Stage::Output => self.flushed().await,
+                Stage::Claims => {}
+            }
+        })
+    }
+
+    fn unfinished(&self, stage: Stage) -> usize {
+        match stage {
+            Stage::Intake => self.subscribing.lock().table.still_sending(),
+            Stage::Work => self.subscribing.lock().table.unread(),
+            Stage::Output => self.pending.load(Ordering::SeqCst),
+            Stage::Claims => 0,
+        }
+    }
+
+    fn last_ticks(&self) -> Vec<LastTick> {
+        let mut publishing = self.publishing.lock();
+        let others = publishing.counted().final_counts().filter(|(node, _)| **node != self.own);
+        let head = |counts: &[_]| Envelope::head(self.incarnation, counts, None);
+        others.map(|(node, counts)| (node.clone(), BURST, head(&counts))).collect()
+    }
+}
+
+impl Service {
+    /// Leaves the queue groups, and waits for the messages in transit.
+    async fn leave_groups(&self) {
+        let Some(revision) = self.subscribing.lock().table.leave_groups() else { return };
+        self.work.notify_one();
+        self.confirmed(revision, CONFIRM_TIMEOUT).await;
+        self.until(|table| table.still_sending() == 0).await;
+        tokio::time::sleep(TRANSIT_GRACE).await;
+        self.until(Subscriber::has_all_arrived).await;
+        let mut subscribing = self.subscribing.lock();
+        subscribing.table.close_members();
+        let woken = subscribing.table.take_woken();
+        self.release(subscribing, &woken);
+    }
+
+    async fn until(&self, holds: impl Fn(&Subscriber) -> bool) {
+        self.wait_for(|table| (!holds(table)).then_some(Duration::MAX)).await;
+    }
+
+    async fn flushed(&self) {
+        loop {
+            let mut progressed = std::pin::pin!(self.progressed.notified());
+            // Register before checking, so that no notification is missed.
+            progressed.as_mut().enable();
+            if self.pending.load(Ordering::SeqCst) == 0 {
+                return;
+            }
+            progressed.await;
+        }
+    }
+
+    /// Makes a drain wait for a publication until the guard is dropped.
+    pub(in crate::publish) fn pending(&self) -> Pending<'_> {
+        self.pending.fetch_add(1, Ordering::SeqCst);
+        Pending(self)
+    }
+}
+
+/// A publication that has begun and is waiting.
+pub(in crate::publish) struct Pending<'a>(&'a Service);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        if self.0.pending.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.progressed.notify_waiters();
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Shell: The subscribing side of the service. A task, started by the first subscription, sends
+//! this node's subscriptions to the publishers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::MutexGuard;
+
+use super::Service;
+use crate::id::NodeId;
+use crate::link::greeting::LeaveReason;
+use crate::node::{Event, Events, Node, RequestError, SUBSCRIBES_LABEL};
+use crate::protocol::system::LABELS_MAX;
+use crate::publish::error::{SubscribeError, names};
+use crate::publish::message::{Loss, Message};
+use crate::publish::subscriber::{Options, Subscriber, Update};
+use crate::publish::wire::{Answer, Envelope, INTEREST};
+use crate::time::Time;
+
+/// How long a change of the subscriptions waits for a publisher's confirmation by default.
+pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a publisher may take to answer before the update is repeated.
+const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Subscribing {
+    pub(super) table: Subscriber,
+    wakers: BTreeMap<u64, Waker>,
+    /// When the task's timer fires.
+    wakes_at: Option<Time>,
+    has_stopped: bool,
+}
+
+impl Service {
+    /// Adds a subscription, and returns its id.
+    pub(in crate::publish) fn subscribe(
+        self: &Arc<Self>,
+        node: &Node,
+        options: Options,
+    ) -> Result<u64, SubscribeError> {
+        // Without this label, publishers that join later may publish before they know the
+        // subscriptions.
+        if node.labels().len() < LABELS_MAX {
+            node.set_system_label(SUBSCRIBES_LABEL, Some("1".to_owned()));
+        }
+        let mut subscribing = self.subscribing.lock();
+        if subscribing.table.has_left_groups() && !options.group.is_empty() {
+            return Err(SubscribeError::Stopped);
+        }
+        let id = subscribing.table.subscribe(options).ok_or(SubscribeError::TooMany)?;
+        drop(subscribing);
+        if !self.has_task.swap(true, Ordering::AcqRel) {
+            node.spawn(Task(Arc::clone(self)).run(node.events()));
+        }
+        Ok(id)
+    }
+
+    /// Adds a pattern to a subscription, and returns its id.
+    pub(in crate::publish) fn add(
+        &self,
+        subscription: u64,
+        pattern: &str,
+    ) -> Result<u64, SubscribeError> {
+        let table = &mut self.subscribing.lock().table;
+        match table.is_withdrawn(subscription) {
+            true => Err(SubscribeError::Stopped),
+            false => table.add(subscription, pattern).ok_or(SubscribeError::TooMany),
+        }
+    }
+
+    /// Sends a new pattern to the publishers, and waits for those that respond within `timeout`.
+    pub(in crate::publish) async fn establish(
+        self: &Arc<Self>,
+        node: &Node,
+        id: u64,
+        timeout: Duration,
+    ) -> Result<(), SubscribeError> {
+        self.send_updates(node);
+        self.confirmed(id, timeout).await;
+        if node.is_stopped() {
+            return Err(SubscribeError::Stopped);
+        }
+        let table = &mut self.subscribing.lock().table;
+        table.establish(self.clock.now(), id);
+        let nodes: Vec<NodeId> = table.unaware(id).map(|(node, _)| node.clone()).collect();
+        if !nodes.is_empty() {
+            let reason = table.unaware(id).find_map(|(_, reason)| reason).unwrap_or("no response");
+            tracing::warn!(
+                nodes = names(&nodes),
+                reason,
+                "subscribed without confirmation: these nodes send nothing until they respond"
+            );
+        }
+        Ok(())
+    }
+
+    /// Waits until each linked publisher has confirmed a revision or been silent for `timeout`.
+    pub(super) async fn confirmed(&self, revision: u64, timeout: Duration) {
+        let began = self.clock.now();
+        self.wait_for(|table| {
+            let until = table.awaited_until(revision, began, timeout)?;
+            Some(until.saturating_since(self.clock.now())).filter(|left| !left.is_zero())
+        })
+        .await;
+    }
+
+    /// Waits until `time_left` returns `None` or the node stops. It is called again after any
+    /// progress, and after the time that it returned.
+    pub(super) async fn wait_for(&self, time_left: impl Fn(&Subscriber) -> Option<Duration>) {
+        loop {
+            let mut progressed = std::pin::pin!(self.progressed.notified());
+            // Register before checking, so that no notification is missed.
+            progressed.as_mut().enable();
+            let left = {
+                let subscribing = self.subscribing.lock();
+                time_left(&subscribing.table).filter(|_| !subscribing.has_stopped)
+            };
+            let Some(left) = left else { return };
+            drop(tokio::time::timeout(left, progressed).await);
+        }
+    }
+
+    pub(in crate::publish) fn remove(&self, subscription: u64, id: u64) {
+        self.subscribing.lock().table.remove(subscription, id);
+        self.work.notify_one();
+    }
+
+    pub(in crate::publish) fn unsubscribe(&self, subscription: u64) {
+        let mut subscribing = self.subscribing.lock();
+        subscribing.table.unsubscribe(subscription);
+        subscribing.wakers.remove(&subscription);
+        drop(subscribing);
+        self.work.notify_one();
+        self.progressed.notify_waiters();
+    }
+
+    /// The linked publishers that have not confirmed all patterns of a subscription.
+    pub(in crate::publish) fn unconfirmed(&self, subscription: u64) -> Vec<NodeId> {
+        let table = &self.subscribing.lock().table;
+        let unaware = table.unaware(table.newest(subscription).unwrap_or(0));
+        unaware.map(|(node, _)| node.clone()).collect()
+    }
+
+    /// The next message or loss of a subscription; `None` when it has ended.
+    pub(in crate::publish) fn poll(
+        &self,
+        cx: &Context<'_>,
+        id: u64,
+    ) -> Poll<Option<Result<Message, Loss>>> {
+        let mut subscribing = self.subscribing.lock();
+        let taken = subscribing.table.take(|| self.clock.now(), id);
+        if taken.is_none() && !subscribing.has_stopped && !subscribing.table.has_ended(id) {
+            subscribing.wakers.insert(id, cx.waker().clone());
+            return Poll::Pending;
+        }
+        self.release(subscribing, &[]);
+        Poll::Ready(taken)
+    }
+
+    /// Delivers received messages to the local subscriptions.
+    pub(in crate::publish) fn receive(&self, from: &NodeId, envelope: Envelope) {
+        let mut subscribing = self.subscribing.lock();
+        let taken = subscribing.table.receive(self.clock.now(), from, envelope);
+        self.release(subscribing, &taken);
+    }
+
+    /// Unlocks the state, and wakes these subscriptions' readers and whoever else has work.
+    pub(super) fn release(&self, mut subscribing: MutexGuard<'_, Subscribing>, woken: &[u64]) {
+        let wakers: Vec<Waker> =
+            woken.iter().filter_map(|id| subscribing.wakers.remove(id)).collect();
+        let is_due = subscribing.table.is_due_before(subscribing.wakes_at);
+        let is_draining = subscribing.table.has_left_groups();
+        drop(subscribing);
+        wakers.into_iter().for_each(Waker::wake);
+        if is_due {
+            self.work.notify_one();
+        }
+        if is_draining {
+            self.progressed.notify_waiters();
+        }
+    }
+
+    /// Sends the due interest updates to publishers, and returns the next wake-up time.
+    fn send_updates(self: &Arc<Self>, node: &Node) -> Option<Time> {
+        let now = self.clock.now();
+        let mut publishing = self.publishing.lock();
+        self.refresh(node, now, &mut publishing);
+        let links = Arc::clone(&publishing.links);
+        // Locking first keeps a concurrent call from applying newer links before these.
+        let mut subscribing = self.subscribing.lock();
+        drop(publishing);
+        subscribing.table.linked(now, &links.nodes);
+        subscribing.table.handle_timeout(now);
+        drop(subscribing);
+        loop {
+            let update = self.subscribing.lock().table.poll_update(now);
+            let Some(update) = update else { break };
+            if update.node == self.own {
+                let answer = self.apply(node, &self.own, update.interest.clone());
+                self.take_answer(&update, answer.map_err(|error| error.message));
+                continue;
+            }
+            let announced = links.announced.get(&update.node).cloned();
+            let request = node.system_request(&update.node, INTEREST, update.interest.encode());
+            let response = request.provided(announced).timeout(INTEREST_TIMEOUT).into_future();
+            let service = Arc::clone(self);
+            node.spawn(async move {
+                let answer = response.await.map_err(|error: RequestError| error.to_string());
+                let malformed = |_| "malformed response".to_owned();
+                let answer = answer.and_then(|bytes| Answer::decode(bytes).map_err(malformed));
+                service.take_answer(&update, answer);
+            });
+        }
+        let mut subscribing = self.subscribing.lock();
+        let (wakes_at, woken) = (subscribing.table.poll_timeout(), subscribing.table.take_woken());
+        subscribing.wakes_at = wakes_at;
+        self.release(subscribing, &woken);
+        self.progressed.notify_waiters();
+        wakes_at
+    }
+
+    /// Records a response. The task then wakes the readers and waiters that it concerns.
+    fn take_answer(&self, update: &Update, answer: Result<Answer, String>) {
+        self.subscribing.lock().table.answered(self.clock.now(), update, answer);
+        self.work.notify_one();
+    }
+
+    fn take_event(&self, event: &Event) {
+        let table = &mut self.subscribing.lock().table;
+        if let Event::PeerJoined { peer, .. } = event {
+            table.joined(Some(&peer.node));
+        } else if let Event::NodeReachable { node, .. } = event {
+            table.joined(Some(node));
+        } else if let Event::PeerLeft { peer, incarnation, reason: LeaveReason::Goodbye, .. } =
+            event
+        {
+            table.said_goodbye(peer, *incarnation);
+        }
+    }
+}
+
+/// The background task. Dropping it ends the subscriptions, also if the runtime ends first.
+struct Task(Arc<Service>);
+
+impl Task {
+    async fn run(self, mut events: Events) {
+        let service = &self.0;
+        while let Some(node) = service.node.upgrade().filter(|node| !node.is_stopped()) {
+            let until = service.send_updates(&node);
+            drop(node);
+            let sleep = async {
+                match until {
+                    Some(until) => tokio::time::sleep_until(service.clock.instant(until)).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                event = events.next() => match event {
+                    Ok(Some(event)) => service.take_event(&event),
+                    Ok(None) => return,
+                    Err(_lagged) => service.subscribing.lock().table.joined(None),
+                },
+                () = service.work.notified() => {}
+                () = sleep => {}
+            }
+        }
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        let mut subscribing = self.0.subscribing.lock();
+        subscribing.has_stopped = true;
+        let readers: Vec<u64> = subscribing.wakers.keys().copied().collect();
+        self.0.release(subscribing, &readers);
+        self.0.progressed.notify_waiters();
+    }
+}

@@ -1,0 +1,317 @@
+//! A subscriber's view of its publishers: what each has confirmed, and which have vanished.
+//!
+//! Counts cannot reveal every loss. A subscription is notified of a possible gap if a publisher
+//!
+//! - had messages for it, and then left without its final counts and did not return promptly;
+//! - returns after it has forgotten this node; or
+//! - confirms a pattern late, and has published since the pattern was established.
+//!
+//! Pure: time enters as `now`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::{Subscriber, Update};
+use crate::id::{Incarnation, NodeId};
+use crate::publish::inbox::Feed;
+use crate::publish::publisher::Link;
+use crate::publish::wire::{Answer, Continuity, Counts, Interest, Progress};
+use crate::time::Time;
+
+/// The delay before retrying a publisher that refused or did not respond. It grows to a tenth of
+/// the time since the first failure.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+/// How long a publisher may take to reconnect before a possible gap is reported.
+const RETURN_GRACE: Duration = Duration::from_secs(2);
+/// How long a disconnected publisher is remembered at least. This is longer than a publisher
+/// remembers a subscriber, so that the publisher's counts never refer to state that we have dropped.
+const DISCONNECTED_TTL: Duration = Duration::from_secs(900);
+/// How many disconnected publishers are remembered beyond that time.
+const DEPARTED_KEPT: usize = 256;
+
+/// A node that may publish.
+#[derive(Debug)]
+pub(super) struct Publisher {
+    pub(super) incarnation: Incarnation,
+    /// The subscription revision that this publisher is known to have.
+    pub(super) known: u64,
+    /// The highest revision that it has ever confirmed. Patterns that were established before it
+    /// first linked count as confirmed: it holds its messages back until it has them.
+    confirmed: u64,
+    /// See [`Continuity::epoch`]; `None` for a publisher that sends no final counts either.
+    epoch: Option<u64>,
+    /// When the oldest update without a response was sent.
+    unanswered: Option<Time>,
+    /// Whether an update to this publisher is in flight.
+    is_updating: bool,
+    /// Whether the publisher's link has rejoined since the in-flight update was sent.
+    has_rejoined: bool,
+    /// Whether every message is accounted for, because the publisher has stopped in order.
+    has_finished: bool,
+    retry_at: Option<Time>,
+    /// Why the last update to this publisher failed.
+    refusal: Option<String>,
+    /// The patterns whose progress must be reported to this publisher by `report_at`.
+    pub(super) reports: BTreeSet<u64>,
+    pub(super) report_at: Option<Time>,
+}
+
+/// Publishers that lost their link; they may reconnect and resume.
+#[derive(Debug, Default)]
+pub(super) struct Departed {
+    /// Each publisher, when it left, and its name.
+    records: BTreeMap<Incarnation, (Time, NodeId, Publisher)>,
+    /// The departures within the [`RETURN_GRACE`], oldest first, including those that were undone.
+    recent: VecDeque<(Time, Incarnation)>,
+    /// The earlier departures.
+    earlier: VecDeque<(Time, Incarnation)>,
+}
+
+impl Subscriber {
+    /// Updates the set of linked nodes and their incarnations.
+    pub(in crate::publish) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, Link>) {
+        let gone = self.publishers.iter().filter(|(node, publisher)| {
+            linked.get(*node).is_none_or(|link| link.incarnation != publisher.incarnation)
+        });
+        for node in gone.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
+            let Some(publisher) = self.publishers.remove(&node) else { continue };
+            self.departed.recent.push_back((now, publisher.incarnation));
+            self.departed.records.insert(publisher.incarnation, (now, node, publisher));
+        }
+        for (node, &Link { incarnation, .. }) in linked {
+            self.publishers.entry(node.clone()).or_insert_with(|| {
+                let before = self.departed.records.remove(&incarnation);
+                let (confirmed, epoch) =
+                    before.map_or((self.established, None), |(.., it)| (it.confirmed, it.epoch));
+                Publisher::new(incarnation, confirmed, epoch)
+            });
+        }
+    }
+
+    /// Handles a join of `node`, or of any node if `None`. Updates in transit may have been lost,
+    /// so the node gets the full list again.
+    pub(in crate::publish) fn joined(&mut self, node: Option<&NodeId>) {
+        for (known, publisher) in &mut self.publishers {
+            if node.is_none_or(|node| node == known) {
+                (publisher.known, publisher.has_rejoined) = (0, publisher.is_updating);
+                (publisher.unanswered, publisher.retry_at) = (None, None);
+            }
+        }
+    }
+
+    /// Handles the goodbye of a link, which is all that a publisher without final counts sends.
+    pub(in crate::publish) fn said_goodbye(&mut self, node: &NodeId, incarnation: Incarnation) {
+        if let Some(publisher) = self.publisher_mut(node, incarnation) {
+            publisher.has_finished |= publisher.epoch.is_none();
+        }
+    }
+
+    /// Handles the final counts of a publisher that stops.
+    pub(super) fn finished(
+        &mut self,
+        now: Time,
+        node: &NodeId,
+        incarnation: Incarnation,
+        counts: Vec<(u64, Counts)>,
+    ) {
+        let Some(publisher) = self.publisher_mut(node, incarnation) else { return };
+        publisher.has_finished = true;
+        // If it has never responded, its counts may be for an earlier incarnation of this node.
+        if publisher.epoch.is_some() {
+            self.record_counts(now, node, incarnation, counts);
+        }
+    }
+
+    fn publisher_mut(&mut self, node: &NodeId, incarnation: Incarnation) -> Option<&mut Publisher> {
+        let linked = self.publishers.get_mut(node).filter(|it| it.incarnation == incarnation);
+        linked.or_else(|| self.departed.records.get_mut(&incarnation).map(|(.., it)| it))
+    }
+
+    /// Reports the publishers that have not returned, and forgets the oldest.
+    pub(super) fn report_vanished(&mut self, now: Time) {
+        let Departed { records, recent, earlier } = &mut self.departed;
+        while let Some(&(left, incarnation)) = recent.front()
+            && now >= left + RETURN_GRACE
+        {
+            recent.pop_front();
+            let record = records.get(&incarnation).filter(|(since, ..)| *since == left);
+            let Some((_, node, publisher)) = record else { continue };
+            earlier.push_back((left, incarnation));
+            for (id, subscription) in &mut self.subscriptions {
+                if !publisher.has_finished && subscription.inbox.has_heard(incarnation) {
+                    subscription.inbox.push_gap(node);
+                    self.woken.push(*id);
+                }
+            }
+        }
+        while let Some(&(left, incarnation)) = earlier.front()
+            && earlier.len() > DEPARTED_KEPT
+            && now >= left + DISCONNECTED_TTL
+        {
+            earlier.pop_front();
+            if records.get(&incarnation).is_some_and(|(since, ..)| *since == left) {
+                records.remove(&incarnation);
+                for subscription in self.subscriptions.values_mut() {
+                    subscription.inbox.forget(|feed| feed.publisher == incarnation);
+                }
+            }
+        }
+    }
+
+    // ---- updates ---------------------------------------------------------------------------
+
+    /// The next update that is due. The caller reports the response with
+    /// [`answered`](Self::answered).
+    pub(in crate::publish) fn poll_update(&mut self, now: Time) -> Option<Update> {
+        let revision = self.revision;
+        let (node, publisher) = self
+            .publishers
+            .iter_mut()
+            .find(|(_, publisher)| publisher.due(revision).is_some_and(|due| due <= now))?;
+        publisher.is_updating = true;
+        publisher.unanswered.get_or_insert(now);
+        (publisher.retry_at, publisher.report_at) = (None, None);
+        let reports = std::mem::take(&mut publisher.reports);
+        let (node, incarnation, known) = (node.clone(), publisher.incarnation, publisher.known);
+        let interest = self.interest(incarnation, known, &reports);
+        Some(Update { node, incarnation, interest })
+    }
+
+    fn interest(
+        &mut self,
+        publisher: Incarnation,
+        known: u64,
+        reports: &BTreeSet<u64>,
+    ) -> Interest {
+        let base = if known < self.removed_since { 0 } else { known };
+        let added = self.patterns.range(base + 1..);
+        let added = added.filter_map(|(&id, it)| self.wanted(Feed { publisher, id }, it)).collect();
+        let removed = self.removed.iter().filter(|(revision, _)| *revision > base && base > 0);
+        let removed = removed.map(|(_, id)| *id).collect();
+        let reported: Vec<u64> = match base {
+            0 => self.patterns.keys().copied().collect(),
+            _ => reports.iter().copied().collect(),
+        };
+        let progress = reported.into_iter().filter_map(|id| {
+            let subscription = self.patterns.get(&id)?.subscription;
+            let inbox = &mut self.subscriptions.get_mut(&subscription)?.inbox;
+            let progress = inbox.progress(Feed { publisher, id })?;
+            inbox.reported(Feed { publisher, id }, progress);
+            Some(Progress { id, ..progress })
+        });
+        let progress = progress.collect();
+        Interest { base, revision: self.revision, added, removed, progress, supports_bursts: true }
+    }
+
+    /// Handles a publisher's response to an update, or the error.
+    pub(in crate::publish) fn answered(
+        &mut self,
+        now: Time,
+        update: &Update,
+        answer: Result<Answer, String>,
+    ) {
+        let publisher = self.publishers.get_mut(&update.node);
+        let Some(publisher) = publisher.filter(|it| it.incarnation == update.incarnation) else {
+            return;
+        };
+        publisher.is_updating = false;
+        match answer {
+            Ok(Answer::Known(counts, continuity)) => {
+                let has_rejoined = std::mem::take(&mut publisher.has_rejoined);
+                publisher.known = if has_rejoined { 0 } else { update.interest.revision };
+                (publisher.refusal, publisher.unanswered) = (None, None);
+                self.record_counts(now, &update.node, update.incarnation, counts);
+                self.report_uncounted(now, update, continuity);
+            }
+            Ok(Answer::Unknown) => publisher.known = 0,
+            Err(refusal) => {
+                // The publisher may or may not have applied the update.
+                publisher.known = 0;
+                publisher.refusal = Some(refusal);
+                let failing = now.saturating_since(publisher.unanswered.unwrap_or(now));
+                publisher.retry_at = Some(now + (failing / 10).clamp(RETRY_DELAY, RETRY_DELAY_MAX));
+            }
+        }
+    }
+
+    /// Reports a possible gap for each confirmed pattern that the publisher lacked while it
+    /// published.
+    fn report_uncounted(&mut self, now: Time, update: &Update, continuity: Option<Continuity>) {
+        let Some(publisher) = self.publishers.get_mut(&update.node) else { return };
+        let epoch = continuity.map(|it| it.epoch);
+        let had_forgotten = publisher.epoch.is_some() && publisher.epoch != epoch;
+        let confirmed = publisher.confirmed;
+        (publisher.epoch, publisher.confirmed) = (epoch, confirmed.max(update.interest.revision));
+        // A publisher that does not report its idle time may have published at any time.
+        let Some(idle) = continuity.map_or(Some(Duration::ZERO), |it| it.idle) else { return };
+        let mut affected = BTreeSet::new();
+        for wanted in &update.interest.added {
+            let Some(registered) = self.patterns.get(&wanted.id) else { continue };
+            let Some(since) = registered.established else { continue };
+            let is_late = wanted.id > confirmed && idle <= now.saturating_since(since);
+            if had_forgotten || is_late {
+                affected.insert(registered.subscription);
+            }
+        }
+        for id in affected {
+            if let Some(subscription) = self.subscriptions.get_mut(&id) {
+                subscription.inbox.push_gap(&update.node);
+                self.woken.push(id);
+            }
+        }
+    }
+
+    /// The linked publishers that have not confirmed a revision, each with its last error, if any.
+    pub(in crate::publish) fn unaware(
+        &self,
+        revision: u64,
+    ) -> impl Iterator<Item = (&NodeId, Option<&str>)> {
+        let unaware = self.publishers.iter().filter(move |(_, it)| it.known < revision);
+        unaware.map(|(node, publisher)| (node, publisher.refusal.as_deref()))
+    }
+
+    /// Until when to wait for the publishers to confirm a revision that was made at `began`. Each
+    /// has `timeout` to respond, so one that was already silent before is not waited for again.
+    pub(in crate::publish) fn awaited_until(
+        &self,
+        revision: u64,
+        began: Time,
+        timeout: Duration,
+    ) -> Option<Time> {
+        let unaware = self.publishers.values().filter(|publisher| publisher.known < revision);
+        unaware.map(|it| it.unanswered.map_or(began, |since| since.min(began)) + timeout).max()
+    }
+}
+
+impl Publisher {
+    fn new(incarnation: Incarnation, confirmed: u64, epoch: Option<u64>) -> Self {
+        Self {
+            incarnation,
+            known: 0,
+            confirmed,
+            epoch,
+            unanswered: None,
+            is_updating: false,
+            has_rejoined: false,
+            has_finished: false,
+            retry_at: None,
+            refusal: None,
+            reports: BTreeSet::new(),
+            report_at: None,
+        }
+    }
+
+    /// When the next update to this publisher is due, if any.
+    pub(super) fn due(&self, revision: u64) -> Option<Time> {
+        let at = if self.known < revision { Some(Time::ZERO) } else { self.report_at }?;
+        (!self.is_updating).then(|| at.max(self.retry_at.unwrap_or(at)))
+    }
+}
+
+impl Departed {
+    /// When the next publisher's grace period ends.
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.recent.front().map(|(left, _)| *left + RETURN_GRACE)
+    }
+}

@@ -1,0 +1,267 @@
+//! Publish/subscribe while nodes are silent, cut off, draining or gone. Time and network are
+//! simulated.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use zmesh::link::greeting::Heartbeat;
+use zmesh::publish::{Loss, OnSlow, SubscribeError, Subscription};
+use zmesh::route::Filter;
+use zmesh::transport::Options;
+use zmesh::transport::memory::{Network, Station};
+use zmesh::{Builder, Node};
+use zmesh_testkit::waiting::DEADLINE;
+
+const HUB: &str = "inproc://hub";
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A listening node, and the network on which others dial it.
+struct World {
+    network: Network,
+    hub: Node,
+    station: Station,
+}
+
+impl World {
+    fn new() -> Self {
+        let network = Network::new(1);
+        let (hub, station) = builder(&network, "hub");
+        Self { hub: hub.bind(HUB).start().unwrap(), network, station }
+    }
+
+    async fn start(&self, name: &str, dial: fn(Builder) -> Builder) -> (Node, Station) {
+        let (builder, station) = builder(&self.network, name);
+        let node = dial(builder).start().unwrap();
+        node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
+        // Let the routes spread.
+        sleep(SECOND).await;
+        (node, station)
+    }
+
+    async fn peer(&self, name: &str) -> (Node, Station) {
+        self.start(name, |builder| builder.connect(HUB)).await
+    }
+
+    async fn gateway(&self, name: &str) -> (Node, Station) {
+        self.start(name, |builder| builder.uplink(HUB)).await
+    }
+
+    fn cut_off(&self, station: Station) {
+        self.network.partition(self.station, station);
+    }
+}
+
+fn builder(network: &Network, name: &str) -> (Builder, Station) {
+    let transport = network.transport(Options::default());
+    let station = transport.station();
+    (Node::builder(name).heartbeat(Heartbeat::low_latency()).transport(transport), station)
+}
+
+/// Reads until nothing arrives for a minute: each number, `-N` for a loss, `?` for a possible gap.
+async fn read(subscription: &mut Subscription) -> String {
+    let mut items = Vec::new();
+    while let Ok(item) = timeout(60 * SECOND, subscription.next()).await {
+        items.push(match item {
+            Ok(Some(message)) => message.decode::<u64>().unwrap().to_string(),
+            Ok(None) => break,
+            Err(loss) if loss.is_possible_gap() => "?".to_owned(),
+            Err(Loss::Missed { count, .. }) => format!("-{count}"),
+            Err(loss) => panic!("{loss}"),
+        });
+    }
+    items.join(" ")
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_node_delays_only_the_first_subscription_and_fails_none() {
+    let world = World::new();
+    let (laptop, station) = world.gateway("laptop").await;
+    world.cut_off(station);
+    let began = Instant::now();
+    for _ in 0..5 {
+        let mut news = world.hub.subscribe("news").echo().await.unwrap();
+        assert_eq!(news.unconfirmed(), std::slice::from_ref(laptop.id()));
+        assert_eq!(world.hub.publish("news", &1).await, Ok(1));
+        assert!(news.next().await.unwrap().is_some());
+    }
+    assert!(began.elapsed() < 2 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_confirmation_is_a_possible_gap_only_if_the_node_has_published_since() {
+    let world = World::new();
+    let ((busy, one), (idle, other)) = (world.peer("busy").await, world.peer("idle").await);
+    idle.publish("news", &0).await.unwrap();
+    [one, other].into_iter().for_each(|station| world.cut_off(station));
+    let mut news = world.hub.subscribe("news").await.unwrap();
+    assert_eq!(busy.publish("news", &1).await, Ok(0));
+    world.network.heal();
+    assert_eq!(news.next().await, Err(Loss::Missed { from: busy.id().clone(), count: 0 }));
+    assert_eq!((read(&mut news).await.as_str(), news.unconfirmed().len()), ("", 0));
+    assert_eq!(busy.publish("news", &2).await, Ok(1));
+    assert_eq!(read(&mut news).await, "2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn absent_subscriber_learns_the_size_of_a_short_gap_and_of_a_long_gap_at_all() {
+    for (absence, expected) in [(10, "-3"), (400, "?"), (2_000, "?")] {
+        let world = World::new();
+        let (node, station) = world.peer("worker").await;
+        let mut plain = node.subscribe("jobs").await.unwrap();
+        let mut member = node.subscribe("jobs").group("workers").await.unwrap();
+        world.cut_off(station);
+        for _ in 0..3 {
+            sleep(absence * SECOND).await;
+            assert_eq!(world.hub.publish("jobs", &1).await, Ok(0));
+        }
+        world.network.heal();
+        for subscription in [&mut plain, &mut member] {
+            assert_eq!(read(subscription).await, expected, "after {absence} s");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn publisher_that_vanishes_is_a_possible_gap_and_one_that_stops_is_not() {
+    let world = World::new();
+    let (remote, _) = world.gateway("remote").await;
+    let mut subscriptions =
+        [world.hub.subscribe("n").await.unwrap(), remote.subscribe("n").await.unwrap()];
+    for (ending, expected) in [("stops", "1"), ("dropped", "1"), ("vanishes", "1 ?"), ("idle", "")]
+    {
+        let (job, station) = world.peer(ending).await;
+        if ending != "idle" {
+            assert_eq!(job.publish("n", &1).await, Ok(2));
+        }
+        match ending {
+            "stops" => job.stop().await,
+            "dropped" => {}
+            _ => {
+                sleep(SECOND).await;
+                world.cut_off(station);
+            }
+        }
+        drop(job);
+        for subscription in &mut subscriptions {
+            assert_eq!(read(subscription).await, expected, "{ending}");
+        }
+    }
+    assert_eq!(world.hub.publications().gaps, 1);
+}
+
+/// No later message reveals these losses.
+#[tokio::test(start_paused = true)]
+async fn stopping_publisher_reports_what_it_dropped_last() {
+    let world = World::new();
+    let (job, _) = world.peer("job").await;
+    let subscribe = world.hub.subscribe("n").on_slow(OnSlow::Block(SECOND));
+    let mut slow = subscribe.queue(1, 1_024).await.unwrap();
+    for n in 1..=3 {
+        job.publish("n", &n).await.unwrap();
+    }
+    job.stop().await;
+    assert_eq!(read(&mut slow).await, "1 -2");
+    assert_eq!((job.publications().dropped, world.hub.publications().missed), (2, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_group_stays_in_the_site_while_it_has_a_member_there() {
+    let world = World::new();
+    let ((near, _), (far, _)) = (world.peer("near").await, world.gateway("far").await);
+    let mut first = near.subscribe("n").group("g").await.unwrap();
+    let mut second = far.subscribe("n").group("g").await.unwrap();
+    for n in 1..=4 {
+        world.hub.publish("n", &n).await.unwrap();
+    }
+    assert_eq!(read(&mut first).await, "1 2 3 4");
+    drop(first);
+    sleep(SECOND).await;
+    world.hub.publish("n", &5).await.unwrap();
+    assert_eq!(read(&mut second).await, "5");
+}
+
+#[tokio::test(start_paused = true)]
+async fn drained_members_of_a_queue_group_lose_nothing() {
+    let world = World::new();
+    let (mut workers, mut readers) = (Vec::new(), Vec::new());
+    for name in ["a", "b", "stays"] {
+        let (node, _) = world.peer(name).await;
+        let mut mails = node.subscribe("mail").group("senders").await.unwrap();
+        workers.push(node.clone());
+        readers.push(tokio::spawn(async move {
+            let mut count = 0;
+            while mails.next().await.unwrap().is_some() {
+                sleep(Duration::from_millis(20)).await;
+                assert!(!node.is_stopped(), "the node stopped during the work");
+                count += 1;
+            }
+            count
+        }));
+    }
+    let draining = tokio::spawn(async move {
+        for worker in workers {
+            sleep(Duration::from_millis(100)).await;
+            if worker.id().as_str() == "stays" {
+                return worker;
+            }
+            assert_eq!(worker.drain(Duration::MAX).await, 0);
+        }
+        unreachable!("one worker stays")
+    });
+    let mut sent = 0;
+    while !draining.is_finished() {
+        sent += world.hub.publish("mail", &0).await.unwrap();
+        sleep(Duration::from_millis(2)).await;
+    }
+    assert_eq!(draining.await.unwrap().drain(Duration::MAX).await, 0);
+    for reader in readers {
+        sent -= reader.await.unwrap();
+    }
+    assert_eq!(sent, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_counts_the_unread_messages_of_queue_groups() {
+    let world = World::new();
+    let (worker, _) = world.peer("worker").await;
+    let _member = worker.subscribe("n").group("g").await.unwrap();
+    let _plain = worker.subscribe("n").await.unwrap();
+    for n in 0..3 {
+        world.hub.publish("n", &n).await.unwrap();
+    }
+    assert_eq!(worker.finish(SECOND).await, 0);
+    assert!(matches!(worker.subscribe("n").group("g").await, Err(SubscribeError::Stopped)));
+    assert_eq!(world.hub.publish("n", &3).await, Ok(1), "only the plain subscription is left");
+    assert_eq!(worker.drain(SECOND).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_waits_for_a_blocked_publication_and_counts_it_if_time_runs_out() {
+    let world = World::new();
+    let (job, _) = world.peer("job").await;
+    let subscribe = world.hub.subscribe("n").on_slow(OnSlow::Block(60 * SECOND));
+    let mut slow = subscribe.queue(1, 1_024).await.unwrap();
+    job.publish("n", &1).await.unwrap();
+    let blocked = tokio::spawn(job.publish("n", &2).into_future());
+    assert_eq!(job.finish(SECOND).await, 1);
+    let late = async {
+        sleep(SECOND).await;
+        read(&mut slow).await
+    };
+    assert_eq!(tokio::join!(job.drain(10 * SECOND), late), (0, "1 2".to_owned()));
+    assert_eq!(blocked.await.unwrap(), Ok(1));
+}
+
+#[test]
+fn subscription_outlives_the_callers_runtime_and_ends_with_the_nodes() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let own = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let own = own.unwrap();
+    let node = own.block_on(async { Node::builder("node").start().unwrap() });
+    let mut news = runtime().block_on(node.subscribe("news").echo().into_future()).unwrap();
+    runtime().block_on(async {
+        assert!(timeout(Duration::ZERO, news.next()).await.is_err(), "it is still open");
+        own.shutdown_background();
+        assert_eq!(timeout(DEADLINE, news.next()).await, Ok(Ok(None)));
+    });
+}
