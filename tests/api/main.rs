@@ -24,6 +24,7 @@ mod metrics;
 mod mirror;
 mod ports;
 mod publish;
+mod publish_outages;
 mod raft_groups;
 mod rebuilt;
 mod replica;
