@@ -1,7 +1,6 @@
 //! Shell: Runs command batches on the store, and tracks `SCAN` cursors.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,18 +23,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry delays while the members of a new cluster agree on their feature level.
 const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
 
-/// The reads that can have a large reply and make no random choice.
-const PLAIN_READS: &[&[u8]] =
-    &[b"get", b"mget", b"hget", b"hmget", b"hgetall", b"lrange", b"smembers", b"zrange", b"xrange"];
-
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
 #[doc(hidden)]
 pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
     cursors: Mutex<VecDeque<(u64, Bytes)>>,
-    /// Whether the store had its own clock at the last sweep.
-    has_clock: AtomicBool,
 }
 
 impl Store {
@@ -46,8 +39,7 @@ impl Store {
 
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
-        let (rng, has_clock) = (Mutex::new(fastrand::Rng::with_seed(seed)), AtomicBool::new(false));
-        Self { kv, rng, cursors: Mutex::default(), has_clock }
+        Self { kv, rng: Mutex::new(fastrand::Rng::with_seed(seed)), cursors: Mutex::default() }
     }
 
     /// Runs a batch. A transaction runs in full; otherwise at least the first command runs. If
@@ -68,10 +60,7 @@ impl Store {
             (pinned.as_ref().unwrap_or(&self.kv).client(), AGREEMENT_PAUSES.iter());
         let (only_reads, mut has_started) = (!is_write, false);
         loop {
-            (batch.now, batch.seed) = match !is_write && self.is_plain_read(batch) {
-                true => (0, 0),
-                false => (client.node().wall().unix_ms(), self.rng.lock().u64(..)),
-            };
+            (batch.now, batch.seed) = (client.node().wall().unix_ms(), self.rng.lock().u64(..));
             let answer = match is_write {
                 true => client.command(batch.encode()).await,
                 false => client.query(batch.encode()).await,
@@ -92,14 +81,6 @@ impl Store {
             }
             (is_write, has_started) = (true, outcome.end == End::Again);
         }
-    }
-
-    /// Returns whether a batch needs neither a time nor a seed. Without them, its query is the same
-    /// for all clients, so the store builds and sends a large reply once for concurrent readers.
-    fn is_plain_read(&self, batch: &Batch) -> bool {
-        let is_plain = |name: &Bytes| PLAIN_READS.iter().any(|it| name.eq_ignore_ascii_case(it));
-        self.has_clock.load(Ordering::Relaxed)
-            && batch.commands.iter().all(|words| words.first().is_some_and(is_plain))
     }
 
     pub(super) fn remember_cursors(&self, new: &[(u64, Bytes)]) {
@@ -141,7 +122,6 @@ impl Store {
     /// expires keys and the port sends nothing.
     pub async fn sweep(&self) {
         loop {
-            self.has_clock.store(self.kv.client().agreed_level() >= LEVEL, Ordering::Relaxed);
             sleep(SWEEP_INTERVAL).await;
             while self.kv.client().agreed_level() < LEVEL && self.number("_sweep").await == Some(1)
             {
