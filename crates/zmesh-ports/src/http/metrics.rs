@@ -1,0 +1,314 @@
+//! Prometheus metrics: the node's status, named by Prometheus conventions.
+//!
+//! Cardinality is bounded. There are no per-peer series, because peers can be numerous and
+//! short-lived. At most a thousand topics, a thousand consumer groups and a thousand cursors are
+//! reported.
+
+mod consumers;
+mod mirrors;
+mod text;
+
+use std::time::Duration;
+
+use crate::host::Host;
+use crate::kv::Usage;
+use crate::log::groups::GroupStatus;
+use crate::mirror;
+use crate::node::Direction;
+use crate::replica::Role;
+use crate::service::Service;
+use crate::status::{Running, Status};
+use crate::wal::{Disk, RealDisk};
+
+use super::mesh::{Mesh, Traffic};
+use consumers::Consumers;
+pub(super) use text::Format;
+use text::{Number, Text};
+
+/// The data from which the metrics are rendered.
+struct Numbers {
+    status: Status,
+    store: Option<Usage>,
+    clock_skew_ms: Option<i64>,
+    consumers: Consumers,
+    mirrors: Vec<mirror::Report>,
+    disk_free: Option<u64>,
+}
+
+/// Renders the node's metrics without querying other nodes.
+pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> String {
+    let status = mesh.status().await;
+    let store = mesh.local_usage().await;
+    let (mut clock_skew_ms, mut mirrors, mut log_leaders) = (None, Vec::new(), Vec::new());
+    let services = mesh.host.iter().flat_map(Host::services);
+    for ((service, replica), (_, status)) in services.zip(status.replicas()) {
+        match service {
+            Service::Store => {
+                clock_skew_ms = replica.clock_skew_ms();
+                mirrors = mirror::known(replica, mesh.node.wall().unix_ms()).await;
+            }
+            Service::Log(_) => {
+                let leads = status.running().is_some_and(|it| it.role == Role::Leader);
+                log_leaders.extend(leads.then(|| replica.clone()));
+            }
+        }
+    }
+    let consumers = Consumers::of(&log_leaders).await;
+    let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
+    let numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
+    let mut text = Text::new(format);
+    numbers.node(&mut text);
+    numbers.replicas(&mut text);
+    numbers.store(&mut text);
+    numbers.consumers(&mut text);
+    mirrors::mirrors(&numbers.mirrors, &mut text);
+    durations(mesh, &mut text);
+    requests(traffic, &mut text);
+    tcp(&mesh.tcp.lock(), &mut text);
+    text.finish()
+}
+
+impl Numbers {
+    fn node(&self, text: &mut Text) {
+        let Status { node, cluster, build, peers, .. } = &self.status;
+        text.gauge("zmesh_node_info", "The node and its build; always 1.")
+            .with(&[("node", node.as_str()), ("mesh", cluster), ("version", &build.version)], true);
+        text.gauge("zmesh_uptime_seconds", "Time since the node started.")
+            .value(self.status.uptime_seconds);
+        text.counter("zmesh_messages_received_total", "Requests, replies and ticks received.")
+            .value(self.status.received);
+        text.counter("zmesh_messages_sent_total", "Requests, replies and ticks sent.")
+            .value(self.status.sent);
+        let mut drops =
+            text.counter("zmesh_drops_total", "Messages dropped, refused or lost, by cause.");
+        for (cause, count) in &self.status.drops {
+            drops.with(&[("cause", cause)], *count);
+        }
+        text.gauge("zmesh_requests_in_flight", "Requests from this node awaiting a reply.")
+            .value(self.status.in_flight);
+        text.gauge("zmesh_peers", "Peers that have joined.").value(peers.len());
+        let mut links = text.gauge("zmesh_links", "Links to peers, by the side that dialed.");
+        for (by, direction) in [("peer", Direction::Downstream), ("self", Direction::Upstream)] {
+            let there = peers.iter().filter(|peer| peer.directions.contains(&direction));
+            links.with(&[("dialed_by", by)], there.count());
+        }
+        let queued = || peers.iter().map(|peer| peer.queued);
+        text.gauge("zmesh_queued_messages", "Messages queued for all peers.")
+            .value(queued().sum::<usize>());
+        text.gauge("zmesh_queued_messages_longest", "Messages in the longest queue to a peer.")
+            .value(queued().max().unwrap_or(0));
+        if let Some(free) = self.disk_free {
+            text.gauge("zmesh_disk_free_bytes", "Free bytes on the data directory's disk.")
+                .value(free);
+        }
+    }
+
+    fn replicas(&self, text: &mut Text) {
+        let replicas =
+            Vec::from_iter(self.status.replicas().map(|(service, it)| (service.name(), it)));
+        if replicas.is_empty() {
+            return;
+        }
+        let mut up = text.gauge("zmesh_replica_running", "Whether the replica is running.");
+        for (service, replica) in &replicas {
+            up.with(&[("service", service)], replica.running().is_some());
+        }
+        let running: Vec<_> = replicas
+            .into_iter()
+            .filter_map(|(service, replica)| Some((service, replica.running()?)))
+            .collect();
+        for (name, help, value) in GAUGES {
+            let mut metric = text.gauge(name, help);
+            running
+                .iter()
+                .for_each(|(service, it)| metric.with(&[("service", service)], value(it)));
+        }
+        for (name, help, value) in COUNTERS {
+            let mut metric = text.counter(name, help);
+            running
+                .iter()
+                .for_each(|(service, it)| metric.with(&[("service", service)], value(it)));
+        }
+        let mut lag =
+            text.gauge("zmesh_follower_lag_entries", "On a leader: a member's lag in entries.");
+        for (service, replica) in &running {
+            for follower in &replica.followers {
+                lag.with(&[("service", service), ("member", follower.node.as_str())], follower.lag);
+            }
+        }
+        let mut up =
+            text.gauge("zmesh_follower_up", "On a leader: whether a member was recently active.");
+        for (service, replica) in &running {
+            for it in &replica.followers {
+                up.with(&[("service", service), ("member", it.node.as_str())], it.active);
+            }
+        }
+    }
+
+    fn store(&self, text: &mut Text) {
+        if let Some(skew) = self.clock_skew_ms {
+            let seconds = Duration::from_millis(skew.unsigned_abs()).as_secs_f64();
+            let help = "How far this node's clock is ahead of the cluster's; negative if behind.";
+            text.gauge("zmesh_clock_skew_seconds", help).value(if skew < 0 {
+                -seconds
+            } else {
+                seconds
+            });
+        }
+        let Some(usage @ Usage { state, .. }) = &self.store else { return };
+        text.gauge("zmesh_store_keys", "Keys in the store; a collection counts as one.")
+            .value(state.keys);
+        text.gauge("zmesh_store_bytes", "Bytes of keys and values.").value(state.bytes);
+        text.gauge("zmesh_store_limit_bytes", "Limit on the bytes of keys and values.")
+            .value(state.limits.bytes_max);
+        text.gauge("zmesh_store_full", "Whether the store rejects writes that need space.")
+            .value(usage.is_full);
+        text.gauge("zmesh_store_expiring_keys", "Keys that have an expiry.").value(usage.expiring);
+        text.gauge("zmesh_store_leases", "Leases, including those of locks.").value(usage.leases);
+        text.counter("zmesh_store_evicted_keys_total", "Keys evicted to make space.")
+            .value(usage.evicted);
+    }
+
+    fn consumers(&self, text: &mut Text) {
+        let Consumers { topics, groups, cursors, is_cut } = &self.consumers;
+        if self.status.log.is_empty() {
+            return;
+        }
+        text.gauge(
+            "zmesh_topics_cut",
+            "Whether some topics, consumer groups or cursors are omitted from the metrics.",
+        )
+        .value(*is_cut);
+        let mut records =
+            text.counter("zmesh_topic_appended_records_total", "Records appended since creation.");
+        for (topic, view) in topics {
+            records.with(&[("topic", topic)], view.next);
+        }
+        let mut bytes = text.gauge("zmesh_topic_bytes", "Bytes of retained records.");
+        for (topic, view) in topics {
+            bytes.with(&[("topic", topic)], view.bytes);
+        }
+        let mut lag = text.gauge("zmesh_cursor_lag_records", "Lag of a cursor in records.");
+        for (topic, cursor, records) in cursors {
+            lag.with(&[("topic", topic), ("cursor", cursor)], *records);
+        }
+        for (name, help, value) in GROUP_GAUGES {
+            let mut metric = text.gauge(name, help);
+            for (topic, group) in groups {
+                metric.with(&[("topic", topic), ("group", &group.name)], value(group));
+            }
+        }
+    }
+}
+
+/// A metric's name, its help text, and the function that extracts its value.
+type Of<T> = (&'static str, &'static str, fn(&T) -> Number);
+
+const GAUGES: &[Of<Running>] = &[
+    ("zmesh_replica_leads", "Whether it is the leader.", |it| (it.role == Role::Leader).into()),
+    ("zmesh_replica_has_leader", "Whether a leader is known.", |it| it.leader.is_some().into()),
+    ("zmesh_replica_term", "Raft term; increases with every election.", |it| it.term.into()),
+    ("zmesh_replica_log_entries", "Entries in the Raft log.", |it| it.entries.into()),
+    ("zmesh_replica_unapplied_entries", "Committed entries not yet applied.", |it| {
+        it.commit.saturating_sub(it.applied).into()
+    }),
+    ("zmesh_replica_voters", "Voting members.", |it| it.voters.len().into()),
+    ("zmesh_replica_learners", "Non-voting members.", |it| it.learners.len().into()),
+    ("zmesh_replica_under_replicated", "On a leader: whether a voter is not in sync.", |it| {
+        it.under_replicated.into()
+    }),
+    ("zmesh_replica_waiting_writes", "Writes waiting for a quorum.", |it| {
+        it.proposals_waiting.into()
+    }),
+    ("zmesh_replica_waiting_reads", "Reads waiting for a quorum.", |it| it.reads_waiting.into()),
+    ("zmesh_replica_has_room", "Whether the disk has free space.", |it| it.has_room.into()),
+    ("zmesh_replica_damaged", "Whether a corrupt file was detected.", |it| {
+        it.damage.is_some().into()
+    }),
+    ("zmesh_replica_diverged", "Whether the state differs from other replicas.", |it| {
+        it.divergence.is_some().into()
+    }),
+    ("zmesh_replica_snapshot_bytes", "Size of the latest snapshot in bytes.", |it| {
+        it.snapshot_bytes.into()
+    }),
+];
+
+const COUNTERS: &[Of<Running>] = &[
+    ("zmesh_replica_committed_entries_total", "Entries committed since cluster creation.", |it| {
+        it.commit.into()
+    }),
+    ("zmesh_replica_snapshots_total", "Snapshots written.", |it| it.snapshots_taken.into()),
+    (
+        "zmesh_replica_sync_losses_total",
+        "Voters that left the in-sync set under this leader.",
+        |it| it.in_sync_shrinks.into(),
+    ),
+    (
+        "zmesh_replica_unanswered_drops_total",
+        "Fire-and-forget writes dropped at this node.",
+        |it| it.unanswered_dropped.into(),
+    ),
+];
+
+const GROUP_GAUGES: &[Of<GroupStatus>] = &[
+    ("zmesh_group_lag_records", "Records pending in a consumer group.", |it| it.lag.into()),
+    ("zmesh_group_in_flight_records", "Records being processed.", |it| it.in_flight.into()),
+    ("zmesh_group_dead_records", "Dead-lettered records.", |it| it.dead.into()),
+    ("zmesh_group_members", "Consumers in a consumer group.", |it| it.members.into()),
+];
+
+/// Writes the latency histograms: one series for the node, and one per replica.
+fn durations(mesh: &Mesh, text: &mut Text) {
+    let help = "Duration of request handlers on this node.";
+    text.histogram("zmesh_handler_duration_seconds", help).durations(&[], &mesh.node.handled());
+    let Some(host) = &mesh.host else { return };
+    let replicas: Vec<_> = host.replicas().map(|(name, it)| (name, it.durations())).collect();
+    for (at, (name, help)) in [
+        ("zmesh_commit_duration_seconds", "On a leader: time from a write to its commit."),
+        ("zmesh_disk_sync_duration_seconds", "Duration of disk syncs."),
+        ("zmesh_election_duration_seconds", "Time from losing a leader to having one."),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let mut metric = text.histogram(name, help);
+        for (service, found) in &replicas {
+            metric.durations(&[("service", service)], &found[at]);
+        }
+    }
+}
+
+fn requests(traffic: &Traffic, text: &mut Text) {
+    let help = "Time from an HTTP request to its response.";
+    let mut times = text.histogram("zmesh_http_request_duration_seconds", help);
+    for ((method, route, status), found) in traffic.totals() {
+        let status = status.to_string();
+        let labels = [("method", method), ("route", route), ("status", status.as_str())];
+        times.durations(&labels, &found);
+    }
+}
+
+/// Writes the metrics of the plain TCP servers.
+fn tcp(servers: &[crate::port::traffic::Traffic], text: &mut Text) {
+    if servers.is_empty() {
+        return;
+    }
+    let mut open = text.gauge("zmesh_tcp_connections", "Open plain TCP client connections.");
+    for server in servers {
+        open.with(&[("protocol", server.protocol())], server.connections());
+    }
+    let help = "Plain TCP connections rejected at the connection limit.";
+    let mut refused = text.counter("zmesh_tcp_connections_refused_total", help);
+    for server in servers {
+        refused.with(&[("protocol", server.protocol())], server.refused());
+    }
+    let help = "Time from a plain TCP request to its response.";
+    let mut times = text.histogram("zmesh_tcp_request_duration_seconds", help);
+    for server in servers {
+        for ((request, outcome), found) in server.requests() {
+            let labels =
+                [("protocol", server.protocol()), ("request", request), ("outcome", outcome)];
+            times.durations(&labels, &found);
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Shell: Accepts the connections of a [`Port`], and closes them.
+//!
+//! Each port has its own thread, so client load never delays the node's heartbeats.
+
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{sleep, timeout};
+
+use super::caller::{Caller, Gate};
+use super::problem::Problem;
+use super::tokens::Tokens;
+use super::traffic::Traffic;
+use super::{Connection, Port, Stream, WRITE_TIMEOUT};
+use crate::node::Node;
+use crate::transport::Address;
+
+/// The listen backlog. If it is full, a client's TCP stack retries only after a second.
+const BACKLOG: i32 = 4_096;
+/// The idle time before TCP keepalive probes start.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
+/// How long input is discarded before closing, so that the client can read the last response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same at shutdown, which idle clients must not delay.
+const SHUTDOWN_LINGER_TIMEOUT: Duration = Duration::from_millis(20);
+/// The grace period for in-flight responses at shutdown.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+/// The delay after `accept` fails.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A running port of any protocol. Dropping it stops the port.
+#[derive(Debug)]
+pub struct Listening {
+    address: SocketAddr,
+    traffic: Traffic,
+    stop: watch::Sender<()>,
+    stopped: oneshot::Receiver<()>,
+}
+
+/// An error starting a port.
+#[derive(Debug)]
+pub(crate) enum ListenError {
+    /// The address is in use, not permitted, or not local.
+    Bind(io::Error),
+    /// The thread or its runtime could not be created.
+    Start(io::Error),
+}
+
+impl Listening {
+    /// Serves `port` on `address`. If there are `tokens`, clients must present one of them.
+    pub(crate) fn start<P: Port>(
+        port: P,
+        node: &Node,
+        address: &Address,
+        tokens: Option<Tokens>,
+    ) -> Result<Self, ListenError> {
+        let bound = addresses(address).and_then(|all| TcpListener::bind(&*all));
+        let listener = bound.map_err(ListenError::Bind)?;
+        rustix::net::listen(&listener, BACKLOG).map_err(|error| ListenError::Bind(error.into()))?;
+        listener.set_nonblocking(true).map_err(ListenError::Bind)?;
+        let address = listener.local_addr().map_err(ListenError::Bind)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(ListenError::Start)?;
+        let (port, traffic, budget) =
+            (Arc::new(port), Traffic::new(P::NAME), node.budget().clone());
+        let gate = Gate::new(P::CONNECTIONS_MAX, tokens, budget, node.clock(), traffic.clone());
+        let background = Arc::clone(&port).background(address);
+        let (stop, stopping) = watch::channel(());
+        let (ended, stopped) = oneshot::channel();
+        let run = move || {
+            runtime.spawn(background);
+            runtime.block_on(async {
+                match tokio::net::TcpListener::from_std(listener) {
+                    Ok(listener) => accept(listener, port, gate, stopping).await,
+                    Err(error) => tracing::error!(%error, port = P::NAME, "cannot start listening"),
+                }
+            });
+            drop(runtime);
+            // The receiver may have been dropped.
+            let _ = ended.send(());
+        };
+        let thread = std::thread::Builder::new().name(P::THREAD.to_owned()).spawn(run);
+        thread.map_err(ListenError::Start)?;
+        Ok(Self { address, traffic, stop, stopped })
+    }
+
+    /// Returns the listen address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the port's counters.
+    pub(crate) fn traffic(&self) -> &Traffic {
+        &self.traffic
+    }
+
+    /// Stops accepting connections and waits up to one second for in-flight requests.
+    ///
+    /// # Cancel safety
+    ///
+    /// The port stops even if the future is dropped.
+    pub async fn stop(self) {
+        let Self { stop, stopped, .. } = self;
+        drop(stop);
+        let _ended = stopped.await;
+    }
+}
+
+/// Accepts connections until the sender of `stop` is dropped.
+async fn accept<P: Port>(
+    listener: tokio::net::TcpListener,
+    port: Arc<P>,
+    gate: Arc<Gate>,
+    mut stop: watch::Receiver<()>,
+) {
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            _ = stop.changed() => break,
+            accepted = listener.accept() => accepted,
+            Some(_) = connections.join_next() => continue,
+        };
+        match accepted {
+            Ok((stream, _)) => {
+                let (caller, evicted) = gate.enter();
+                connections.spawn(serve(Arc::clone(&port), stream, caller, evicted, stop.clone()));
+            }
+            Err(error) if lacks_descriptors(&error) && gate.evict() => {}
+            Err(error) => {
+                tracing::warn!(%error, port = P::NAME, "cannot accept a connection");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+        // Otherwise a flood could evict a connection before its first request is read.
+        yield_now().await;
+    }
+    drop(listener);
+    let all = async { while connections.join_next().await.is_some() {} };
+    let _late = timeout(SHUTDOWN_GRACE, all).await;
+}
+
+fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// Serves a connection until it ends or is evicted.
+async fn serve<P: Port>(
+    port: Arc<P>,
+    stream: TcpStream,
+    caller: Caller,
+    evicted: oneshot::Receiver<()>,
+    stop: watch::Receiver<()>,
+) {
+    // Responses are written whole, so Nagle's algorithm would only delay them.
+    let _best_effort = stream.set_nodelay(true);
+    // Pooled connections, subscribers and blocked clients may stay idle indefinitely.
+    let _best_effort = rustix::net::sockopt::set_socket_keepalive(&stream, true)
+        .and_then(|()| rustix::net::sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE));
+    let mut stream = Stream::new(stream, WRITE_TIMEOUT);
+    let served = async {
+        port.serve(Connection { stream: &mut stream, caller: &caller, stop: stop.clone() }).await;
+        let is_stopping = stop.has_changed().is_err();
+        let linger = if is_stopping { SHUTDOWN_LINGER_TIMEOUT } else { LINGER_TIMEOUT };
+        // Closing with unread input resets the connection and discards unsent output.
+        if stream.shutdown().await.is_ok() {
+            let _late = timeout(linger, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        Ok(()) = evicted => {}
+        () = served => return,
+    }
+    // The slot is already taken, so there is no time to wait for the client.
+    if let Some(Ok(mut stream)) = stream.into_unblocked().map(TcpStream::into_std) {
+        let problem = Problem::busy("too many connections are open: connect again");
+        let _best_effort = stream.write(&port.refusal(&problem));
+    }
+}
+
+/// Resolves an address. The host `*` means every interface.
+fn addresses(address: &Address) -> io::Result<Vec<SocketAddr>> {
+    match address {
+        Address::Tcp { host, port, .. } if host == "*" => {
+            Ok(vec![SocketAddr::from(([0_u16; 8], *port)), SocketAddr::from(([0_u8; 4], *port))])
+        }
+        Address::Tcp { host, port, .. } => Ok((host.as_str(), *port).to_socket_addrs()?.collect()),
+        Address::Inproc { .. } | Address::Ipc { .. } => {
+            Err(io::Error::other("a TCP address such as 127.0.0.1:7780 is required"))
+        }
+    }
+}
+
+/// Formats an address as `host:port`.
+pub(crate) fn host_and_port(address: &Address) -> String {
+    address.to_string().trim_start_matches("tcp://").to_owned()
+}

@@ -1,0 +1,539 @@
+//! Shell: One Redis connection: its ordered commands, its transaction and its subscriptions.
+//!
+//! Store commands that arrive together run as one batch. No later command starts before that batch
+//! completes.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use super::channels::{self, Channels};
+use super::clients::Registered;
+use super::decoder::{self, COMMAND_BYTES_MAX};
+use super::request::{Executor, Request};
+use super::shared::Shared;
+use super::socket::{Closed, Socket};
+use super::{clients, introspection, scripts};
+use crate::kv::redis::args::Args;
+use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
+use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
+use crate::memory::Priority;
+use crate::port::caller::{Caller, Denied};
+use crate::port::charge::{Charge, FREE_BYTES};
+use crate::port::problem::Problem;
+use crate::port::tokens::Credentials;
+use crate::port::{Connection, REQUEST_TIMEOUT};
+use crate::time::Time;
+
+/// The size at which a command batch is full.
+const BATCH_BYTES: usize = 64 << 10;
+/// The maximum size of a command from a client that has not authenticated, as in Redis.
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
+const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
+const WRONG_PASSWORD: Error =
+    Error::new("WRONGPASS invalid username-password pair or user is disabled.");
+const NO_MEMORY: Error = Error::new("UNCERTAIN the replies exceed the node's memory budget");
+/// The error at the connection limit, in the words of Redis.
+pub(super) const NO_SLOT: Error = Error::new("ERR max number of clients reached");
+
+/// Serves a connection until it closes.
+pub(super) async fn serve(port: &Shared, Connection { stream, caller, stop }: Connection<'_>) {
+    let address = stream.get_ref().peer_addr().map(|it| it.to_string()).unwrap_or_default();
+    let registered = Registered::new(&port.clients, address);
+    let mut session = Session {
+        port,
+        caller,
+        id: registered.id,
+        socket: Socket::new(stream, caller),
+        stop,
+        state: State::default(),
+        batch: Vec::new(),
+        batch_bytes: 0,
+    };
+    let Err(closed) = session.serve_requests().await;
+    drop((registered, session.state));
+    session.socket.close(closed).await;
+}
+
+struct Session<'a> {
+    port: &'a Shared,
+    caller: &'a Caller,
+    id: u64,
+    socket: Socket<'a>,
+    stop: watch::Receiver<()>,
+    state: State,
+    /// Store commands that have not been sent yet.
+    batch: Vec<Request>,
+    batch_bytes: usize,
+}
+
+/// The connection state that `RESET` clears.
+#[derive(Default)]
+struct State {
+    is_resp3: bool,
+    credentials: Option<Credentials>,
+    transaction: Transaction,
+    channels: Channels,
+}
+
+#[derive(Default)]
+struct Transaction {
+    watched: Vec<(u64, Bytes)>,
+    /// The cluster that the watched versions belong to.
+    cluster: Option<Uuid>,
+    /// The commands queued since `MULTI`.
+    queued: Option<Vec<Request>>,
+    has_failed: bool,
+    bytes: usize,
+    /// The memory of the queued commands and watched keys, and its reservation.
+    memory: usize,
+    charge: Charge,
+}
+
+impl Transaction {
+    /// Counts command arguments against the transaction's size limit and the memory budget, and
+    /// copies them so that they do not pin the input buffer until `EXEC`.
+    fn keep(&mut self, caller: &Caller, words: &[Bytes]) -> Answer<Vec<Bytes>> {
+        self.bytes += batch::size(words) + size_of_val(words);
+        require(self.bytes <= COMMAND_BYTES_MAX, "ERR a transaction has at most 8 MiB")?;
+        self.reserve(caller, memory_of(words))?;
+        Ok(words.iter().map(|word| Bytes::copy_from_slice(word)).collect())
+    }
+
+    fn reserve(&mut self, caller: &Caller, bytes: usize) -> Answer<()> {
+        self.charge.set(caller, Priority::Request, self.memory + bytes)?;
+        self.memory += bytes;
+        Ok(())
+    }
+}
+
+/// Returns the memory of a command that outlives the input buffer: a copy, and its form in a batch.
+fn memory_of(words: &[Bytes]) -> usize {
+    2 * (batch::size(words) + decoder::memory(words.len()))
+}
+
+impl Session<'_> {
+    async fn serve_requests(&mut self) -> Result<std::convert::Infallible, Closed> {
+        let mut unauthenticated_since = None;
+        loop {
+            let is_authenticated = self.is_authenticated();
+            unauthenticated_since =
+                (!is_authenticated).then(|| unauthenticated_since.unwrap_or_else(|| self.now()));
+            // An unauthenticated client times out even if it keeps sending.
+            let left = REQUEST_TIMEOUT.saturating_sub(
+                unauthenticated_since.map_or(Duration::ZERO, |since| self.now() - since),
+            );
+            require(!left.is_zero(), NO_AUTH)?;
+            let next = self.socket.command(self.batch.is_empty());
+            self.enter(matches!(next, Ok(Some(_))) || self.socket.wants > FREE_BYTES)?;
+            if let Ok(Some(words)) = next {
+                self.dispatch(words).await?;
+                continue;
+            }
+            self.run_batch().await?;
+            next?;
+            if self.socket.has_output() {
+                // Flushing may also read further commands, so check the input again.
+                self.socket.flush().await?;
+                continue;
+            }
+            require(
+                is_authenticated
+                    || self.socket.wants <= UNAUTHENTICATED_BYTES_MAX
+                        && self.state.channels.len() == 0,
+                NO_AUTH,
+            )?;
+            tokio::select! {
+                filled = self.socket.fill() => filled?,
+                messages = self.state.channels.next() => for message in messages {
+                    self.write(&message?);
+                },
+                () = sleep(left), if !is_authenticated => return Err(NO_AUTH.into()),
+                _ = self.stop.changed() => return Err(Closed(None)),
+            }
+        }
+    }
+
+    /// Admits the client of a port without passwords, once it has sent a command or needs memory
+    /// for one.
+    fn enter(&mut self, is_active: bool) -> Answer<()> {
+        if is_active && self.state.credentials.is_none() && !self.caller.needs_token() {
+            self.state.credentials = Some(self.caller.authenticate(b"").map_err(|_| NO_SLOT)?);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the client's password is still valid, or none is required.
+    fn is_authenticated(&self) -> bool {
+        !self.caller.needs_token()
+            || self.state.credentials.as_ref().is_some_and(|it| it.is_valid())
+    }
+
+    fn is_only_subscriber(&self) -> bool {
+        !self.state.is_resp3 && self.state.channels.len() > 0
+    }
+
+    fn now(&self) -> Time {
+        self.port.node.clock().now()
+    }
+
+    fn write(&mut self, reply: &Reply) {
+        self.socket.write(reply, self.state.is_resp3);
+    }
+
+    /// Writes the reply to a command and records its metrics. An error replaces a reply that the
+    /// memory budget does not allow.
+    fn reply(&mut self, name: &'static str, is_write: bool, answer: Answer, took: Duration) {
+        let mut reply = answer.unwrap_or_else(Reply::from);
+        if let Err(problem) = self.socket.try_write(&reply, self.state.is_resp3) {
+            reply = Error::from(if is_write { problem.in_part() } else { problem }).into();
+            self.write(&reply);
+        }
+        self.caller.traffic().count(name, outcome_of(&reply), took);
+    }
+
+    async fn flush_if_full(&mut self) -> Result<(), Closed> {
+        if self.socket.is_full() { self.socket.flush().await } else { Ok(()) }
+    }
+
+    /// Resolves a command, and checks that it is allowed in the current state.
+    fn admit(&self, words: Vec<Bytes>) -> Answer<Request> {
+        let request = Request::new(words, &self.port.store)?;
+        let name = request.name;
+        require(
+            self.is_authenticated() || matches!(name, "auth" | "hello" | "quit" | "reset"),
+            NO_AUTH,
+        )?;
+        if self.is_only_subscriber()
+            && !name.ends_with("subscribe")
+            && !matches!(name, "ping" | "quit" | "reset")
+        {
+            let allowed = "only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
+            return Err(format!("ERR Can't execute '{name}': {allowed}").into());
+        }
+        if self.state.transaction.queued.is_some() && request.is_forbidden_in_transaction() {
+            return Err(format!("ERR Command '{name}' not allowed inside a transaction").into());
+        }
+        Ok(request)
+    }
+
+    async fn dispatch(&mut self, words: Vec<Bytes>) -> Result<(), Closed> {
+        let (bytes, is_queued) = (batch::size(&words), self.state.transaction.queued.is_some());
+        let request = self.admit(words);
+        let is_batched =
+            !is_queued && request.as_ref().is_ok_and(|it| it.executor == Executor::Store);
+        if !is_batched || self.batch_bytes + bytes > BATCH_BYTES {
+            self.run_batch().await?;
+        }
+        match request {
+            Ok(request) if is_batched => {
+                self.batch_bytes += bytes;
+                self.batch.push(request);
+            }
+            Ok(request)
+                if !is_queued || matches!(request.name, "exec" | "discard" | "quit" | "reset") =>
+            {
+                let started = self.now();
+                // Box the future, or every idle connection would reserve memory for the largest
+                // command.
+                let answer = Box::pin(self.run(&request)).await?;
+                let is_write = request.is_write || matches!(request.name, "exec" | "publish");
+                self.reply(request.name, is_write, answer, self.now() - started);
+            }
+            request => match request.and_then(|request| self.queue(request)) {
+                Ok(()) => self.write(&Reply::Status("QUEUED")),
+                Err(error) => {
+                    self.state.transaction.has_failed |= is_queued;
+                    self.reply("invalid", false, Err(error), Duration::ZERO);
+                }
+            },
+        }
+        self.flush_if_full().await
+    }
+
+    fn queue(&mut self, request: Request) -> Answer<()> {
+        let words = self.state.transaction.keep(self.caller, &request.words)?;
+        self.state.transaction.queued.get_or_insert_default().push(Request { words, ..request });
+        Ok(())
+    }
+
+    fn batch_of(&self, commands: Vec<Vec<Bytes>>) -> Batch {
+        Batch { is_resp3: self.state.is_resp3, commands, ..Batch::default() }
+    }
+
+    async fn run_batch(&mut self) -> Result<(), Closed> {
+        let (mut requests, port) = (std::mem::take(&mut self.batch), self.port);
+        let mut batch =
+            self.batch_of(requests.iter_mut().map(|it| std::mem::take(&mut it.words)).collect());
+        self.batch_bytes = 0;
+        while !requests.is_empty() {
+            let started = self.now();
+            let outcome =
+                port.store.run(&mut batch, requests.iter().any(|it| it.is_write), None).await;
+            let took = self.now() - started;
+            let Ok(Outcome { replies, numbered, end }) = outcome else {
+                requests.iter().for_each(|it| {
+                    self.reply(it.name, it.is_write, outcome.clone().map(|_| OK), took)
+                });
+                break;
+            };
+            port.store.remember_cursors(&numbered);
+            let done = replies.len().min(requests.len());
+            batch.commands.drain(..done);
+            for (number, (request, reply)) in (1..).zip(requests.drain(..done).zip(replies)) {
+                let mut answer = Ok(Reply::Encoded(reply));
+                if let (End::Blocked(blocked), true) = (&end, number == done) {
+                    answer =
+                        Box::pin(self.wait(blocked, request.is_write)).await?.unwrap_or(answer);
+                    port.clients.lock().get(self.id).is_blocked = false;
+                }
+                self.reply(request.name, request.is_write, answer, took);
+            }
+            self.flush_if_full().await?;
+        }
+        Ok(())
+    }
+
+    /// Retries a blocked command whenever its keys change. Returns `None` on timeout. A timeout or
+    /// disconnect never cancels an attempt that is already in flight.
+    async fn wait(&mut self, blocked: &Blocked, is_write: bool) -> Result<Option<Answer>, Closed> {
+        self.socket.flush().await?;
+        let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
+        let mut charge = Charge::default();
+        if let Err(problem) = charge.set(self.caller, Priority::Request, memory_of(&blocked.words))
+        {
+            return Ok(Some(Err(problem.into())));
+        }
+        let (waiter, mut expired) = (
+            port.waiters.join(blocked),
+            std::pin::pin!(sleep(Duration::from_millis(blocked.millis))),
+        );
+        loop {
+            match port.store.run(&mut batch, is_write, None).await {
+                Ok(Outcome { end: End::Blocked(_), .. }) => {
+                    port.clients.lock().get(self.id).is_blocked = true
+                }
+                outcome => return Ok(Some(outcome.map(only_reply))),
+            }
+            tokio::select! {
+                biased;
+                closed = self.socket.closed() => return Err(closed),
+                _ = self.stop.changed() => return Err(Closed(None)),
+                () = &mut expired, if blocked.millis > 0 => return Ok(None),
+                () = waiter.woken.notified() => {}
+            }
+        }
+    }
+
+    /// Runs a command that is not batched.
+    async fn run(&mut self, request: &Request) -> Result<Answer, Closed> {
+        let (name, args) = (request.name, &mut Args::new(&request.words));
+        Ok(match name {
+            "xread" | "xreadgroup" => {
+                self.socket.flush().await?;
+                tokio::select! {
+                    answer = self.port.topics.run(name, args) => answer,
+                    closed = self.socket.closed() => return Err(closed),
+                    _ = self.stop.changed() => return Err(Closed(None)),
+                }
+            }
+            _ if request.executor == Executor::Log => self.port.topics.run(name, args).await,
+            _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,
+            "exec" => self.exec().await,
+            "watch" => self.watch(&request.words).await,
+            "quit" => {
+                self.write(&OK);
+                return Err(Closed(None));
+            }
+            _ => self.answer(name, args).await,
+        })
+    }
+
+    async fn answer(&mut self, name: &str, args: &mut Args<'_>) -> Answer {
+        let port = self.port;
+        match name {
+            "client" => port.clients.lock().answer(self.id, args),
+            "command" => introspection::command(args),
+            "config" => introspection::config(port, args).await,
+            "hello" => self.hello(args),
+            "info" => Ok(introspection::info(port, self.caller.traffic(), args.rest()).await),
+            "ping" if args.len() > 1 => Err(args.wrong_number()),
+            "ping" if self.is_only_subscriber() => {
+                Ok(Reply::pair("pong", args.word().cloned().unwrap_or_default()))
+            }
+            "ping" | "echo" => Ok(args.word().map_or(Reply::Status("PONG"), Reply::from)),
+            "publish" => channels::publish(&port.node, args).await,
+            "pubsub" => channels::describe(&port.node, args),
+            "reset" => {
+                self.state = State::default();
+                port.clients.lock().get(self.id).name.clear();
+                Ok(Reply::Status("RESET"))
+            }
+            "script" => scripts::manage(args),
+            "time" => {
+                let usage = port.store.kv.usage().await;
+                let usage = usage.map_err(|error| Problem::from(error).of_read())?;
+                let now = usage.unix_ms().unwrap_or_else(|| port.node.wall().unix_ms());
+                Ok(Reply::pair((now / 1_000).to_string(), (now % 1_000 * 1_000).to_string()))
+            }
+            _ => self.change(name, args).map(|()| OK),
+        }
+    }
+
+    /// Runs a command whose reply is `OK`.
+    fn change(&mut self, name: &str, args: &mut Args<'_>) -> Answer<()> {
+        let transaction = &mut self.state.transaction;
+        match name {
+            "auth" => self.authenticate(args.rest())?,
+            "multi" => transaction.queued = Some(Vec::new()),
+            "discard" if transaction.queued.is_none() => {
+                return Err("ERR DISCARD without MULTI".into());
+            }
+            "discard" | "unwatch" => *transaction = Transaction::default(),
+            "select" => require(args.integer()? == 0, "ERR DB index is out of range")?,
+            "function" => require(args.flag("FLUSH"), args.unknown_subcommand())?,
+            // Every node serves both reads and writes.
+            _ => debug_assert!(matches!(name, "readonly" | "readwrite")),
+        }
+        Ok(())
+    }
+
+    fn authenticate(&mut self, words: &[Bytes]) -> Answer<()> {
+        let (is_default, password) = match words {
+            [_] if !self.caller.needs_token() => return Err(
+                "ERR AUTH <password> called without any password configured for the default user."
+                    .into(),
+            ),
+            [password] => (true, password),
+            [user, password] => (user == "default", password),
+            _ => return Err(Error::SYNTAX),
+        };
+        require(is_default, WRONG_PASSWORD)?;
+        let credentials = self.caller.authenticate(password).map_err(|denied| match denied {
+            Denied::Full(_) => NO_SLOT,
+            Denied::Token => WRONG_PASSWORD,
+        })?;
+        self.state.credentials = Some(credentials);
+        Ok(())
+    }
+
+    fn hello(&mut self, args: &mut Args<'_>) -> Answer {
+        let (version, mut name) = (args.optional(Args::integer)?, None);
+        require(matches!(version, None | Some(2 | 3)), "NOPROTO unsupported protocol version")?;
+        while let Some(option) = args.option(&["AUTH", "SETNAME"]) {
+            match option {
+                "AUTH" => self.authenticate(args.words(2)?)?,
+                _ => name = Some(clients::name(args.word()?)?),
+            }
+        }
+        args.end()?;
+        require(self.is_authenticated(), NO_AUTH)?;
+        if let Some(name) = name {
+            self.port.clients.lock().get(self.id).name = name;
+        }
+        self.state.is_resp3 = version.map_or(self.state.is_resp3, |version| version == 3);
+        Ok(introspection::hello(self.id, self.state.is_resp3))
+    }
+
+    /// Subscribes or unsubscribes. Each name gets a confirmation. The last confirmation is
+    /// returned, and the earlier ones are written to the output buffer.
+    async fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Answer {
+        let is_pattern = command.starts_with('p');
+        let names =
+            if names.is_empty() { self.state.channels.names(is_pattern) } else { names.to_vec() };
+        let confirmation = |name: Option<&Bytes>, channels: &Channels| {
+            Reply::Push(vec![command.into(), name.into(), channels.len().into()])
+        };
+        for (number, name) in (1..).zip(&names) {
+            match command.ends_with("unsubscribe") {
+                true => self.state.channels.unsubscribe(is_pattern, name),
+                false => self.state.channels.subscribe(&self.port.node, is_pattern, name).await?,
+            }
+            if number < names.len() {
+                self.write(&confirmation(Some(name), &self.state.channels));
+            }
+        }
+        Ok(confirmation(names.last(), &self.state.channels))
+    }
+
+    async fn watch(&mut self, words: &[Bytes]) -> Answer {
+        let mut words = self.state.transaction.keep(self.caller, words)?;
+        words[0] = "_watch".into();
+        let (store, mut batch) = (&self.port.store, self.batch_of(vec![words]));
+        let transaction = &mut self.state.transaction;
+        // If `WATCH` fails, fail the transaction too: a pipelining client sends `EXEC` before it
+        // sees the error.
+        let mut outcome = store
+            .run(&mut batch, false, None)
+            .await
+            .inspect_err(|_| transaction.has_failed = true)?;
+        transaction.cluster = transaction.cluster.or_else(|| store.kv.client().cluster());
+        transaction.watched.append(&mut outcome.numbered);
+        Ok(only_reply(outcome))
+    }
+
+    /// Runs `EXEC`. The store commands run atomically; the others, such as `PUBLISH`, run
+    /// afterwards.
+    async fn exec(&mut self) -> Answer {
+        let queued = self.state.transaction.queued.take().ok_or("ERR EXEC without MULTI")?;
+        let mut transaction = std::mem::take(&mut self.state.transaction);
+        let (watched, cluster) = (std::mem::take(&mut transaction.watched), transaction.cluster);
+        require(
+            !transaction.has_failed,
+            "EXECABORT Transaction discarded because of previous errors.",
+        )?;
+        let commands =
+            queued.iter().filter(|it| it.executor == Executor::Store).map(|it| it.words.clone());
+        let mut batch = Batch { watched: Some(watched), ..self.batch_of(commands.collect()) };
+        let outcome =
+            self.port.store.run(&mut batch, queued.iter().any(|it| it.is_write), cluster).await?;
+        match outcome.end {
+            End::Conflict => return Ok(Reply::NullArray),
+            End::Failed(limit) => {
+                return Err(format!(
+                    "EXECABORT Transaction discarded because of: {}",
+                    limit.text()
+                )
+                .into());
+            }
+            End::Done | End::Writes | End::Again | End::Blocked(_) => {
+                self.port.store.remember_cursors(&outcome.numbered)
+            }
+        }
+        let (mut stored, mut replies) = (outcome.replies.into_iter(), Vec::new());
+        for request in &queued {
+            replies.push(match request.executor {
+                Executor::Store => stored.next().map(Reply::Encoded).into(),
+                Executor::Log | Executor::Port => {
+                    let answer = self.answer(request.name, &mut Args::new(&request.words)).await;
+                    let mut out = BytesMut::new();
+                    answer.unwrap_or_else(Reply::from).write(self.state.is_resp3, &mut out);
+                    match transaction.reserve(self.caller, out.capacity()) {
+                        Ok(()) => Reply::Encoded(out.freeze()),
+                        Err(_) => NO_MEMORY.into(),
+                    }
+                }
+            });
+        }
+        Ok(Reply::Array(replies))
+    }
+}
+
+/// Returns the outcome label of a reply in metrics.
+fn outcome_of(reply: &Reply) -> &'static str {
+    let error = if let Reply::Error(error) = reply {
+        Some(error.text().as_bytes())
+    } else if let Reply::Encoded(bytes) = reply {
+        bytes.strip_prefix(b"-")
+    } else {
+        None
+    };
+    error.map_or("ok", |text| if text.starts_with(b"UNCERTAIN") { "unknown" } else { "refused" })
+}
+
+fn only_reply(mut outcome: Outcome) -> Reply {
+    outcome.replies.pop().map(Reply::Encoded).into()
+}

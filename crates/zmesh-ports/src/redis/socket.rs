@@ -1,0 +1,133 @@
+//! Shell: Reads the commands and writes the replies of one Redis connection.
+
+use bytes::Bytes;
+
+use super::decoder::{Decoder, Scanned};
+use crate::kv::redis::reply::{Answer, Error, Reply};
+use crate::memory::Priority;
+use crate::port::caller::Caller;
+use crate::port::charge::Charge;
+use crate::port::problem::Problem;
+use crate::port::socket::Ended;
+use crate::port::{self, Stream};
+
+/// The size at which buffered replies should be sent.
+const FLUSH_BYTES: usize = 64 << 10;
+
+/// Signals that the connection must close, with the error to send to the client, if any.
+#[derive(Debug)]
+pub(super) struct Closed(pub(super) Option<Error>);
+
+impl From<Error> for Closed {
+    fn from(error: Error) -> Self {
+        Self(Some(error))
+    }
+}
+
+impl From<Ended> for Closed {
+    fn from(ended: Ended) -> Self {
+        match ended {
+            Ended::Gone => Self(None),
+            Ended::Refused(problem) => Self(Some(problem.into())),
+        }
+    }
+}
+
+/// A client connection.
+pub(super) struct Socket<'a> {
+    socket: port::socket::Socket<'a>,
+    caller: &'a Caller,
+    decoder: Decoder,
+    /// The least size of the partial command.
+    pub(super) wants: usize,
+    /// The size and the reservation of the decoded commands that have not finished.
+    decoded: (usize, Charge),
+    /// Why a reply was lost. No later reply is sent, since the client would misattribute it.
+    lost: Option<Problem>,
+}
+
+impl<'a> Socket<'a> {
+    pub(super) fn new(stream: &'a mut Stream, caller: &'a Caller) -> Self {
+        let (socket, (decoder, decoded)) =
+            (port::socket::Socket::new(stream, caller), Default::default());
+        Self { socket, caller, decoder, wants: 0, decoded, lost: None }
+    }
+
+    /// Returns the next command, if it has fully arrived. `is_first` means that all earlier
+    /// commands have finished.
+    pub(super) fn command(&mut self, is_first: bool) -> Answer<Option<Vec<Bytes>>> {
+        if is_first {
+            self.decoded = Default::default();
+        }
+        loop {
+            match self.decoder.scan(self.socket.input())? {
+                Scanned::Command { memory } => {
+                    let (bytes, charge) = &mut self.decoded;
+                    charge.set(self.caller, Priority::Request, *bytes + memory)?;
+                    self.socket.end_request();
+                    let words = self.decoder.take(self.socket.input())?;
+                    if !words.is_empty() {
+                        *bytes += memory;
+                        return Ok(Some(words));
+                    }
+                }
+                Scanned::Wants(bytes) if self.socket.fill_now(bytes) => {}
+                Scanned::Wants(bytes) => {
+                    self.wants = bytes;
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    /// Waits for more of the next command. Cancel safe.
+    pub(super) async fn fill(&mut self) -> Result<(), Closed> {
+        Ok(self.socket.fill(self.wants).await?)
+    }
+
+    /// Waits until the client disconnects. Further commands are buffered. Cancel safe.
+    pub(super) async fn closed(&mut self) -> Closed {
+        self.socket.closed().await;
+        Closed(None)
+    }
+
+    /// Buffers a reply, unless the memory budget is exhausted.
+    pub(super) fn try_write(&mut self, reply: &Reply, is_resp3: bool) -> Result<(), Problem> {
+        match &self.lost {
+            Some(problem) => Err(problem.clone()),
+            None => self.socket.put(|out| reply.emit(is_resp3, out)),
+        }
+    }
+
+    /// Buffers a reply. If the memory budget is exhausted, the next flush closes the connection.
+    pub(super) fn write(&mut self, reply: &Reply, is_resp3: bool) {
+        self.lost = self.try_write(reply, is_resp3).err();
+    }
+
+    /// Returns whether there is anything to flush.
+    pub(super) fn has_output(&self) -> bool {
+        self.socket.unsent() > 0 || self.lost.is_some()
+    }
+
+    /// Returns whether to flush before buffering more.
+    pub(super) fn is_full(&self) -> bool {
+        self.socket.unsent() > FLUSH_BYTES || self.lost.is_some()
+    }
+
+    /// Sends the buffered replies.
+    pub(super) async fn flush(&mut self) -> Result<(), Closed> {
+        self.socket.flush().await?;
+        self.lost.clone().map_or(Ok(()), |problem| Err(Error::from(problem.in_part()).into()))
+    }
+
+    /// Sends the remaining replies and the reason for closing.
+    pub(super) async fn close(mut self, Closed(error): Closed) {
+        let error = self.lost.take().map(|problem| problem.in_part().into()).or(error);
+        if self.socket.flush().await.is_ok()
+            && let Some(error) = error
+        {
+            self.write(&error.into(), false);
+            let _gone = self.socket.flush().await;
+        }
+    }
+}
