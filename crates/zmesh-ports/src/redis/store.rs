@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::plain_reads;
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::command::extension::LEVEL;
@@ -60,7 +61,13 @@ impl Store {
             (pinned.as_ref().unwrap_or(&self.kv).client(), AGREEMENT_PAUSES.iter());
         let (only_reads, mut has_started) = (!is_write, false);
         loop {
-            (batch.now, batch.seed) = (client.node().wall().unix_ms(), self.rng.lock().u64(..));
+            let now = client.node().wall().unix_ms();
+            let is_plain =
+                !is_write && plain_reads::are_all(batch) && client.agreed_level() >= LEVEL;
+            (batch.now, batch.seed) = match is_plain {
+                true => plain_reads::time_and_seed(now),
+                false => (now, self.rng.lock().u64(..)),
+            };
             let answer = match is_write {
                 true => client.command(batch.encode()).await,
                 false => client.query(batch.encode()).await,
