@@ -5,6 +5,7 @@
 //! reported.
 
 mod consumers;
+mod memory;
 mod mirrors;
 mod text;
 
@@ -58,6 +59,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     let numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
     let mut text = Text::new(format);
     numbers.node(&mut text);
+    memory::memory(mesh.node.budget(), &mut text);
     numbers.replicas(&mut text);
     numbers.store(&mut text);
     numbers.consumers(&mut text);
