@@ -10,6 +10,9 @@
 #   head -c 32 /dev/urandom | base64 > http.tokens
 #   kubectl create secret generic zmesh --from-file=.
 #
+# /metrics needs a token from http.tokens, which scraping by annotation does not send. Scrape the port `http` of
+# the Service with a job of its own: see docs/operating/monitor.md.
+#
 # Then set `image` below to your zmesh image, and run: kubectl apply -f kubernetes.yaml
 apiVersion: v1
 kind: Service
@@ -49,9 +52,6 @@ spec:
   template:
     metadata:
       labels: {app: zmesh}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "7780"
     spec:
       terminationGracePeriodSeconds: 15
       securityContext:
@@ -104,8 +104,8 @@ spec:
             periodSeconds: 5
           resources:
             requests: {cpu: 250m, memory: 256Mi}
-            # Covers the default store quota (2 GiB), its history (256 MiB), full message queues (2 GiB) and
-            # allocator overhead. To use less, lower the quota first: see docs/operating/size.md.
+            # zmesh reads this limit and fits its messages into it. The rest covers the default store quota (2 GiB)
+            # and history (256 MiB). To use less, lower the quota first: see docs/operating/size.md.
             limits: {memory: 6Gi}
           securityContext:
             allowPrivilegeEscalation: false

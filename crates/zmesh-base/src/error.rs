@@ -87,7 +87,7 @@ error_codes! {
     HandlerError = 2, "HANDLER_ERROR", Unknown, false;
     /// The deadline had passed before the handler was started.
     Expired = 3, "EXPIRED", None, true;
-    /// A queue on the remote node is full.
+    /// A queue on the remote node is full, or a memory budget is exhausted.
     Busy = 4, "BUSY", None, true;
     /// The payload is larger than the limit.
     PayloadTooLarge = 5, "PAYLOAD_TOO_LARGE", None, false;
