@@ -19,6 +19,7 @@ mod http;
 mod kv;
 mod log;
 mod members;
+mod memory;
 mod mesh;
 mod metrics;
 mod mirror;

@@ -15,10 +15,14 @@ mod bench;
 mod destructive;
 mod directories;
 mod documents;
+#[cfg(target_os = "linux")]
+mod escapes;
 mod expiry;
 mod keys;
 mod log;
 mod members;
+#[cfg(all(target_os = "linux", feature = "http", feature = "tcp"))]
+mod memory;
 mod nodes;
 mod permissions;
 mod publish;

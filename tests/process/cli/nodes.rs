@@ -42,6 +42,10 @@ impl Served {
         serde_json::from_str(&line).unwrap()
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Returns the node's working directory.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
@@ -83,7 +87,7 @@ impl Served {
 
     /// Stops the node with SIGTERM and returns its exit code and directory.
     pub(crate) fn stop(mut self) -> (Option<i32>, tempfile::TempDir) {
-        let pid = Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();
+        let pid = Pid::from_raw(i32::try_from(self.pid()).unwrap()).unwrap();
         kill_process(pid, Signal::TERM).unwrap();
         (self.child.wait().unwrap().code(), self.dir)
     }

@@ -46,6 +46,13 @@ impl Terminal {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
     }
 
+    /// Waits for the next prompt, and returns what was shown since the previous match.
+    pub(crate) fn until_prompt(&mut self) -> String {
+        let start = self.seen;
+        self.wait_for(&format!("\n{PROMPT}"));
+        self.screen[start..self.seen].to_owned()
+    }
+
     /// Waits until `text` appears after the previous match.
     pub(crate) fn wait_for(&mut self, text: &str) {
         loop {
