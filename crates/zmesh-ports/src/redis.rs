@@ -8,6 +8,7 @@ mod channels;
 mod clients;
 mod decoder;
 mod introspection;
+mod plain_reads;
 mod port;
 mod request;
 mod scripts;
@@ -16,6 +17,7 @@ mod shared;
 mod socket;
 mod store;
 mod topics;
+mod transaction;
 mod waiters;
 
 pub use decoder::{Decoder, Scanned};

@@ -106,6 +106,7 @@ async fn follow(
                     out.send(|writer| event(writer, Some(&id), |it| write(it, message))).await
                 }
                 Ok(None) => return,
+                Err(loss) if loss.is_possible_gap() => named("missed", &json!({ "count": null })),
                 Err(Loss::Missed { count, .. } | Loss::Removed { count }) => {
                     out.report("missed", &json!({ "count": count })).await
                 }
