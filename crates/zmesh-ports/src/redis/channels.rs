@@ -19,7 +19,7 @@ use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::problem::Problem;
 use crate::protocol::envelope::Format;
-use crate::protocol::json::to_json;
+use crate::protocol::json::to_text;
 use crate::publish::{Message, OnSlow, PatternId, SubscribeError, Subscription};
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
@@ -141,7 +141,7 @@ impl Channels {
         };
         reply.push(match message.format {
             Format::Raw => message.payload.into(),
-            Format::MessagePack => to_json(message.format, &message.payload).to_string().into(),
+            Format::MessagePack => Bytes::from(to_text(message.format, &message.payload)).into(),
         });
         Some(Reply::Push(reply))
     }

@@ -37,6 +37,7 @@ const EXCERPT_CHARS_MAX: usize = 80;
 ///
 /// [`NoJsonForm`]: the value contains NaN or an infinity, two map keys with the same JSON text, or
 /// a compound key that is huge or within a key.
+#[expect(clippy::missing_panics_doc, reason = "a tree accepts every JSON value")]
 pub fn try_to_json(format: Format, bytes: &[u8]) -> Result<Value, NoJsonForm> {
     render::render(format, bytes, serde_json::value::Serializer)
         .map_err(|refusal| refusal.expect("a tree accepts every JSON value"))
@@ -63,8 +64,21 @@ pub fn writing_bytes(payload_bytes: usize) -> usize {
 /// Like [`try_to_json`], for a stream that must continue. A payload without a JSON form becomes an
 /// object with the reason in `error` and the whole payload in `base64`.
 pub fn to_json(format: Format, bytes: &[u8]) -> Value {
-    try_to_json(format, bytes)
-        .unwrap_or_else(|error| json!({ "base64": to_base64(bytes), "error": error.to_string() }))
+    try_to_json(format, bytes).unwrap_or_else(|refusal| report(bytes, &refusal))
+}
+
+/// Like [`to_json`], but returns the text and builds no tree.
+#[doc(hidden)]
+pub fn to_text(format: Format, bytes: &[u8]) -> Vec<u8> {
+    let mut text = Vec::new();
+    match write(format, bytes, &mut text) {
+        Ok(()) | Err(None) => text,
+        Err(Some(refusal)) => report(bytes, &refusal).to_string().into_bytes(),
+    }
+}
+
+fn report(bytes: &[u8], refusal: &NoJsonForm) -> Value {
+    json!({ "base64": to_base64(bytes), "error": refusal.to_string() })
 }
 
 /// Encodes bytes in standard base64.
@@ -164,7 +178,9 @@ mod tests {
     #[test]
     fn payload_without_a_json_form_is_reported_with_its_bytes() {
         let report = json!({ "base64": "yn/AAAA=", "error": "JSON cannot express the number NaN" });
-        assert_eq!(to_json(Format::MessagePack, &[0xca, 0x7f, 0xc0, 0, 0]), report);
+        let not_a_number = [0xca, 0x7f, 0xc0, 0, 0];
+        assert_eq!(to_json(Format::MessagePack, &not_a_number), report);
+        assert_eq!(to_text(Format::MessagePack, &not_a_number), report.to_string().as_bytes());
     }
 
     #[test]

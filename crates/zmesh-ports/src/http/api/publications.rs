@@ -107,6 +107,9 @@ async fn follow(
                 }
                 Ok(None) => return,
                 Err(loss) if loss.is_possible_gap() => named("missed", &json!({ "count": null })),
+                Err(loss) if loss.is_possible_gap() => {
+                    out.report("missed", &json!({ "count": null })).await
+                }
                 Err(Loss::Missed { count, .. } | Loss::Removed { count }) => {
                     out.report("missed", &json!({ "count": count })).await
                 }
