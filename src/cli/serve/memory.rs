@@ -10,8 +10,7 @@ use std::time::Duration;
 use zmesh::Node;
 use zmesh::config::{Config, LimitsSettings, MemorySettings, Size};
 use zmesh::host::Host;
-use zmesh::kv::command::Query;
-use zmesh::kv::{Limits, Usage};
+use zmesh::kv::{Limits, Query, Usage};
 use zmesh::replica::{Progress, Replica};
 use zmesh_base::platform::memory::{Available, available};
 
