@@ -384,7 +384,7 @@ impl Builder {
         let clock = Clock::start();
         let memory = Memory::new(self.memory_max, system_bytes_max(self.payload_bytes_max));
         let core = self.core(clock, identity, &memory, rng);
-        let shared = Arc::new(Shared::new(clock, core, self.events_max));
+        let shared = Arc::new(Shared::new(clock, core, self.events_max, runtime.clone()));
         let (finish, finished) = watch::channel(false);
         for seed in seeds {
             shared.with(|core, now| core.connect(now, seed))?;
