@@ -29,6 +29,17 @@ fn empty_file_yields_the_defaults() {
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
 }
 
+#[test]
+fn memory_limit_is_read_printed_and_checked() {
+    let config = resolve("[memory]\nmax = \"512MiB\"").unwrap();
+    assert_eq!(config.memory().max, Some(Size(512 << 20)));
+    assert_eq!(resolve(&config.to_toml()).unwrap().memory(), config.memory());
+    assert_eq!(
+        error("[memory]\nmax = \"1MiB\""),
+        "memory.max (zmesh.toml:2): must be at least 128MiB, not 1MiB"
+    );
+}
+
 /// Every kind of error in a file reports its line number.
 #[test]
 fn mistakes_in_a_file_name_line_and_key() {
@@ -261,8 +272,9 @@ fn first_source_wins_and_keeps_its_origin() {
 fn help_names_the_default_of_each_setting() {
     let command = <Settings as clap::Args>::augment_args(clap::Command::new("zmesh"));
     let command = <LogSettings as clap::Args>::augment_args(command);
+    let command = <MemorySettings as clap::Args>::augment_args(command);
     let config = resolve(&format!("{REPLICA}[gateway]\nhttp = \"127.0.0.1:1\"")).unwrap();
-    for (group, values) in config.settings.values() {
+    for (group, values) in config.settings.values(&config.memory) {
         for (key, value) in values {
             let arg = command.get_arguments().find(|arg| arg.get_id() == key).unwrap();
             let help = arg.get_help().unwrap().to_string();

@@ -22,7 +22,9 @@ use zmesh::{HandlerError, Headers, Node, Peer};
 use zmesh_testkit::rerun_in_own_process;
 
 mod conditions;
+mod framing;
 mod keys;
+mod memory;
 mod streams;
 mod workers;
 
@@ -93,8 +95,12 @@ fn options(token_file: Option<&Path>) -> Options {
 }
 
 async fn serve(tokens: Option<&str>) -> Served {
+    serve_on(Node::builder("a"), tokens).await
+}
+
+async fn serve_on(node: zmesh::Builder, tokens: Option<&str>) -> Served {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::builder("a").bind("tcp://127.0.0.1:0").start().unwrap();
+    let node = node.bind("tcp://127.0.0.1:0").start().unwrap();
     let settings = ReplicaSettings::new(dir.path().join("data"), vec![node.id().clone()]);
     let host = Host::start(&node, &settings, 2).unwrap();
     for (_, replica) in host.replicas() {
@@ -161,8 +167,13 @@ async fn request_at(
     body: &[u8],
 ) -> Response {
     let (head, body) = (head(method, path, headers, body.len()), body.to_vec());
+    response(move || open(address, &head, &body)).await
+}
+
+/// Reads a response from the connection that `open` returns, until that is closed.
+async fn response(open: impl FnOnce() -> TcpStream + Send + 'static) -> Response {
     let asked = tokio::task::spawn_blocking(move || {
-        let mut stream = open(address, &head, &body);
+        let mut stream = open();
         let mut all = Vec::new();
         // A server that closes early may reset the connection after the response.
         let _reset = stream.read_to_end(&mut all);
@@ -451,7 +462,7 @@ async fn write_with_an_idempotency_key_is_applied_once_across_gateways() {
     }
 }
 
-/// The liveness probe still responds when idle clients occupy all connections.
+/// Connections that send nothing make way for probes and for clients.
 #[tokio::test]
 async fn probes_are_answered_when_all_connections_are_taken() {
     // The descriptor limit is process-wide.
@@ -461,12 +472,13 @@ async fn probes_are_answered_when_all_connections_are_taken() {
     let served = serve(None).await;
     let connect = || TcpStream::connect(served.address).unwrap();
     zmesh::transport::libzmq::check_descriptors();
-    let silent: Vec<_> = (0..2_048).map(|_| connect()).collect();
+    let mut silent: Vec<_> = (0..2_400).map(|_| connect()).collect();
     assert_eq!(get(&served, "/livez").await.status, 200);
-    let refused = get(&served, "/v1/keys").await;
-    assert_eq!((refused.status, &refused.json()["code"]), (503, &json!("BUSY")));
-    assert_eq!(refused.header("retry-after"), Some("1"));
-    drop(silent);
+    assert_eq!(get(&served, "/v1/keys").await.status, 200);
+    let mut refusal = String::new();
+    silent[0].set_read_timeout(Some(DEADLINE)).unwrap();
+    silent[0].read_to_string(&mut refusal).unwrap();
+    assert!(refusal.starts_with("HTTP/1.1 503") && refusal.contains("BUSY"), "{refusal}");
 }
 
 #[tokio::test]

@@ -25,6 +25,8 @@ mod failure;
 mod forward;
 mod handler;
 mod handler_queue;
+pub(crate) mod lifecycle;
+mod memory;
 mod peers;
 mod register;
 mod registry;
@@ -76,6 +78,7 @@ pub use self::unlinked::Unlinked;
 
 use self::calls::Target;
 use self::core::{Message, Reply};
+use self::memory::Memory;
 use self::route::{Choice, Filter};
 use self::shared::Shared;
 use crate::id::{Incarnation, NodeId};
@@ -83,13 +86,14 @@ use crate::keys::AllowList;
 use crate::link::greeting::{PeerInfo, labels_within_limits};
 use crate::link::send_queue::SendQueue;
 use crate::link::trust::NotDialed;
+use crate::memory::Budget;
 use crate::protocol::handlers::Verb;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::histogram::Durations;
 use crate::time::{Clock, Wall};
-use crate::transport::Address;
+use crate::transport::{Address, Route};
 
 /// A handle to a running node. Clones are cheap and refer to the same node.
 ///
@@ -130,6 +134,7 @@ struct Handle {
     address: Option<Address>,
     request_timeout: Duration,
     wall: Wall,
+    memory: Memory,
     encrypted: bool,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `site` and `publish` modules.
@@ -138,7 +143,7 @@ struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.with(|core, now| core.stop(now));
+        self.shared.stop();
     }
 }
 
@@ -161,6 +166,27 @@ impl Node {
     /// The address at which peers can dial the node; `None` if it does not listen.
     pub fn address(&self) -> Option<&Address> {
         self.handle.address.as_ref()
+    }
+
+    /// The node's memory budget, from which its ports and replicas reserve memory for requests and
+    /// replies. Its size follows from [`Builder::memory_max`], and is 1 GiB without that.
+    pub fn budget(&self) -> &Budget {
+        &self.handle.memory.budget
+    }
+
+    pub(crate) fn memory(&self) -> &Memory {
+        &self.handle.memory
+    }
+
+    /// Whether a large reply can be queued on `route` now.
+    pub(crate) fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
+        self.handle.shared.read(|core| core.has_capacity_for_reply(route, bytes))
+    }
+
+    /// The most bytes that the node queues for all peers together, in each direction.
+    #[doc(hidden)]
+    pub fn queue_total(&self) -> usize {
+        self.handle.shared.read(|core| core.queue_total())
     }
 
     /// Returns another handle to this node that adds `headers` to every request, tick and published
@@ -369,14 +395,24 @@ impl Node {
     where
         P: Serialize + ?Sized,
     {
-        let (payload, shared) = (self.message_pack(payload), &self.handle.shared);
+        self.send_tick_any(filter, choice, subject, &self.message_pack(payload))
+    }
+
+    fn send_tick_any(
+        &self,
+        filter: &Filter,
+        choice: &Choice,
+        subject: &str,
+        payload: &Encoded,
+    ) -> Result<NodeId, TickError> {
+        let shared = &self.handle.shared;
         let with_self = shared.counts(filter, Some(choice), Verb::Tick, subject);
         let (mut tried, mut refused) = (Vec::new(), TickError::NoNodesMatchFilter);
         let choose = |tried: &[NodeId]| {
             shared.with(|core, now| core.choose(now, filter, choice, tried, with_self))
         };
         while let Some(node) = choose(&tried) {
-            match self.send_tick(node.as_str(), subject, &payload, false) {
+            match self.send_tick(node.as_str(), subject, payload, false) {
                 Ok(()) => return Ok(node),
                 Err(error @ (TickError::Full { .. } | TickError::NoPeer { .. })) => refused = error,
                 Err(error) => return Err(error),
@@ -403,12 +439,34 @@ impl Node {
     where
         P: Serialize + ?Sized,
     {
-        let payload = self.message_pack(payload);
+        self.send_tick_all(filter, subject, &self.message_pack(payload))
+    }
+
+    /// Like [`tick_all`](Self::tick_all), with a payload of raw bytes.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`tick_all`](Self::tick_all).
+    pub fn tick_all_raw(
+        &self,
+        filter: &Filter,
+        subject: &str,
+        payload: impl Into<Bytes>,
+    ) -> Result<usize, TickError> {
+        self.send_tick_all(filter, subject, &self.raw(payload))
+    }
+
+    fn send_tick_all(
+        &self,
+        filter: &Filter,
+        subject: &str,
+        payload: &Encoded,
+    ) -> Result<usize, TickError> {
         let nodes = self.all(filter, Verb::Tick, subject);
         let mut first_error = TickError::NoNodesMatchFilter;
         let mut taken = 0;
         for (position, node) in nodes.iter().enumerate() {
-            match self.send_tick(node.as_str(), subject, &payload, false) {
+            match self.send_tick(node.as_str(), subject, payload, false) {
                 Ok(()) => taken += 1,
                 Err(error) if position == 0 => first_error = error,
                 Err(_counted) => {}
@@ -746,7 +804,7 @@ impl Node {
     ///
     /// Dropping the future after it was polled does not cancel the stop.
     pub async fn stop(&self) {
-        self.handle.shared.with(|core, now| core.stop(now));
+        self.handle.shared.stop();
         let mut finished = self.handle.finished.clone();
         // An error means that the driver has ended, which is what we wait for.
         drop(finished.wait_for(|finished| *finished).await);

@@ -15,13 +15,13 @@ use zmesh::keys::{AllowList, PublicKey};
 use zmesh::kv::{self, KvMachine};
 use zmesh::log::groups::{GroupCommand, GroupQuery, GroupResponse, Groups};
 use zmesh::log::{self, LogMachine};
-use zmesh::protocol::envelope::{Envelope, Kind, Limits, Subject};
+use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Subject};
 use zmesh::protocol::frame::Envelopes;
 use zmesh::protocol::handlers::Pattern;
-use zmesh::protocol::payload;
 use zmesh::protocol::system::System;
+use zmesh::protocol::{json, payload};
 use zmesh::replica::{Core, Effects, Machine, NoAppliedLog, Sessions, Store, image_bytes, settle};
-use zmesh::tcp::{self, Decode, Decoded};
+use zmesh::tcp::{self, Decode, Decoded, RedisDecoder, Scanned};
 use zmesh::wal::{self, Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
 use zmesh::{Address, NodeId, Time};
 
@@ -36,9 +36,12 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("config", config),
     ("envelope", envelope),
     ("frames", frames),
+    ("http", http),
+    ("json", json),
     ("metadata", metadata),
     ("model", model),
     ("payload", payloads),
+    ("redis", redis),
     ("segment", segment),
     ("snapshot", snapshot),
     ("system", system),
@@ -94,6 +97,31 @@ pub fn payloads(data: &[u8]) {
     if let Ok(text) = payload::decode::<(String, u32)>(data) {
         let encoded = payload::encode(&text).expect("a decoded value encodes");
         assert_eq!(payload::decode::<(String, u32)>(&encoded).expect("decodes"), text);
+    }
+}
+
+/// Fuzzes the conversion of MessagePack to JSON. The text must fit into a buffer that is linear in
+/// the input, and be the same value as the tree.
+pub fn json(data: &[u8]) {
+    // The worst case is an empty extension of three bytes, in a map key that is escaped again.
+    let mut buffer = vec![0; 16 * data.len() + 16];
+    let mut free = &mut buffer[..];
+    let written = json::write(Format::MessagePack, data, &mut free);
+    let unused = free.len();
+    let tree = json::try_to_json(Format::MessagePack, data);
+    assert_eq!(written.err(), tree.clone().err().map(Some));
+    // JSON parsers allow less nesting than payloads have.
+    match (tree, json::parse::<serde_json::Value>(&buffer[..buffer.len() - unused])) {
+        (Ok(tree), Ok(read)) => assert_eq!(read, tree),
+        (Ok(_), Err(error)) => assert!(error.to_string().starts_with("recursion limit"), "{error}"),
+        (Err(_), _) => {}
+    }
+}
+
+/// Fuzzes the HTTP port's parsers of paths, headers and bodies, with a tight and an ample budget.
+pub fn http(data: &[u8]) {
+    for budget_bytes in [32 << 10, 16 << 20] {
+        zmesh::gateway::parse_request(data, budget_bytes);
     }
 }
 
@@ -353,6 +381,38 @@ fn requests<D: Decode>(data: &[u8], chunk: usize) -> Vec<D::Request> {
                 }
                 Err(_) => return found,
             }
+        }
+    }
+    found
+}
+
+/// Fuzzes the Redis decoder. The first byte is the size of the chunks in which the input arrives.
+pub fn redis(data: &[u8]) {
+    let Some((chunk, data)) = data.split_first() else { return };
+    assert_eq!(commands(data, usize::from(*chunk).max(1)), commands(data, 1));
+}
+
+/// Decodes the Redis commands in `data`, and checks the memory that the port would reserve: it must
+/// cover each command, and be bounded by the input.
+fn commands(data: &[u8], chunk: usize) -> Vec<Vec<Bytes>> {
+    let (mut decoder, mut input, mut found) =
+        (RedisDecoder::default(), BytesMut::new(), Vec::new());
+    for chunk in data.chunks(chunk) {
+        input.extend_from_slice(chunk);
+        loop {
+            let memory = match decoder.scan(&input) {
+                Ok(Scanned::Command { memory }) => memory,
+                Ok(Scanned::Wants(bytes)) => {
+                    assert!(bytes > input.len() && bytes <= input.len() + (9 << 20), "{bytes}");
+                    break;
+                }
+                Err(_) => return found,
+            };
+            let received = input.len();
+            let Ok(words) = decoder.take(&mut input) else { return found };
+            assert!(words.capacity() * size_of::<Bytes>() <= memory);
+            assert!(memory <= 256 + 66 * (received - input.len()), "{memory} bytes are reserved");
+            found.push(words);
         }
     }
     found

@@ -1,0 +1,161 @@
+//! Access control: bearer tokens, and protection from cross-site requests and DNS rebinding.
+//!
+//! Any web page can make a browser send requests to this machine. `Origin` and `Sec-Fetch-Site`
+//! reveal a cross-site request, and `Host` reveals DNS rebinding. `Host` is only checked when no
+//! token is required: a page without the token is rejected whatever its host name.
+//!
+//! Pure.
+
+use std::net::IpAddr;
+
+use hyper::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
+use hyper::{Method, StatusCode, Version};
+
+use super::problem::Problem;
+use crate::error::{Effect, ErrorCode};
+
+/// Rejects a request whose `Host` a proxy could read differently. HTTP/1.0 may omit the header.
+pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Problem> {
+    match headers.get_all(HOST).iter().count() {
+        1 => Ok(()),
+        0 if version < Version::HTTP_11 => Ok(()),
+        count => Err(Problem::invalid(format!("the request has {count} Host headers"))
+            .next("send the header Host once")),
+    }
+}
+
+/// Rejects cross-site requests. `is_open` means that no token is required.
+pub(super) fn check_site(
+    method: &Method,
+    headers: &HeaderMap,
+    is_open: bool,
+) -> Result<(), Problem> {
+    let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
+    let host = header(HOST.as_str());
+    if let Some(host) = host.filter(|host| is_open && !is_safe_host(host)) {
+        let message = format!("host name {host:?} is not allowed: possible DNS rebinding");
+        return Err(refused(message).next("use localhost, or an address such as 127.0.0.1"));
+    }
+    if let Some(origin) = header(ORIGIN.as_str())
+        && origin.split_once("://").map(|(_, route)| route) != host
+    {
+        let message = format!("cross-origin requests from {origin} are not allowed");
+        return Err(refused(message).next("open the console at this address"));
+    }
+    // Following a link is allowed: the linking page cannot read the response.
+    let is_link = *method == Method::GET
+        && header("sec-fetch-mode") == Some("navigate")
+        && header("sec-fetch-dest") == Some("document");
+    match header("sec-fetch-site") {
+        None | Some("none" | "same-origin") => Ok(()),
+        Some(_) if is_link => Ok(()),
+        Some(_) => Err(refused("cross-site requests are not allowed".to_owned())),
+    }
+}
+
+/// Returns the request's bearer token.
+pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
+    let value = headers.get(AUTHORIZATION)?.as_bytes();
+    let (scheme, token) = value.split_at_checked(7)?;
+    scheme.eq_ignore_ascii_case(b"bearer ").then(|| token.trim_ascii())
+}
+
+/// Returns the error for a missing or invalid token.
+pub(super) fn unauthorized(was_presented: bool) -> Problem {
+    let message = match was_presented {
+        true => "the token is not valid",
+        false => "a token is required",
+    };
+    refused(message.to_owned())
+        .status(StatusCode::UNAUTHORIZED)
+        .next("send the header `Authorization: Bearer TOKEN`, with a token from gateway.token_file")
+}
+
+fn refused(message: String) -> Problem {
+    Problem::new(ErrorCode::Refused, Effect::None, message)
+}
+
+/// Returns whether `host` is immune to DNS rebinding: an IP address or a `localhost` name.
+fn is_safe_host(host: &str) -> bool {
+    let name = match host.rsplit_once(':') {
+        // An IPv6 address without brackets also contains colons.
+        Some((name, port))
+            if port.bytes().all(|byte| byte.is_ascii_digit())
+                && host.parse::<IpAddr>().is_err() =>
+        {
+            name
+        }
+        Some(_) | None => host,
+    };
+    let address = name.trim_start_matches('[').trim_end_matches(']');
+    let name = name.trim_end_matches('.').to_ascii_lowercase();
+    address.parse::<IpAddr>().is_ok() || name == "localhost" || name.ends_with(".localhost")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(method: Method, headers: &[(&'static str, &str)], is_open: bool) -> bool {
+        let headers = headers.iter().map(|(name, value)| {
+            (hyper::header::HeaderName::from_static(name), value.parse().unwrap())
+        });
+        check_site(&method, &headers.collect(), is_open).is_ok()
+    }
+
+    #[test]
+    fn cross_site_requests_are_rejected() {
+        let here = ("host", "localhost:7780");
+        for (method, headers, allowed) in [
+            (Method::GET, vec![here], true),
+            (Method::GET, vec![], true),
+            (Method::PUT, vec![here, ("origin", "http://localhost:7780")], true),
+            (Method::PUT, vec![here, ("origin", "http://localhost:8080")], false),
+            (Method::PUT, vec![here, ("origin", "https://site.example")], false),
+            (Method::GET, vec![here, ("origin", "null")], false),
+            (Method::GET, vec![here, ("sec-fetch-site", "same-site")], false),
+            (Method::GET, vec![here, ("sec-fetch-site", "same-origin")], true),
+        ] {
+            assert_eq!(check(method.clone(), &headers, true), allowed, "{method} {headers:?}");
+            assert_eq!(check(method.clone(), &headers, false), allowed, "{method} {headers:?}");
+        }
+        let link = [
+            here,
+            ("sec-fetch-site", "cross-site"),
+            ("sec-fetch-mode", "navigate"),
+            ("sec-fetch-dest", "document"),
+        ];
+        assert!(check(Method::GET, &link, true));
+        assert!(!check(Method::POST, &link, true));
+    }
+
+    /// A page from `site.example` can rebind its host name to 127.0.0.1 after it has loaded.
+    #[test]
+    fn rebindable_host_names_require_a_token() {
+        for (host, allowed) in [
+            ("127.0.0.1:7780", true),
+            ("[::1]:7780", true),
+            ("::1", true),
+            ("LOCALHOST", true),
+            ("a.localhost:80", true),
+            ("site.example:7780", false),
+            ("localhost.site.example", false),
+            ("127.0.0.1.site.example:7780", false),
+        ] {
+            assert_eq!(check(Method::GET, &[("host", host)], true), allowed, "{host}");
+            assert!(check(Method::GET, &[("host", host)], false), "{host}");
+        }
+    }
+
+    #[test]
+    fn token_is_parsed_from_the_header() {
+        let parse = |value: &str| {
+            let headers: HeaderMap =
+                [(AUTHORIZATION, value.parse().unwrap())].into_iter().collect();
+            token(&headers).map(<[u8]>::to_vec)
+        };
+        assert_eq!(parse("Bearer abc"), Some(b"abc".to_vec()));
+        assert_eq!(parse("bearer  abc"), Some(b"abc".to_vec()));
+        assert_eq!((parse("Basic abc"), parse("Bear")), (None, None));
+    }
+}

@@ -1,0 +1,105 @@
+//! Dispatches each route to its handler.
+
+use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue};
+use hyper::{Response, StatusCode};
+
+use super::contract;
+use super::health::{self, Health};
+use super::mesh::{Mesh, Traffic};
+use super::metrics::{Format, metrics};
+use super::problem::Problem;
+use super::request::{Request, preferred};
+use super::response::{self, Body};
+use super::routes::Route;
+
+mod conditional;
+pub(super) mod events;
+mod groups;
+mod idempotency;
+mod keys;
+mod leases;
+mod messages;
+mod publications;
+mod status;
+mod topics;
+mod ttl;
+mod watches;
+
+/// The content security policy of the console.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+                      img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// The OpenAPI description of every route, for client generators.
+const OPENAPI: &str = include_str!("openapi.json");
+
+/// Handles a request that meets the [contract] of its route.
+pub(super) async fn handle(
+    mesh: &Mesh,
+    traffic: &Traffic,
+    route: Route<'_>,
+    request: &Request,
+) -> Result<Response<Body>, Problem> {
+    contract::check(route, request)?;
+    let result = match route {
+        Route::Deliveries { topic, group } => {
+            groups::fetch(mesh, request, groups::named(mesh, topic, group)?).await
+        }
+        Route::Delivery { topic, group, delivery } => {
+            groups::settle(request, groups::named(mesh, topic, group)?, delivery).await
+        }
+        Route::Group { topic, group } => {
+            groups::one(request, groups::named(mesh, topic, group)?).await
+        }
+        Route::Key { key } => keys::one(mesh, request, key).await,
+        Route::Keys => keys::list(mesh, request).await,
+        Route::Lease { lease } => leases::one(mesh, request, lease).await,
+        Route::Leases => leases::grant(mesh, request).await,
+        Route::Lock { name } => leases::lock(mesh, request, name).await,
+        Route::Livez => Ok(probe(request, &health::live(&mesh.status().await))),
+        Route::Readyz => {
+            let (status, usage) = (mesh.status().await, mesh.local_usage().await);
+            Ok(probe(request, &health::ready(&status, usage.as_ref())))
+        }
+        Route::OpenApi => Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI)),
+        Route::Console => {
+            Ok(console_file("text/html; charset=utf-8", include_str!("page/index.html")))
+        }
+        Route::ConsoleScript => {
+            Ok(console_file("text/javascript; charset=utf-8", include_str!("page/page.js")))
+        }
+        Route::ConsoleStyle => {
+            Ok(console_file("text/css; charset=utf-8", include_str!("page/style.css")))
+        }
+        Route::Publications { subject } => publications::subject(mesh, request, subject).await,
+        Route::Record { topic, offset } => topics::record(mesh, request, topic, offset).await,
+        Route::Records { topic } => topics::records(mesh, request, topic).await,
+        Route::Request { subject } => messages::request(mesh, request, subject).await,
+        Route::Status => status::status(mesh, request).await,
+        Route::Tick { subject } => messages::tick(mesh, request, subject),
+        Route::Topic { topic } => topics::one(mesh, topic).await,
+        Route::Topics => topics::list(mesh, request).await,
+        Route::Transactions => keys::transaction(mesh, request).await,
+        Route::Ttl { key } => ttl::one(mesh, request, key).await,
+        Route::Metrics => {
+            let format = Format::accepted(&request.headers);
+            let text = metrics(mesh, traffic, format).await;
+            Ok(response::buffered(StatusCode::OK, format.kind(), text))
+        }
+    };
+    result.map_err(|problem| idempotency::advise(request, problem))
+}
+
+/// Serves a console file, with a policy that forbids loading from other origins.
+fn console_file(kind: &'static str, text: &'static str) -> Response<Body> {
+    let mut response = response::buffered(StatusCode::OK, kind, text);
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    response
+}
+
+/// Responds to a health probe. The status code carries the result and the body the reasons.
+fn probe(request: &Request, health: &Health) -> Response<Body> {
+    let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    match preferred(&request.headers, &[response::JSON]).is_some() {
+        true => response::json(status, health),
+        false => response::buffered(status, "text/plain; charset=utf-8", health.to_text()),
+    }
+}

@@ -1,0 +1,119 @@
+//! Handlers that send requests and ticks to nodes.
+
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::{Response, StatusCode};
+use serde_json::json;
+
+use crate::error::{Effect, ErrorCode};
+use crate::http::input::{self, Payload};
+use crate::http::mesh::Mesh;
+use crate::http::problem::Problem;
+use crate::http::request::{Form, Parameters, Request, decode_text};
+use crate::http::response::{self, BYTES, Body};
+use crate::node::route::Filter;
+use crate::protocol::json::NoJsonForm;
+
+/// The header that names the replying node.
+const NODE: HeaderName = HeaderName::from_static("zmesh-node");
+
+/// The recipient of a message.
+enum Recipient {
+    All(Filter),
+    Any(Filter),
+    Node(String),
+}
+
+impl Recipient {
+    fn of(parameters: &Parameters) -> Result<Self, Problem> {
+        let filter = |name: &str| {
+            let filter = parameters.get(name)?.map(str::parse::<Filter>).transpose();
+            filter.map_err(|error| Problem::invalid(error.to_string()))
+        };
+        let node = parameters.get("to")?.map(|node| Self::Node(node.to_owned()));
+        let given = [node, filter("any")?.map(Self::Any), filter("all")?.map(Self::All)];
+        let mut given = given.into_iter().flatten();
+        match (given.next(), given.next()) {
+            (Some(to), None) => Ok(to),
+            _ => Err(Problem::invalid(
+                "specify one recipient: to=NAME, or any=FILTER such as role=math",
+            )
+            .next("add ?any= for any node; /v1/status lists the nodes")),
+        }
+    }
+}
+
+/// Sends a request and responds with its reply.
+pub(super) async fn request(
+    mesh: &Mesh,
+    request: &Request,
+    subject: &str,
+) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let (to, subject) = (Recipient::of(&parameters)?, decode_text(subject)?);
+    let timeout = parameters.wait("timeout")?;
+    let node = mesh.node.with_headers(request.forwarded_headers()?);
+    let call = match (to, input::payload(request)?) {
+        (Recipient::Node(to), Payload::Json(value)) => {
+            node.request::<_, ()>(to, &subject, &value).undecoded()
+        }
+        (Recipient::Node(to), Payload::Raw(bytes)) => {
+            node.request_raw(to, &subject, bytes).undecoded()
+        }
+        (Recipient::Any(filter) | Recipient::All(filter), Payload::Json(value)) => {
+            node.any(filter).request::<_, ()>(&subject, &value).undecoded()
+        }
+        (Recipient::Any(filter) | Recipient::All(filter), Payload::Raw(bytes)) => {
+            node.any(filter).request_raw(&subject, bytes).undecoded()
+        }
+    };
+    let reply = match timeout {
+        Some(timeout) => call.timeout(timeout).await?,
+        None => call.await?,
+    };
+    let mut response = match request.form() {
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, reply.payload),
+        Form::Events | Form::Json => {
+            let mut converted = Ok(());
+            let response = response::written(&mesh.replies, |writer| {
+                converted = writer.payload(reply.format, &reply.payload);
+            });
+            converted.map_err(|error| no_json_form(&error))?;
+            response?
+        }
+    };
+    if let Ok(node) = HeaderValue::from_str(reply.peer.as_str()) {
+        response.headers_mut().insert(NODE, node);
+    }
+    Ok(response)
+}
+
+/// The handler has run, so the error must not claim that the request had no effect.
+fn no_json_form(error: &NoJsonForm) -> Problem {
+    let message = format!("the request was handled, but its reply has no JSON form: {error}");
+    Problem::new(ErrorCode::InvalidPayload, Effect::Unknown, message)
+        .next("to get such replies as MessagePack, send `Accept: application/octet-stream`")
+}
+
+/// Sends a tick and responds with the number of recipients.
+pub(super) fn tick(
+    mesh: &Mesh,
+    request: &Request,
+    subject: &str,
+) -> Result<Response<Body>, Problem> {
+    let to = Recipient::of(&request.query()?)?;
+    let (subject, payload) = (&decode_text(subject)?, input::payload(request)?);
+    let node = mesh.node.with_headers(request.forwarded_headers()?);
+    let sent = match (to, payload) {
+        (Recipient::All(filter), Payload::Json(it)) => node.tick_all(&filter, subject, &it),
+        (Recipient::All(filter), Payload::Raw(it)) => node.tick_all_raw(&filter, subject, it),
+        (Recipient::Any(filter), Payload::Json(it)) => {
+            node.any(filter).tick(subject, &it).and(Ok(1))
+        }
+        (Recipient::Any(filter), Payload::Raw(it)) => {
+            node.any(filter).tick_raw(subject, it).and(Ok(1))
+        }
+        (Recipient::Node(to), Payload::Json(it)) => node.tick(to, subject, &it).and(Ok(1)),
+        (Recipient::Node(to), Payload::Raw(it)) => node.tick_raw(to, subject, it).and(Ok(1)),
+    }?;
+    Ok(response::json(StatusCode::ACCEPTED, &json!({ "sent": sent })))
+}

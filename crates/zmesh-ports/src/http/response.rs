@@ -1,0 +1,135 @@
+//! Shell: HTTP responses, with a body that is either buffered or streamed through a channel.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use hyper::body::{Frame, SizeHint};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use hyper::{Response, StatusCode};
+use serde::Serialize;
+use tokio::sync::mpsc::Receiver;
+
+use super::output::{Dropped, Output, Replies, Writer};
+use crate::port::charge::FREE_BYTES;
+
+/// The media type of JSON.
+pub(super) const JSON: &str = "application/json";
+/// The media type of raw bytes.
+pub(super) const BYTES: &str = "application/octet-stream";
+/// The media type of an event stream.
+pub(super) const EVENTS: &str = "text/event-stream";
+
+/// A response body.
+#[derive(Debug)]
+pub(super) enum Body {
+    /// Bytes that were not reserved by the handler; see [`Body::hold`].
+    Buffered(Bytes),
+    /// The rest of the current event, and a stream that ends when the sender is dropped.
+    Streaming(Output, Receiver<Output>),
+    /// Reserved text.
+    Written(Output),
+}
+
+impl hyper::body::Body for Body {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let next = match &mut *self {
+            Self::Buffered(bytes) => Some(std::mem::take(bytes)).filter(|it| !it.is_empty()),
+            Self::Streaming(event, receiver) => loop {
+                if let Some(chunk) = event.next() {
+                    break Some(chunk);
+                }
+                // Release the memory of the event before waiting for the next one.
+                *event = Output::default();
+                let Some(next) = ready!(receiver.poll_recv(cx)) else { break None };
+                *event = next;
+            },
+            Self::Written(output) => output.next(),
+        };
+        Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.size_hint().exact() == Some(0)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming(..) => SizeHint::default(),
+            Self::Written(output) => SizeHint::with_exact(output.bytes() as u64),
+        }
+    }
+}
+
+impl Body {
+    /// Charges a buffered body to the budget until it is sent. Such a body is a value that exists
+    /// already, or a report of limited size.
+    pub(super) fn hold(&mut self, replies: &Replies) -> Result<(), Dropped> {
+        if let Self::Buffered(bytes) = self
+            && bytes.len() > FREE_BYTES
+        {
+            *self = Self::Written(replies.hold(std::mem::take(bytes))?.into());
+        }
+        Ok(())
+    }
+}
+
+/// Builds a buffered response with the media type `kind`.
+pub(super) fn buffered(
+    status: StatusCode,
+    kind: &'static str,
+    bytes: impl Into<Bytes>,
+) -> Response<Body> {
+    with(status, kind, Body::Buffered(bytes.into()))
+}
+
+/// Builds a JSON response that has no values or payloads.
+pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body> {
+    let mut text = serde_json::to_vec(value).expect("responses only have string keys");
+    text.push(b'\n');
+    buffered(status, JSON, text)
+}
+
+/// Builds a successful JSON response whose size depends on stored data or on a peer.
+pub(super) fn written(
+    replies: &Replies,
+    write: impl FnOnce(&mut Writer<'_>),
+) -> Result<Response<Body>, Dropped> {
+    let output = replies.write(|writer| {
+        write(writer);
+        writer.text("\n");
+    })?;
+    Ok(with(StatusCode::OK, JSON, Body::Written(output)))
+}
+
+/// Builds a response without a body.
+pub(super) fn empty(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::Buffered(Bytes::new()));
+    *response.status_mut() = status;
+    response
+}
+
+/// Builds an event stream that starts with `first`.
+pub(super) fn events(first: Output, receiver: Receiver<Output>) -> Response<Body> {
+    let mut response = with(StatusCode::OK, EVENTS, Body::Streaming(first, receiver));
+    // By default, nginx holds a response back until its buffers are full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
+fn with(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    // Responses describe live state and must not be cached.
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

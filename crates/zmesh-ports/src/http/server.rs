@@ -1,0 +1,243 @@
+//! Shell: The HTTP [`Port`]: serves connections, admits requests, and reads their bodies.
+//!
+//! Only an authenticated client gets its body read. Health probes do not authenticate and need no
+//! reservation, so they are answered at the connection limit and with an exhausted memory budget: a
+//! saturated gateway is not mistaken for a dead node.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body as _, Incoming};
+use hyper::header::HeaderValue;
+use hyper::http::request::Parts;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::access;
+use super::api::{self, events};
+use super::half_close::HalfClose;
+use super::mesh::{Mesh, Traffic};
+use super::problem::Problem;
+use super::request::{self, Request};
+use super::response::{Body, JSON};
+use super::routes::Route;
+use super::tls::Certificate;
+use super::upload;
+use crate::error::{Effect, ErrorCode};
+use crate::memory::Priority;
+use crate::node::trace::Span;
+use crate::port::caller::{Caller, Denied};
+use crate::port::tokens::Credentials;
+use crate::port::{self, Connection, Port};
+
+/// The maximum size of the URL and headers. A much larger request is not read in full.
+const HEADER_BYTES_MAX: usize = 32 << 10;
+/// The timeout for reading request headers, which is also the idle timeout.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state shared by all connections.
+pub(super) struct Server {
+    mesh: Mesh,
+    certificate: Option<Certificate>,
+    traffic: Traffic,
+}
+
+impl Port for Server {
+    const NAME: &'static str = "http";
+    const THREAD: &'static str = "zmesh-http";
+    const CONNECTIONS_MAX: usize = 2_048;
+
+    async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
+        let Some(certificate) = &self.certificate else {
+            return self.serve_requests(stream, caller, stop).await;
+        };
+        let handshake = timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(stream));
+        match handshake.await {
+            Ok(Ok(stream)) => self.serve_requests(stream, caller, stop).await,
+            Ok(Err(error)) => tracing::debug!(%error, "HTTP: TLS handshake failed"),
+            Err(_late) => {}
+        }
+    }
+
+    fn refusal(&self, problem: &port::problem::Problem) -> Bytes {
+        if self.certificate.is_some() {
+            return Bytes::new();
+        }
+        let body = Problem::from(problem.clone()).to_json().to_string();
+        let head = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1";
+        let length = body.len();
+        format!("{head}\r\ncontent-type: {JSON}\r\ncontent-length: {length}\r\n\r\n{body}").into()
+    }
+}
+
+impl Server {
+    pub(super) fn new(mesh: Mesh, certificate: Option<Certificate>) -> Self {
+        Self { mesh, certificate, traffic: Traffic::default() }
+    }
+
+    async fn serve_requests(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        caller: &Caller,
+        mut stop: watch::Receiver<()>,
+    ) {
+        let half_close = &HalfClose::new(caller.clock());
+        let service = service_fn(|request| {
+            half_close.expect();
+            async move { Ok::<_, Infallible>(self.respond(request, caller, half_close).await) }
+        });
+        let mut connection = pin!(
+            http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(HEADERS_TIMEOUT)
+                .max_buf_size(HEADER_BYTES_MAX)
+                .serve_connection(TokioIo::new(half_close.watch(stream)), service)
+        );
+        // The stream wakes this task when it hides the end of the input.
+        let is_last = poll_fn(|_| match half_close.has_happened() {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        });
+        let ended = tokio::select! {
+            ended = connection.as_mut() => Some(ended),
+            _ = stop.changed() => None,
+            () = is_last => None,
+        };
+        let ended = match ended {
+            Some(ended) => ended,
+            None => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "HTTP: connection failed");
+        }
+    }
+
+    async fn respond(
+        &self,
+        request: hyper::Request<Incoming>,
+        caller: &Caller,
+        half_close: &HalfClose,
+    ) -> Response<Body> {
+        let started = caller.clock().now();
+        let path = request.uri().path().to_owned();
+        let route = Route::of(&path);
+        let method = name(request.method());
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_event_source = events::is_event_source(request.method(), request.headers());
+        let pattern = route.as_ref().map_or("other", |route| route.pattern());
+        let span = Span::http(method, pattern, || request::trace_headers(request.headers()));
+        let response = match route {
+            Ok(route) => span.run(self.reply(request, route, caller, half_close)).await,
+            Err(problem) => Err(problem),
+        };
+        let response = response.map_err(|it| if is_read { it.of_read() } else { it });
+        let status = response.as_ref().map_or_else(|problem| problem.status, Response::status);
+        let took = caller.clock().now().saturating_since(started);
+        self.traffic.count((method, pattern, status.as_u16()), took);
+        let mut response = response.unwrap_or_else(|problem| self.report(problem, is_event_source));
+        match response.body() {
+            Body::Streaming(..) => half_close.rule_out(),
+            Body::Buffered(_) | Body::Written(_) => half_close.expect_briefly(),
+        }
+        let headers = response.headers_mut();
+        // Other sites may not frame the response, run it as a script, or embed it.
+        for (name, value) in [
+            ("x-content-type-options", "nosniff"),
+            ("cross-origin-resource-policy", "same-origin"),
+            ("x-frame-options", "DENY"),
+            ("referrer-policy", "no-referrer"),
+        ] {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        response
+    }
+
+    async fn reply(
+        &self,
+        request: hyper::Request<Incoming>,
+        route: Route<'_>,
+        caller: &Caller,
+        half_close: &HalfClose,
+    ) -> Result<Response<Body>, Problem> {
+        let (head, body) = request.into_parts();
+        let credentials = admit(&head, route, caller)?;
+        let (body, memory) = match route.needs_token() && !body.is_end_stream() {
+            true => upload::read(&head.headers, body, caller, half_close).await?,
+            false => (Bytes::new(), caller.budget().try_reserve(0, Priority::Request)?),
+        };
+        let Parts { method, uri, headers, .. } = head;
+        let request = Request { method, uri, headers, body, credentials, memory: memory.into() };
+        // Records and locks must not be handed to a client that may have gone long before.
+        let is_queued = matches!(route, Route::Deliveries { .. } | Route::Lock { .. });
+        match is_queued && request.query().is_ok_and(|query| query.bytes("wait").is_some()) {
+            true => half_close.rule_out(),
+            false => half_close.expect_briefly(),
+        }
+        let mut response = api::handle(&self.mesh, &self.traffic, route, &request).await?;
+        // The other routes serve static files and probes.
+        if route.needs_token() {
+            response.body_mut().hold(&self.mesh.replies)?;
+        }
+        Ok(response)
+    }
+
+    /// Converts an error to a response. A long message, as from a handler, needs memory too.
+    fn report(&self, problem: Problem, is_event_source: bool) -> Response<Body> {
+        if is_event_source && (problem.status.is_server_error() || problem.code.is_retryable()) {
+            return events::interrupted(&problem);
+        }
+        let mut response = problem.to_response();
+        match response.body_mut().hold(&self.mesh.replies) {
+            Ok(()) => response,
+            Err(_) => problem.shortened().to_response(),
+        }
+    }
+}
+
+/// Checks the head of a request, and authenticates its client if the route requires that.
+fn admit(head: &Parts, route: Route<'_>, caller: &Caller) -> Result<Credentials, Problem> {
+    let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+    if head.uri.to_string().len() + headers.sum::<usize>() > HEADER_BYTES_MAX {
+        let message = format!("the URL and headers are larger than {HEADER_BYTES_MAX} bytes");
+        let large = Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message);
+        return Err(large.status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
+    }
+    access::check_host(head.version, &head.headers)?;
+    if !route.is_probe() {
+        access::check_site(&head.method, &head.headers, !caller.needs_token())?;
+    }
+    if !route.needs_token() {
+        return Ok(Credentials::default());
+    }
+    let token = access::token(&head.headers);
+    caller.authenticate(token.unwrap_or_default()).map_err(|denied| match denied {
+        Denied::Full(problem) => problem.into(),
+        Denied::Token => access::unauthorized(token.is_some()),
+    })
+}
+
+/// Returns the metric label for a method.
+fn name(method: &Method) -> &'static str {
+    match *method {
+        Method::DELETE => "DELETE",
+        Method::GET => "GET",
+        Method::HEAD => "HEAD",
+        Method::POST => "POST",
+        Method::PUT => "PUT",
+        _ => "other",
+    }
+}

@@ -1,0 +1,223 @@
+//! Shell: Redis publish/subscribe. A channel maps to the mesh subject of the same name.
+//!
+//! Bytes that are invalid in a subject are percent-encoded, and an empty word becomes `%`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
+
+use crate::error::Effect;
+use crate::kv::redis::args::Args;
+use crate::kv::redis::glob::Glob;
+use crate::kv::redis::reply::{Answer, Reply};
+use crate::memory::Priority;
+use crate::node::Node;
+use crate::port::caller::Caller;
+use crate::port::charge::Charge;
+use crate::port::problem::Problem;
+use crate::protocol::envelope::Format;
+use crate::protocol::json::to_text;
+use crate::publish::{Message, OnSlow, PatternId, SubscribeError, Subscription};
+
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
+/// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
+/// the overhead that the queue counts for each message.
+const LAG_BYTES_MAX: usize = 40 << 20;
+/// The memory of a subscription, apart from its name and its messages.
+const SUBSCRIPTION_BYTES: usize = 1 << 10;
+
+/// Whether a subscription is to a pattern, and its channel or pattern.
+type Name = (bool, Bytes);
+
+/// The subscriptions of one connection. They share one queue, which keeps each publisher's order.
+#[derive(Default)]
+pub(super) struct Channels {
+    messages: Option<Subscription>,
+    ids: BTreeMap<Name, PatternId>,
+    names: BTreeMap<PatternId, (Bytes, Option<Glob>)>,
+    /// The memory of the subscriptions, and its reservation.
+    memory: usize,
+    charge: Charge,
+}
+
+impl Channels {
+    pub(super) fn len(&self) -> usize {
+        self.ids.len()
+    }
+
+    pub(super) fn names(&self, of_patterns: bool) -> Vec<Bytes> {
+        self.ids.keys().filter(|name| name.0 == of_patterns).map(|name| name.1.clone()).collect()
+    }
+
+    /// Subscribes, and returns once the linked publishers have registered the subscription.
+    pub(super) async fn subscribe(
+        &mut self,
+        node: &Node,
+        caller: &Caller,
+        is_pattern: bool,
+        name: &Bytes,
+    ) -> Answer<()> {
+        if self.ids.contains_key(&(is_pattern, name.clone())) {
+            return Ok(());
+        }
+        let glob = is_pattern.then(|| Glob::new(name)).transpose()?;
+        let memory = self.memory + memory_of(name);
+        self.charge.set(caller, Priority::Subscription, memory)?;
+        let added = self.add(node, &glob.as_ref().map_or_else(|| subject(name), subjects)).await;
+        if added.is_ok() {
+            self.memory = memory;
+        }
+        self.settle(caller);
+        let id = added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
+        let name = Bytes::copy_from_slice(name);
+        self.ids.insert((is_pattern, name.clone()), id);
+        self.names.insert(id, (name, glob));
+        Ok(())
+    }
+
+    pub(super) fn unsubscribe(&mut self, caller: &Caller, is_pattern: bool, name: &Bytes) {
+        let Some(id) = self.ids.remove(&(is_pattern, name.clone())) else { return };
+        self.names.remove(&id);
+        match &mut self.messages {
+            Some(messages) if !self.ids.is_empty() => messages.remove(id),
+            Some(_) | None => self.messages = None,
+        }
+        self.memory -= memory_of(name);
+        self.settle(caller);
+    }
+
+    /// Waits for the next message. After an error, messages are lost. Cancel safe.
+    pub(super) async fn next(&mut self) -> Answer {
+        loop {
+            let Some(messages) = &mut self.messages else { return std::future::pending().await };
+            match messages.next().await {
+                Ok(Some(message)) => {
+                    if let Some(push) = self.push(message) {
+                        return Ok(push);
+                    }
+                }
+                Ok(None) => return Err("ERR the node has stopped".into()),
+                // A publisher vanished. Redis does not report that either.
+                Err(loss) if loss.is_possible_gap() => {}
+                Err(loss) => return Err(format!("ERR {loss}").into()),
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but does not wait.
+    pub(super) fn try_next(&mut self) -> Option<Answer> {
+        match pin!(self.next()).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(answer) => Some(answer),
+            Poll::Pending => None,
+        }
+    }
+
+    async fn add(&mut self, node: &Node, subjects: &str) -> Result<PatternId, SubscribeError> {
+        if let Some(messages) = &mut self.messages {
+            return messages.add(subjects).await;
+        }
+        let first = node.subscribe(subjects).echo().on_slow(OnSlow::Fail);
+        self.messages = Some(first.queue(usize::MAX, LAG_BYTES_MAX).await?);
+        Ok(PatternId::FIRST)
+    }
+
+    /// Releases the memory that no subscription uses.
+    fn settle(&mut self, caller: &Caller) {
+        let _shrinks = self.charge.set(caller, Priority::Subscription, self.memory);
+    }
+
+    /// Returns the reply for a message, unless the client has unsubscribed or its glob differs.
+    fn push(&self, message: Message) -> Option<Reply> {
+        let mut reply = match self.names.get(&message.pattern)? {
+            (name, None) => vec![Bytes::from_static(b"message").into(), name.into()],
+            (name, Some(glob)) => {
+                let channel =
+                    Some(channel(message.subject())).filter(|it| glob.matches(it, &mut 0));
+                vec![Bytes::from_static(b"pmessage").into(), name.into(), channel?.into()]
+            }
+        };
+        reply.push(match message.format {
+            Format::Raw => message.payload.into(),
+            Format::MessagePack => Bytes::from(to_text(message.format, &message.payload)).into(),
+        });
+        Some(Reply::Push(reply))
+    }
+}
+
+/// Returns the memory of a subscription: its name is also kept as a glob and as a subject.
+fn memory_of(name: &[u8]) -> usize {
+    SUBSCRIPTION_BYTES + 4 * name.len()
+}
+
+/// Runs `PUBLISH`.
+pub(super) async fn publish(node: &Node, args: &mut Args<'_>) -> Answer {
+    let sent = node.publish_raw(&subject(args.word()?), Bytes::copy_from_slice(args.word()?)).await;
+    Ok(sent.map_err(|error| Problem::new(error.code(), error.effect(), error.to_string()))?.into())
+}
+
+/// Runs `PUBSUB`.
+pub(super) fn describe(node: &Node, args: &mut Args<'_>) -> Answer {
+    let (mut channels, mut patterns) = (BTreeMap::<Bytes, usize>::new(), BTreeSet::new());
+    for subscriber in node.subscribers().into_iter().filter(|it| it.linked) {
+        match subscriber.pattern.contains(['*', '>']) {
+            true => patterns.extend([subscriber.pattern]),
+            false => *channels.entry(channel(&subscriber.pattern)).or_default() += 1,
+        }
+    }
+    Ok(
+        match args
+            .option(&["CHANNELS", "NUMSUB", "NUMPAT"])
+            .ok_or_else(|| args.unknown_subcommand())?
+        {
+            "CHANNELS" => {
+                let glob = args.word().map_or(Ok(Glob::ALL), |it| Glob::new(it))?;
+                Reply::array(channels.keys().filter(|name| glob.matches(name, &mut 0)))
+            }
+            "NUMSUB" => Reply::array(args.rest().iter().flat_map(|name| {
+                [Reply::from(name), channels.get(name).map_or(0, |it| *it).into()]
+            })),
+            _ => patterns.len().into(),
+        },
+    )
+}
+
+fn subject(channel: &[u8]) -> String {
+    let word = |word: &[u8]| {
+        if word.is_empty() { "%".to_owned() } else { percent_encode(word, ESCAPED).to_string() }
+    };
+    let subject = channel.split(|byte| *byte == b'.').map(word).collect::<Vec<_>>().join(".");
+    // Subjects that start with `_` are reserved for the system.
+    subject.strip_prefix('_').map(|rest| format!("%5F{rest}")).unwrap_or(subject)
+}
+
+fn channel(subject: &str) -> Bytes {
+    let words: Vec<&str> =
+        subject.split('.').map(|word| if word == "%" { "" } else { word }).collect();
+    percent_decode_str(&words.join(".")).collect()
+}
+
+/// Returns a subject pattern that covers every channel that `glob` matches.
+fn subjects(glob: &Glob) -> String {
+    let prefix = glob.prefix();
+    prefix
+        .iter()
+        .rposition(|byte| *byte == b'.')
+        .map_or_else(|| ">".to_owned(), |dot| subject(&prefix[..dot]) + ".>")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn every_channel_has_a_subject(name in "[a_.%*> é\n25]{0,8}") {
+            let subject = subject(name.as_bytes());
+            assert!(crate::protocol::envelope::Subject::new(&subject).is_ok() && !subject.starts_with('_'));
+            assert_eq!(channel(&subject), name);
+        }
+    }
+}
