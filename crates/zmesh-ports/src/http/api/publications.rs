@@ -106,7 +106,6 @@ async fn follow(
                     out.send(|writer| event(writer, Some(&id), |it| write(it, message))).await
                 }
                 Ok(None) => return,
-                Err(loss) if loss.is_possible_gap() => named("missed", &json!({ "count": null })),
                 Err(loss) if loss.is_possible_gap() => {
                     out.report("missed", &json!({ "count": null })).await
                 }
