@@ -23,8 +23,8 @@ pub(super) struct Pool(Mutex<Listed>);
 struct Listed {
     /// The latest buffer with each fingerprint.
     by_content: BTreeMap<u64, Weak<Buffer>>,
-    /// The address at which each buffer ends, by the address at which it starts.
-    ends: BTreeMap<usize, usize>,
+    /// The latest buffer that starts at each address.
+    by_address: BTreeMap<usize, Weak<Buffer>>,
 }
 
 impl Pool {
@@ -36,12 +36,16 @@ impl Pool {
         charge: impl FnOnce(Bytes) -> Result<Bytes, E>,
     ) -> Result<Bytes, E> {
         let start = bytes.as_ptr().addr();
-        let end = start + bytes.len();
-        if self.lock().ends.range(..=start).next_back().is_some_and(|(_, last)| end <= *last) {
-            return Ok(bytes);
+        // Dropping a buffer takes the lock, so each is dropped, and compared, outside it.
+        let before =
+            self.lock().by_address.range(..=start).next_back().and_then(|it| it.1.upgrade());
+        if let Some(buffer) = before {
+            let offset = start - buffer.bytes.as_ptr().addr();
+            if offset + bytes.len() <= buffer.bytes.len() {
+                return Ok(Bytes::from_owner(User(buffer)).slice(offset..offset + bytes.len()));
+            }
         }
         let fingerprint = fingerprint(&bytes);
-        // The comparison is slow and dropping a buffer takes the lock, so both happen outside it.
         let similar = self.lock().by_content.get(&fingerprint).and_then(Weak::upgrade);
         if let Some(equal) = similar.filter(|buffer| buffer.bytes == bytes) {
             return Ok(Bytes::from_owner(User(equal)));
@@ -50,7 +54,7 @@ impl Pool {
         let buffer = Arc::new(Buffer { bytes: charge(bytes)?, fingerprint, pool });
         let mut listed = self.lock();
         listed.by_content.insert(fingerprint, Arc::downgrade(&buffer));
-        listed.ends.insert(start, end);
+        listed.by_address.insert(start, Arc::downgrade(&buffer));
         drop(listed);
         Ok(Bytes::from_owner(User(buffer)))
     }
@@ -70,7 +74,7 @@ struct Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         let mut listed = self.pool.lock();
-        listed.ends.remove(&self.bytes.as_ptr().addr());
+        listed.by_address.remove(&self.bytes.as_ptr().addr());
         // Another buffer with the same fingerprint may have replaced this one.
         if listed.by_content.get(&self.fingerprint).is_some_and(|it| it.strong_count() == 0) {
             listed.by_content.remove(&self.fingerprint);

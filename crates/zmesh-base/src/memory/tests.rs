@@ -92,6 +92,16 @@ fn equal_buffers_are_kept_and_charged_once_until_the_last_slice_is_dropped() {
     assert_eq!(budget.usage(Reply).used, 0);
 }
 
+/// A published message reaches each subscriber as a clone that is not charged.
+#[test]
+fn buffer_stays_charged_for_a_later_user_of_the_original() {
+    let (budget, original) = (budget(), Bytes::from(vec![7; MIB]));
+    let first = budget.share(original.clone(), Reply).unwrap();
+    let second = budget.share(original.slice(1..), Reply).unwrap();
+    drop(first);
+    assert_eq!((second.len(), budget.usage(Reply).used), (MIB - 1, MIB));
+}
+
 /// The buffers differ in a byte that no fingerprint reads.
 #[test]
 fn similar_buffers_are_not_confused() {
