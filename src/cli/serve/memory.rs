@@ -1,8 +1,8 @@
 //! Divides the memory of `zmesh serve` between the process, its messages and its store.
 //!
-//! The store's quota is replicated state. It can change while the node runs, a member cannot enforce
-//! a lower one by itself, and lowering it takes a running cluster. So a quota that does not fit is
-//! a warning, never a reason to stay down.
+//! The store's quota is replicated state. It can change while the node runs, a member cannot
+//! enforce a lower one by itself, and lowering it takes a running cluster. So a quota that does not
+//! fit is a warning, never a reason to stay down.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -109,8 +109,9 @@ fn posts() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     })
 }
 
-/// Sends a request on each of many connections, and returns the first bytes of the answers. They are
-/// empty for a client that was turned away. One client in ten stays connected without reading more.
+/// Sends a request on each of many connections, and returns the first bytes of the answers. They
+/// are empty for a client that was turned away. One client in ten stays connected without reading
+/// more.
 async fn load(address: &str, request: &[u8], clients: usize) -> Vec<Vec<u8>> {
     let mut connections = Vec::new();
     for _ in 0..clients {

@@ -249,9 +249,9 @@ impl Builder {
 
     /// The memory that the node may use for messages, in bytes [default: no overall limit].
     ///
-    /// A little over half of it is the node's [budget](Node::budget). The limits of the send queues,
-    /// the handler queues and the queues of replicas are lowered to fit into the rest, but each can
-    /// always hold the largest payload. The data of replicas is not included.
+    /// A little over half of it is the node's [budget](Node::budget). The limits of the send
+    /// queues, the handler queues and the queues of replicas are lowered to fit into the rest, but
+    /// each can always hold the largest payload. The data of replicas is not included.
     ///
     /// Large values that were read from the store or the log count for as long as the program
     /// holds them. When the budget is exhausted, reads of more fail with

@@ -1,7 +1,7 @@
 //! Evaluates queries, so that the readers of a large response share one copy of it.
 //!
-//! A state machine cannot tell the size of a response before it has built it. So responses are built
-//! one at a time, and a large one is kept only if it fits into the memory budget. Pure.
+//! A state machine cannot tell the size of a response before it has built it. So responses are
+//! built one at a time, and a large one is kept only if it fits into the memory budget. Pure.
 //!
 //! Invariant: a remembered response is used only at the applied index and log time at which it was
 //! built, where the state machine would build the same bytes again.
