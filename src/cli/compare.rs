@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
+use tokio::task::JoinSet;
 use zmesh::replica::{Admin, HashAt};
 use zmesh::{Effect, ErrorCode, NodeId};
 
@@ -38,41 +39,52 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
         return Err(Failure::coded(Exit::Unreachable, ErrorCode::NoReplica, message)
             .next("see `zmesh status --all`"));
     }
-    let mut rows = Vec::new();
-    for service in services {
-        rows.extend(compare_service(client, &service).await?);
+    // All members are polled concurrently, so that a silent one takes no time from the others.
+    let (mut marks, mut polls) = (Vec::new(), JoinSet::new());
+    for (number, service) in services.iter().enumerate() {
+        let admin = Admin::new(&client.node, service);
+        let (index, members) = mark(client, &admin).await?;
+        for node in members.iter().cloned() {
+            let admin = admin.clone();
+            polls.spawn(async move { (number, hash_at(&admin, &node, index).await, node) });
+        }
+        marks.push((service, index, members, BTreeMap::new()));
     }
-    Ok(rows)
+    let collect = async {
+        while let Some(Ok((number, at, node))) = polls.join_next().await {
+            marks[number].3.insert(node, at);
+        }
+    };
+    drop(tokio::time::timeout(client.time_left().saturating_sub(POLL_INTERVAL), collect).await);
+    let all = marks
+        .iter()
+        .flat_map(|(service, index, members, found)| rows(service, *index, members, found));
+    Ok(all.collect())
 }
 
-async fn compare_service(client: &Client, service: &str) -> Result<Vec<Row>, Failure> {
-    let admin = Admin::new(&client.node, service);
-    // Each step gets only part of the remaining time, to leave some for collecting the hashes.
+/// Commits a mark. Returns its index and the members.
+async fn mark(client: &Client, admin: &Admin) -> Result<(u64, Vec<NodeId>), Failure> {
     let failed = |error: zmesh::replica::ClientError| {
         Failure::from_code(error.code(), Effect::None, &error)
             .next("see `zmesh status --all`: more than half of the members must be up")
     };
+    // Each step gets only part of the remaining time, to leave some for collecting the hashes.
     let roster = admin.members(client.time_left() / 3).await.map_err(failed)?;
-    let members: Vec<NodeId> = roster.members.into_iter().map(|member| member.node).collect();
     let index = admin.mark(client.time_left() / 2).await.map_err(failed)?;
-    let mut found = BTreeMap::new();
-    let collect = async {
-        while found.len() < members.len() {
-            for node in &members {
-                if found.contains_key(node) {
-                    continue;
-                }
-                // Keep polling: a lagging member may still reach the mark, and an unresponsive one
-                // may recover.
-                let Ok(report) = admin.hashes(node, REPLY_TIMEOUT).await else { continue };
-                let at = report.hashes.into_iter().find(|at| at.index == index);
-                found.extend(at.map(|at| (node.clone(), at)));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+    Ok((index, roster.members.into_iter().map(|member| member.node).collect()))
+}
+
+/// Polls a member for its hash at a mark: a lagging member may still reach the mark, and an
+/// unresponsive one may recover.
+async fn hash_at(admin: &Admin, node: &NodeId, index: u64) -> HashAt {
+    loop {
+        if let Ok(report) = admin.hashes(node, REPLY_TIMEOUT).await
+            && let Some(at) = report.hashes.into_iter().find(|at| at.index == index)
+        {
+            return at;
         }
-    };
-    drop(tokio::time::timeout(client.time_left().saturating_sub(POLL_INTERVAL), collect).await);
-    Ok(rows(service, index, &members, &found))
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Classifies each member by whether its hash matches the majority's.

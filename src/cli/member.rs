@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use clap::parser::ValueSource;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::consensus::FollowerState;
@@ -23,7 +24,8 @@ use super::{Connect, Context};
 const LAG_MAX: u64 = 1_000;
 /// Interval between polls of a member's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Time to wait for a new node to appear in the mesh.
+/// Time to wait for a new node to appear in the mesh, unless `--timeout` is given. The default of
+/// that flag allows for catching up, which is too long to wait for a mistyped name.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The suggested next step when a command stopped halfway.
 const AGAIN: &str = "see `zmesh member list`, and run the command again: completed steps are kept";
@@ -62,6 +64,8 @@ pub(super) struct AddArgs {
     #[arg(long)]
     promote: bool,
     #[command(flatten)]
+    discovery: Discovery,
+    #[command(flatten)]
     connect: Connect,
 }
 
@@ -84,6 +88,8 @@ pub(super) struct ReplaceArgs {
     /// Node that replaces it.
     new: NodeId,
     #[command(flatten)]
+    discovery: Discovery,
+    #[command(flatten)]
     connect: Connect,
 }
 
@@ -98,6 +104,32 @@ pub(super) struct TransferArgs {
     service: Option<String>,
     #[command(flatten)]
     connect: Connect,
+}
+
+/// The limit on waiting for a new node, besides the command's timeout. This field must precede
+/// [`Connect`], whose parser consumes `--timeout`.
+#[derive(Clone, Copy, Debug)]
+struct Discovery(Duration);
+
+impl clap::FromArgMatches for Discovery {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        let is_default = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+        Ok(Self(if is_default { DISCOVERY_TIMEOUT } else { Duration::MAX }))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
+
+impl clap::Args for Discovery {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
 }
 
 /// Runs `zmesh member`.
@@ -171,11 +203,11 @@ impl<'a> Members<'a> {
 
     async fn run(mut self, command: &Command) -> Result<(), Failure> {
         match command {
-            Command::Add(args) => self.add(&args.node, args.promote).await,
+            Command::Add(args) => self.add(&args.node, args.promote, args.discovery).await,
             Command::List(_) => self.list().await,
             Command::Promote(args) => self.each(Step::Promote, &args.node).await,
             Command::Remove(args) => self.remove(&args.node).await,
-            Command::Replace(args) => self.replace(&args.old, &args.new).await,
+            Command::Replace(args) => self.replace(args).await,
             Command::Transfer(args) => {
                 if let Some(service) = &args.service {
                     self.services.retain(|admin| admin.service() == service);
@@ -203,8 +235,8 @@ impl<'a> Members<'a> {
         self.context.out.table_or_json(&rows)
     }
 
-    async fn add(&self, node: &NodeId, promote: bool) -> Result<(), Failure> {
-        self.wait_for_node(node).await?;
+    async fn add(&self, node: &NodeId, promote: bool, limit: Discovery) -> Result<(), Failure> {
+        self.wait_for_node(node, limit).await?;
         self.each(Step::Add, node).await?;
         self.catch_up(node).await?;
         match promote {
@@ -231,7 +263,8 @@ impl<'a> Members<'a> {
         ))
     }
 
-    async fn replace(&self, old: &NodeId, new: &NodeId) -> Result<(), Failure> {
+    async fn replace(&self, args: &ReplaceArgs) -> Result<(), Failure> {
+        let ReplaceArgs { old, new, discovery, .. } = args;
         if old == new {
             let message = "a member cannot replace itself";
             return Err(Failure::new(Exit::Usage, message)
@@ -241,16 +274,20 @@ impl<'a> Members<'a> {
         if !old_is_member && !self.is_member(new).await? {
             return Err(unknown(old));
         }
-        self.add(new, true).await?;
+        self.add(new, true, *discovery).await?;
         match old_is_member {
             true => self.remove(old).await,
             false => self.print_text(&format!("{old} was already removed")),
         }
     }
 
-    /// Waits briefly until the node appears in the mesh with a replica of every service.
-    async fn wait_for_node(&self, node: &NodeId) -> Result<(), Failure> {
-        let within = DISCOVERY_TIMEOUT.min(self.client.time_left());
+    /// Waits until the node appears in the mesh with a replica of every service.
+    async fn wait_for_node(
+        &self,
+        node: &NodeId,
+        Discovery(limit): Discovery,
+    ) -> Result<(), Failure> {
+        let within = limit.min(self.client.time_left());
         let runs = async {
             while !self.services.iter().all(|service| service.runs(node)) {
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -154,6 +154,34 @@ fn corrupt_member_of_three_rejoins_and_counts_for_the_quorum() {
     assert_eq!(served.run(&["kv", "get", "key-4"]), done("value"));
 }
 
+/// The member that is down must not use up the time for the others, or for later services.
+#[test]
+fn online_check_calls_only_the_stopped_member_silent() {
+    let served = Served::start(&["--data-dir", "data", "--members", "a,b,c", "--log-groups", "1"]);
+    let (_second, third) = (Joined::member(&served, "b"), Joined::member(&served, "c"));
+    for write in [&["kv", "set", "colour", "green"][..], &["log", "append", "orders", "tea"]] {
+        assert_eq!(served.run(write).exit, 0);
+    }
+    drop(third);
+    let compared = served.run(&["check", "--online", "--timeout", "6s"]);
+    let silent = "no response from c of kv, c of log0 in time";
+    assert!(compared.stderr.contains(silent), "{}", compared.stderr);
+}
+
+#[test]
+#[ignore = "full tier: waits for longer than the default of 5 s"]
+fn node_to_add_may_start_within_the_given_timeout() {
+    let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
+    assert_eq!(served.run(&["log", "append", "orders", "tea"]).exit, 0);
+    std::thread::scope(|scope| {
+        let patient = scope.spawn(|| served.run(&["member", "add", "b", "--timeout", "1m"]));
+        assert_eq!(served.run(&["member", "add", "b", "--timeout", "7s"]).exit, 1);
+        let _second = Joined::start(&served, "b", &[]);
+        let added = patient.join().unwrap();
+        assert_eq!(added.exit, 0, "{}", added.stderr);
+    });
+}
+
 /// Wrong names are refused before any change, and much sooner than the catch-up timeout.
 #[test]
 fn wrong_names_are_refused_before_anything_is_changed() {
