@@ -12,6 +12,7 @@ mod consumers;
 mod damaged_replicas;
 mod document;
 mod dump;
+mod failover;
 mod fuzz;
 mod hostile_mesh;
 mod hostile_wire;

@@ -26,6 +26,7 @@ mod forward;
 mod handler;
 mod handler_queue;
 pub(crate) mod lifecycle;
+pub(crate) mod mark;
 mod peers;
 mod register;
 mod registry;
@@ -39,6 +40,7 @@ mod tick_wait;
 pub mod trace;
 mod unfinished;
 mod unlinked;
+pub(crate) mod watched;
 mod window;
 
 use std::any::Any as AnyType;
@@ -133,8 +135,8 @@ struct Handle {
     wall: Wall,
     encrypted: bool,
     finished: watch::Receiver<bool>,
-    /// The per-node state of the `site` and `publish` modules.
-    attached: [OnceLock<Arc<dyn AnyType + Send + Sync>>; 2],
+    /// The per-node state of the `site`, `publish` and `replica` modules.
+    attached: [OnceLock<Arc<dyn AnyType + Send + Sync>>; 3],
 }
 
 impl Drop for Handle {
@@ -321,6 +323,7 @@ impl Node {
             timeout: self.handle.request_timeout,
             system: false,
             provided: None,
+            mark: None,
             decode,
         }
     }
@@ -595,7 +598,7 @@ impl Node {
         })
     }
 
-    /// A number that changes whenever a peer joins, leaves or changes its labels.
+    /// A number that changes whenever a peer joins or leaves, or any node changes its labels.
     pub(crate) fn peers_revision(&self) -> u64 {
         self.handle.shared.read(|core| core.peers().revision())
     }

@@ -24,6 +24,7 @@ mod client;
 mod error;
 mod labels;
 mod levels;
+mod locator;
 mod operation;
 mod roster;
 mod stamp;
@@ -76,12 +77,15 @@ mod turn;
 pub use ack::{AckLevel, Acknowledged, Acks, Applied, InvalidAcks};
 pub use admin::Admin;
 pub use client::Client;
+#[doc(hidden)]
+pub use client::until_caller_leaves;
 pub use error::{ClientError, ReplicaError, StopCause, Stopped};
 pub use roster::{Divergence, HashAt, HashReport, Roster, RosterMember, RosterProgress};
 pub use submission::CommandId;
 
 pub use crate::member::{FollowerState, Role};
 pub(crate) use levels::{agreed, understood};
+pub(crate) use locator::Locators;
 
 #[cfg(not(feature = "replica"))]
 pub(crate) use absent::Replica;

@@ -1,7 +1,7 @@
 //! Shell: Starts a node and its built-in services: pub/sub, inter-site routing and status.
 
 use crate::node::{Builder, Node, StartError};
-use crate::{publish, site, status};
+use crate::{publish, replica, site, status};
 
 impl Builder {
     /// Starts the node on the current tokio runtime.
@@ -18,6 +18,7 @@ impl Builder {
         let sites = std::mem::take(&mut builder.sites);
         let hubs = site::hubs(&builder, &sites)?;
         let node = builder.start_node()?;
+        replica::Locators::attach(&node);
         let handled = site::start_service(&node, hubs, sites)
             .and_then(|()| publish::start_service(&node))
             .and_then(|()| status::serve_default(&node, transport));

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::command::answer::{Answer, InvalidAnswer, TopicView};
 use super::command::query::Query;
 use super::error::Error;
+use crate::error::Effect;
 use crate::id::NodeId;
 use crate::log::placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 use crate::node::Node;
@@ -188,7 +189,10 @@ impl Log {
             None => {
                 let replicas = Filter::has(GROUPS_LABEL);
                 let linked = self.node.wait_for_peers(&replicas, 1, self.timeout).await;
-                linked.map_err(|_| ClientError::NoReplica)?;
+                linked.map_err(|_| match self.node.is_stopped() {
+                    true => ClientError::Stopped { effect: Effect::None },
+                    false => ClientError::NoReplica,
+                })?;
                 self.groups_of_peers()?
             }
         };

@@ -382,7 +382,7 @@ impl Builder {
             wall: self.wall,
             encrypted: self.keys.is_some(),
             finished,
-            attached: <[OnceLock<_>; 2]>::default(),
+            attached: <[OnceLock<_>; 3]>::default(),
         };
         Ok(Node { handle: Arc::new(handle), headers: Headers::new() })
     }

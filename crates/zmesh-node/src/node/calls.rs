@@ -15,6 +15,7 @@ use super::body::{Body, Encoded, header_methods};
 use super::core::Reply;
 use super::error::RequestError;
 use super::failover::Failover;
+use super::mark::Mark;
 use super::peers::RequiredLabel;
 use super::route::{Choice, Filter};
 use super::shared::{InFlight, Shared, Ticket};
@@ -39,6 +40,7 @@ pub struct Request<R> {
     pub(crate) timeout: Duration,
     pub(crate) system: bool,
     pub(crate) provided: Option<RequiredLabel>,
+    pub(crate) mark: Option<Mark>,
     pub(crate) decode: fn(Reply) -> Result<R, RequestError>,
 }
 
@@ -56,8 +58,19 @@ impl<R> Request<R> {
 
     /// Returns the reply without decoding it, whatever its format.
     pub fn undecoded(self) -> Request<Undecoded> {
-        let Self { shared, target, subject, body, timeout, system, provided, decode: _ } = self;
-        Request { shared, target, subject, body, timeout, system, provided, decode: undecoded }
+        let Self { shared, target, subject, body, timeout, system, provided, mark, decode: _ } =
+            self;
+        Request {
+            shared,
+            target,
+            subject,
+            body,
+            timeout,
+            system,
+            provided,
+            mark,
+            decode: undecoded,
+        }
     }
 
     /// Sends the request only if the peer currently has this label; otherwise the error is
@@ -109,13 +122,17 @@ impl<R> Request<R> {
             }
         };
         let message = body.message(&self.subject, system);
-        let (ticket, receiver) = oneshot::channel();
+        let (caller, receiver) = oneshot::channel();
+        let ticket = match self.mark {
+            Some(mark) => Ticket::Watched(caller, mark),
+            None => Ticket::Caller(caller),
+        };
         let sent = shared.with(|core, now| {
             let announces = |announced| core.peers().announces(&to, announced);
             if self.provided.as_ref().and_then(announces) == Some(false) {
                 return Err(RequestError::NoNodesMatchFilter);
             }
-            let sent = core.request(now, &to, message, timeout, Ticket::Caller(ticket));
+            let sent = core.request(now, &to, message, timeout, ticket);
             sent.map_err(|(_, error)| error)
         });
         let state = match sent {

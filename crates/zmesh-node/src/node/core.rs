@@ -170,6 +170,7 @@ mod loopback;
 mod names;
 mod outside;
 mod recipients;
+mod stalls;
 mod unlinked;
 mod wiring;
 
@@ -467,6 +468,7 @@ impl<T> Core<T> {
     /// Announces new labels.
     pub(crate) fn set_labels(&mut self, now: Time, labels: Labels) {
         Arc::make_mut(&mut self.settings.identity).set_labels(labels);
+        self.peers.revise();
         let identity = Arc::clone(&self.settings.identity);
         self.listener.handle(now, listener::Input::Identity(identity));
         self.drain_server(now);

@@ -261,7 +261,12 @@ impl Peers {
             .filter_map(|(node, peer)| Some((node, peer.linked_incarnation()?, &peer.labels)))
     }
 
-    /// A counter that changes whenever a peer joins, leaves or changes its labels.
+    /// Advances the [revision](Self::revision), because this node has changed its own labels.
+    pub(crate) fn revise(&mut self) {
+        self.revision += 1;
+    }
+
+    /// A counter that changes whenever a peer joins or leaves, or any node changes its labels.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }

@@ -15,6 +15,7 @@ use super::core::{Core, Message, Reply};
 use super::error::RequestError;
 use super::event::Event;
 use super::lifecycle::{Lifecycle, Phase};
+use super::mark::Mark;
 use super::registry::Registry;
 use super::route::{Choice, Filter};
 use super::unfinished::Unfinished;
@@ -33,11 +34,13 @@ pub(crate) enum Ticket {
     /// A flow-controlled tick has no waiting caller. Its permit is released when the
     /// acknowledgement arrives.
     Permit(Option<OwnedSemaphorePermit>),
+    /// The caller of a request that has a [`Mark`].
+    Watched(oneshot::Sender<Result<Reply, RequestError>>, Mark),
 }
 
 impl Ticket {
     pub(crate) fn resolve(self, result: Result<Reply, RequestError>) {
-        if let Self::Caller(caller) = self {
+        if let Self::Caller(caller) | Self::Watched(caller, _) = self {
             // If the caller has stopped waiting, the reply is dropped with its channel.
             drop(caller.send(result));
         }

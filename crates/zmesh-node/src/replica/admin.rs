@@ -239,7 +239,8 @@ impl Admin {
         timeout: Duration,
         mut attempts: Attempts,
     ) -> Result<(NodeId, Bytes), ClientError> {
-        let until = TimeBudget { clock: self.clock, deadline: self.clock.now() + timeout, timeout };
+        let deadline = self.clock.now() + timeout;
+        let until = TimeBudget { node: &self.node, clock: self.clock, deadline, timeout };
         let mut turns = 0..;
         let attempt = |limit| {
             let node = turns.next().and_then(|turn| self.choose(turn));

@@ -24,6 +24,7 @@ use super::error::ClientError;
 use crate::id::NodeId;
 use crate::member::LEVEL_MIN;
 use crate::node::Node;
+use crate::node::mark::Kind;
 use crate::replica::Replica;
 use crate::replica::ack::Applied;
 use crate::replica::operation::Operation;
@@ -32,6 +33,7 @@ use crate::time::{Clock, Time};
 
 mod attempts;
 mod binding;
+mod caller;
 mod identity;
 mod parallel;
 mod read;
@@ -41,6 +43,9 @@ mod write;
 
 pub(super) use attempts::Attempts;
 use binding::{ClusterBinding, LabelNames, Route};
+#[cfg(feature = "replica")]
+pub(super) use caller::has_caller_left;
+pub use caller::until_caller_leaves;
 use identity::Name;
 use parallel::Parallel;
 use request::Answer;
@@ -56,12 +61,13 @@ const NUMBERS_KNOWN_MAX: usize = 1_024;
 /// opens one, which costs an extra entry. A short-lived program therefore avoids that cost, and a
 /// program that keeps writing should reuse its client.
 ///
-/// The node must run a replica itself ([`local`](Self::local)) or be connected to at least one. Any
-/// replica forwards operations to the leader. Failed operations are retried until the timeout (5 s
-/// unless set with [`with_timeout`](Self::with_timeout)), so a leader change is not an error. A
-/// write is applied at most once, no matter how often it is submitted. If its outcome is not known
-/// in time, [`ClientError::Unknown`] carries its id, which [`inquire`](Self::inquire) can look up
-/// later.
+/// The node must run a replica itself or be connected to at least one. Any replica forwards
+/// operations to the leader. Failed operations are retried until the timeout (5 s unless set with
+/// [`with_timeout`](Self::with_timeout)), and those that wait for a silent replica move to another
+/// as soon as that one can serve them, so a leader change is not an error. A write is applied at
+/// most once, no matter how often it is submitted. If its outcome is not known in time,
+/// [`ClientError::Unknown`] carries its id, which [`inquire`](Self::inquire) can look up later.
+/// Once the node has stopped, every operation fails with [`ClientError::Stopped`].
 ///
 /// If the cluster is replaced, the client uses the new one for its next operation. A program that
 /// holds state valid in only one cluster, such as a position, should use a [pinned](Self::pinned)
@@ -144,7 +150,8 @@ impl Client {
         }
     }
 
-    /// Creates a client for a node that runs a replica itself. Operations go to that replica first.
+    /// Creates a client for a node that runs a replica itself. Operations are passed to that replica
+    /// directly, which is faster than the requests that a [`new`](Self::new) client sends to it.
     #[cfg(feature = "replica")]
     pub fn local(node: &Node, name: &'static str, replica: &Replica) -> Self {
         Self::with_local_replica(node, name, Some(replica.clone()))
@@ -378,11 +385,13 @@ impl Client {
         replica: &NodeId,
         query: Bytes,
     ) -> Result<(NodeId, Applied), ClientError> {
-        self.request_replica(replica, &super::operation::stale_subject(self.name), query).await
+        let subject = super::operation::stale_subject(self.name);
+        self.request_replica(replica, &subject, query, Kind::Once).await
     }
 
     /// Sends a blocking query to any replica. Returns when its condition is met on that replica, or
-    /// shortly before the timeout.
+    /// shortly before the timeout. If the replica loses contact with the leader or goes silent, the
+    /// query moves to another.
     ///
     /// # Errors
     ///
@@ -392,18 +401,11 @@ impl Client {
     ///
     /// Dropping the future changes nothing.
     pub async fn wait(&self, query: Bytes) -> Result<(NodeId, Applied), ClientError> {
-        if let Some(replica) = &self.local {
-            ClientError::check(self.cluster, replica.cluster())?;
-            return match replica.wait(query, self.timeout).await {
-                Ok(applied) => Ok((self.node.id().clone(), applied)),
-                Err(error) => Err(ClientError::from(error).without_effect()),
-            };
-        }
         self.query_as(Operation::Wait, query).await
     }
 
     /// Sends a blocking query to the given replica. Returns when its condition is met on that
-    /// replica, or shortly before the timeout.
+    /// replica, or shortly before the timeout. Fails if the replica loses contact with the leader.
     ///
     /// # Errors
     ///
@@ -417,13 +419,15 @@ impl Client {
         replica: &NodeId,
         query: Bytes,
     ) -> Result<(NodeId, Applied), ClientError> {
-        self.request_replica(replica, &Operation::Wait.subject(self.name), query).await
+        let subject = Operation::Wait.subject(self.name);
+        self.request_replica(replica, &subject, query, Kind::LongPoll).await
     }
 
     /// The peers that run a replica of the cluster, sorted by id. Empty while the cluster is
     /// undetermined.
     pub fn replicas(&self) -> Vec<NodeId> {
-        self.current_route().map(|route| route.replicas.clone()).unwrap_or_default()
+        let Ok(route) = self.current_route() else { return Vec::new() };
+        route.replicas.iter().filter(|replica| *replica != self.node.id()).cloned().collect()
     }
 
     /// The agreed feature level as last seen by this node; see

@@ -31,6 +31,7 @@ use crate::replica::submission::CommandId;
 use crate::time::Time;
 use crate::wal;
 use acks::Acknowledgements;
+use contact::Contact;
 use leadership::LeadershipTransfer;
 use slow_disk::SlowDiskDetector;
 use snapshots::Snapshots;
@@ -43,6 +44,7 @@ mod acks;
 mod agreement;
 mod applying;
 mod clock;
+mod contact;
 mod damage;
 mod deadlines;
 mod inquiry;
@@ -109,6 +111,7 @@ pub struct Core<M, T, L: Log = SharedLog> {
     pending: Vec<Operation<T>>,
     /// The applied index at which `pending` was last checked.
     pending_seen: u64,
+    contact: Contact,
     /// Leadership transfers in progress, with the Raft id of the target.
     transfer_requests: Vec<(u64, Operation<T>)>,
     /// The total number of reads in `reads`, `rounds`, `confirmed` and `pending`.
@@ -240,6 +243,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             confirmed: BTreeMap::new(),
             pending: Vec::new(),
             pending_seen: start.index,
+            contact: Contact::new(setup.now, grace),
             transfer_requests: Vec::new(),
             read_count: 0,
             timers: Timers::default(),
@@ -347,6 +351,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             }
         }
         self.observe();
+        self.observe_contact();
         self.answer_transfer_requests();
         self.run_clock();
         self.propose_due_timers();
@@ -550,14 +555,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     fn not_leader(&self) -> ReplicaError {
-        if self.consensus.leader().is_none() {
+        if self.consensus.live_leader().is_none() {
             return ReplicaError::NoQuorum;
         }
         ReplicaError::NotLeader { leader: self.leader() }
     }
 
     fn leader(&self) -> Option<NodeId> {
-        self.consensus.membership().node(self.consensus.leader()?).cloned()
+        self.consensus.membership().node(self.consensus.live_leader()?).cloned()
     }
 
     /// Reports a change of role, term or leader. When leadership is lost, unconfirmed reads fail.

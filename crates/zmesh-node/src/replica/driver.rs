@@ -232,7 +232,7 @@ impl<M: Machine> Driver<M> {
     async fn run(&mut self) -> Result<(), Stopped> {
         self.turn().await;
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
-        while !self.shared.is_closed() && !self.node.is_stopped() {
+        while !self.shared.is_closed() {
             let due = earliest(self.core.poll_timeout(), self.store.poll_timeout());
             let due = earliest(due, self.scrub_due());
             // Resetting the timer takes a system call, which costs more than an occasional idle
@@ -279,6 +279,9 @@ impl<M: Machine> Driver<M> {
                 written = write => (self.syncing, self.written) = (None, Some(written)),
                 () = self.shared.wake.notified() => {}
                 () = &mut timer, if due.is_some() => {}
+            }
+            if self.written.is_none() && self.node.is_stopped() {
+                break;
             }
             self.scrub();
             self.turn().await;

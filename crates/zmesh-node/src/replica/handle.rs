@@ -309,7 +309,9 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// [`ReplicaError`] if the replica has stopped, or too many queries are waiting.
+    /// [`ReplicaError::NoQuorum`] if the replica has lost contact with the leader, so that its
+    /// state no longer advances. Another [`ReplicaError`] if it has stopped, or too many queries
+    /// are waiting.
     ///
     /// # Cancel safety
     ///

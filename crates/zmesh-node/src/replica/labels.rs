@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use uuid::Uuid;
+
 use super::levels::understood;
 use crate::id::NodeId;
-use crate::node::Node;
 use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
+use crate::node::{Node, RequiredLabel};
 use crate::protocol::system::Labels;
 
 /// The label listing the services in which a node's data directory is, or was, a member. All
@@ -55,6 +57,11 @@ pub(super) fn raft_id_label(name: &str) -> String {
 /// The label in which a replica announces which cluster its directory belongs to.
 pub(super) fn cluster_label(name: &str) -> String {
     format!("_{name}.cluster")
+}
+
+/// The label that a node must announce to count as a replica of `cluster`.
+pub(super) fn of_cluster(name: &str, cluster: Uuid) -> RequiredLabel {
+    RequiredLabel { label: cluster_label(name).into(), value: cluster.to_string().into() }
 }
 
 /// The label in which a replica announces the clusters that its cluster superseded, newest first,

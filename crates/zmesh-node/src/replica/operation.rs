@@ -4,8 +4,10 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::ack::{AckLevel, Applied};
+use super::ack::{AckLevel, Acks, Applied};
+use super::submission::Submission;
 use crate::keys::Role;
+use crate::node::mark::Kind;
 
 pub(super) fn frames_subject(name: &str) -> String {
     format!("_{name}.raft")
@@ -62,6 +64,19 @@ impl Operation {
             Self::Command | Self::Inquire | Self::ParallelQuery | Self::Query | Self::Wait => {
                 Role::Client
             }
+        }
+    }
+
+    /// Whether a request with this payload may be abandoned and sent to another replica.
+    pub(super) fn kind(self, payload: &Bytes) -> Kind {
+        match self {
+            Self::Command => match Acks::split(payload.clone()) {
+                Some((_, submission)) if Submission::is_repeatable(&submission) => Kind::Repeatable,
+                Some(_) | None => Kind::Once,
+            },
+            Self::Inquire | Self::ParallelQuery | Self::Query => Kind::Repeatable,
+            Self::Member(_) => Kind::Once,
+            Self::Wait => Kind::LongPoll,
         }
     }
 

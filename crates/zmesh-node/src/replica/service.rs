@@ -1,9 +1,10 @@
 //! Shell: Exposes a replica as a service of its node. Commands and queries arrive as requests, and
 //! messages from other replicas as ticks (one-way messages).
 //!
-//! A client may contact any replica. A follower forwards the operation to the leader, and waits
-//! while there is no leader. An operation is retried only if it definitely had no effect. It is
-//! never forwarded to a node that has the leader's name but belongs to another cluster.
+//! A client may contact any replica. A follower forwards the operation to the leader. A replica
+//! without a leader relays it through one that has a leader, and waits while there is none. An
+//! operation is retried only if it definitely had no effect. It is never forwarded to a node that
+//! has the leader's name but belongs to another cluster.
 //!
 //! | subject | |
 //! |---|---|
@@ -29,9 +30,10 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 
 use super::ack::Acks;
+use super::client::has_caller_left;
 use super::core::Reply;
 use super::error::ReplicaError;
-use super::labels::role_label;
+use super::locator::{Locator, Locators, PROBE};
 use super::operation::{
     Operation, Verb, bootstrap_subject, encode, encode_term, frames_subject, hash_subject,
     list_subject, split_followers, stale_subject, term_subject,
@@ -56,8 +58,6 @@ const OPERATIONS_MAX: usize = 65_536;
 /// upper bound.
 const RETURN_SHARE: u32 = 10;
 const RETURN_MAX: Duration = Duration::from_millis(100);
-/// How long to wait for a quorum to confirm a node that claims leadership.
-const CONFIRMATION_MAX: Duration = Duration::from_millis(200);
 /// The delay before a retry when the leader has not changed.
 const RETRY_WAIT: Duration = Duration::from_millis(20);
 
@@ -296,6 +296,13 @@ struct Forwarder {
     shared: Arc<Shared>,
 }
 
+/// The replica that an operation is forwarded to: the leader, or a relay.
+struct Hop<'a> {
+    locator: &'a Arc<Locator>,
+    to: NodeId,
+    subject: String,
+}
+
 impl Forwarder {
     async fn run_locally(&self, bytes: Bytes, deadline: Time) -> Reply {
         let (ticket, answer) = Ticket::awaited();
@@ -312,13 +319,8 @@ impl Forwarder {
         match leader {
             Some(leader) if leader != *self.node.id() && !direct => {
                 let subject = self.operation.subject(self.name) + ".direct";
-                let announced = self.shared.announced(self.name);
-                let sent = self.node.system_tick_if_announced(
-                    &leader,
-                    &subject,
-                    &bytes,
-                    announced.as_ref(),
-                );
+                let announced = self.locator().and_then(|locator| locator.announced());
+                let sent = self.node.system_tick_if_announced(&leader, &subject, &bytes, announced);
                 sent.map_err(|_| ReplicaError::NotLeader { leader: Some(leader) })
             }
             Some(_) | None => {
@@ -334,24 +336,15 @@ impl Forwarder {
 
     /// Tries locally or at the leader until the operation succeeds, fails permanently or times out.
     async fn route(&self, bytes: Bytes, deadline: Time) -> Result<Bytes, HandlerError> {
-        let mut scans_labels = false;
         loop {
             let changed = self.shared.leadership_changed();
-            // A removed replica is not notified of later leaders, but can see their labels.
-            let seen = match scans_labels {
-                true => Box::pin(self.find_labeled_leader()).await,
-                false => None,
-            };
-            scans_labels = !scans_labels;
-            let refusal = match seen.or_else(|| self.shared.leadership().leader) {
-                Some(leader) if leader != *self.node.id() => {
-                    // Boxed to keep this future small: most clients contact the leader directly.
-                    match Box::pin(self.forward(&leader, bytes.clone(), deadline)).await {
-                        Ok(answer) => return Ok(answer),
-                        Err(refusal) => refusal,
-                    }
-                }
-                Some(_) | None => match self.run_locally(bytes.clone(), deadline).await {
+            let refusal = match self.next_hop(&bytes) {
+                // Boxed to keep this future small: most clients contact the leader directly.
+                Some(hop) => match Box::pin(self.forward(hop, bytes.clone(), deadline)).await {
+                    Ok(answer) => return Ok(answer),
+                    Err(refusal) => refusal,
+                },
+                None => match self.run_locally(bytes.clone(), deadline).await {
                     Ok(applied) => return Ok(encode(&applied)),
                     Err(error) if is_gone(&error) => return Err(self.refuse(&error)),
                     Err(error) => self.refuse(&error),
@@ -369,67 +362,43 @@ impl Forwarder {
                 let late = || self.refuse(&ReplicaError::NoQuorum);
                 return Err(if not_formed { refusal } else { late() });
             }
+            if self.node.is_stopped() || has_caller_left() {
+                return Err(refusal);
+            }
         }
     }
 
-    /// Finds a peer that announces itself as the leader and that a quorum confirms. A paused or
-    /// isolated peer may still have the label, but cannot answer an inquiry.
-    async fn find_labeled_leader(&self) -> Option<NodeId> {
-        let (role, announced) = (role_label(self.name), self.shared.announced(self.name)?);
-        let mut leader = None;
-        self.node.for_each_peer(|node, labels| {
-            let is_ours = labels.get(&*announced.label).is_some_and(|it| **it == *announced.value);
-            if is_ours && labels.get(&role).is_some_and(|role| role == "leader") {
-                leader = Some(node.clone());
-            }
-        });
-        let (leader, subject) = (leader?, Operation::Inquire.subject(self.name) + ".direct");
-        let inquiry = self.node.system_request(&leader, &subject, Bytes::from_static(&[0; 16]));
-        let inquiry = inquiry.provided(Some(announced)).timeout(CONFIRMATION_MAX);
-        tokio::select! {
-            biased;
-            confirmed = async { inquiry.await } => confirmed.is_ok().then_some(leader),
-            () = self.leader_changed() => None,
-        }
+    /// The locator of this replica's cluster, once that has formed.
+    fn locator(&self) -> Option<&Arc<Locator>> {
+        let cluster = self.shared.cluster.get().copied()?;
+        let find = || Locators::of(&self.node).get(self.name, Some(cluster));
+        Some(self.shared.locator.get_or_init(find))
+    }
+
+    /// Where to send the operation; `None` if only this replica can try it.
+    fn next_hop(&self, bytes: &Bytes) -> Option<Hop<'_>> {
+        let (to, suffix) = match self.shared.leadership().leader {
+            Some(leader) if leader == *self.node.id() => return None,
+            Some(leader) => (leader, ".direct"),
+            // The answer to a probe states that this replica reaches the leader without a relay.
+            None if self.operation == Operation::Inquire && bytes[..] == *PROBE => return None,
+            None if self.shared.is_closed() => return None,
+            None => (self.locator()?.relay(&self.node, self.shared.leaderless_since())?, ""),
+        };
+        let subject = self.operation.subject(self.name) + suffix;
+        Some(Hop { locator: self.locator()?, to, subject })
     }
 
     async fn forward(
         &self,
-        leader: &NodeId,
+        Hop { locator, to, subject }: Hop<'_>,
         bytes: Bytes,
         deadline: Time,
     ) -> Result<Bytes, HandlerError> {
-        let subject = self.operation.subject(self.name) + ".direct";
         let left = deadline.saturating_since(self.shared.clock.now());
-        let request = self.node.system_request(leader, &subject, bytes).timeout(left);
-        let request = request.provided(self.shared.announced(self.name));
-        let reply = match self.operation {
-            Operation::Command | Operation::Member(_) => request.await,
-            // A paused or isolated leader would hold the query until its deadline.
-            Operation::Inquire | Operation::ParallelQuery | Operation::Query | Operation::Wait => {
-                tokio::select! {
-                    biased;
-                    reply = async { request.await } => reply,
-                    () = self.leader_changed() => {
-                        return Err(self.refuse(&ReplicaError::NoQuorum));
-                    }
-                }
-            }
-        };
+        let kind = self.operation.kind(&bytes);
+        let reply = locator.request(&self.node, (&to, &subject), bytes, kind, left).await;
         reply.map_err(|error| failed(self.operation, error))
-    }
-
-    /// Waits until a different replica is the leader.
-    async fn leader_changed(&self) {
-        let before = self.shared.leadership().leader;
-        loop {
-            let changed = self.shared.leadership_changed();
-            let now = self.shared.leadership().leader;
-            if now.is_some() && now != before {
-                return;
-            }
-            changed.await;
-        }
     }
 
     /// Converts an error for the wire, with the leader if it is known.

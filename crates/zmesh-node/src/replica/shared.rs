@@ -14,13 +14,12 @@ use uuid::Uuid;
 use super::ack::Acks;
 use super::core::Reply;
 use super::error::{ReplicaError, StopCause, Stopped};
-use super::labels;
+use super::locator::Locator;
 use super::operation::Verb;
 use super::status::{InSync, Status};
 use super::ticket::Ticket;
 use crate::consensus::Role;
 use crate::id::NodeId;
-use crate::node::RequiredLabel;
 use crate::node::trace::Span;
 use crate::replica::submission::CommandId;
 use crate::time::histogram::Histogram;
@@ -127,6 +126,8 @@ pub(super) struct Shared {
     pub(super) bootstrap: OnceLock<Bytes>,
     /// The cluster that the directory belongs to, once known.
     pub(super) cluster: OnceLock<Uuid>,
+    /// The node's locator for that cluster, once an operation has been forwarded.
+    pub(super) locator: OnceLock<Arc<Locator>>,
     /// The cluster that superseded this replica's cluster, if any.
     pub(super) successor: OnceLock<Uuid>,
     /// The timeout of requests that the replica makes to answer an operation.
@@ -204,6 +205,7 @@ impl Shared {
             term: AtomicU64::new(0),
             bootstrap: OnceLock::new(),
             cluster: OnceLock::new(),
+            locator: OnceLock::new(),
             successor: OnceLock::new(),
             request_timeout: Duration::from_secs(5),
             timings: Timings::default(),
@@ -294,10 +296,9 @@ impl Shared {
         }
     }
 
-    /// The label that replicas of this cluster announce, once it has formed.
-    pub(super) fn announced(&self, name: &str) -> Option<RequiredLabel> {
-        let value = self.cluster.get()?.to_string().into();
-        Some(RequiredLabel { label: labels::cluster_label(name).into(), value })
+    /// Since when this replica has had no leader; zero if it has never had one.
+    pub(super) fn leaderless_since(&self) -> Time {
+        self.timings.leaderless.lock().unwrap_or_default()
     }
 
     fn not_formed(&self) -> ReplicaError {

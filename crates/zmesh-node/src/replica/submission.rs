@@ -359,6 +359,11 @@ impl Submission {
         };
         if input.is_empty() { Ok(submission) } else { Err(SessionError::Malformed) }
     }
+
+    /// Whether an encoded submission has the same effect however often it is applied.
+    pub(super) fn is_repeatable(bytes: &[u8]) -> bool {
+        matches!(bytes.first().copied(), Some(ABOVE | END | MARK | NUMBERED | OPEN))
+    }
 }
 
 impl Outcome {

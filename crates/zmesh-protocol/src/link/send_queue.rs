@@ -119,6 +119,9 @@ pub struct SendQueue {
     pub tick_count: TickCount,
     /// The rate limiter for messages from the peer.
     pub rate: Rate,
+    /// When an envelope, or a part of one, last arrived.
+    #[doc(hidden)]
+    pub heard: Time,
     lateness: Lateness,
 }
 
@@ -138,6 +141,7 @@ impl SendQueue {
             sequence_out: 0,
             sequence_in: None,
             tick_count: TickCount::default(),
+            heard: Time::ZERO,
             rate: Rate::default(),
             lateness: Lateness::default(),
         }

@@ -153,6 +153,13 @@ impl<T> Requests<T> {
         self.pending(id).map(|pending| pending.route)
     }
 
+    /// The requests in flight with their deadlines and tickets.
+    #[doc(hidden)]
+    pub fn iter(&self) -> impl Iterator<Item = (RequestId, Time, &T)> {
+        let deadlines = self.deadlines.iter();
+        deadlines.filter_map(|&Reverse((at, id))| Some((id, at, &self.pending(id)?.ticket)))
+    }
+
     /// How many requests are in flight.
     pub fn len(&self) -> usize {
         self.slots.len() - self.free.len()

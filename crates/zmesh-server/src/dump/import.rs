@@ -170,9 +170,10 @@ impl Import {
     /// they cannot be confused with those of the source cluster.
     async fn number_above(&self, number: u64) -> Result<(), ImportError> {
         let mut clients = vec![self.kv.client().clone()];
-        let peers = self.node.peers();
+        let peers = self.node.peers().into_iter().map(|peer| peer.labels);
+        let mut nodes = peers.chain([self.node.labels()]);
         let has_groups = |groups: &String| groups != "0";
-        if peers.iter().any(|peer| peer.labels.get(log::GROUPS_LABEL).is_some_and(has_groups)) {
+        if nodes.any(|labels| labels.get(log::GROUPS_LABEL).is_some_and(has_groups)) {
             let of_group =
                 |group| Client::new(&self.node, log::service(group)).with_timeout(OPERATION_MAX);
             clients.extend((0..self.log.group_count().await?).map(of_group));

@@ -48,6 +48,16 @@ impl<L: Log> Consensus<L> {
         (leader != raft::INVALID_ID).then_some(leader)
     }
 
+    /// Like [`leader`](Self::leader), but only if it was heard within the longest election timeout.
+    /// Learners and removed members never campaign, so they would otherwise follow it forever.
+    #[doc(hidden)]
+    pub fn live_leader(&self) -> Option<u64> {
+        let oldest = self.ticks.saturating_sub(self.options.election_ticks_max());
+        let leader = self.leader()?;
+        let is_heard = || self.last_heard.get(&leader).is_some_and(|tick| *tick >= oldest);
+        (leader == self.raft_id || is_heard()).then_some(leader)
+    }
+
     /// Raft id of this replica.
     pub fn raft_id(&self) -> u64 {
         self.raft_id

@@ -23,8 +23,7 @@ use crate::kv::command::{
 use crate::kv::error::Error;
 use crate::pending::Pending;
 
-/// How long a replica holds a long poll open if nothing changes. This also bounds how long a watch
-/// waits on a partitioned replica before it switches to another.
+/// How long a replica holds a long poll open if nothing changes.
 const WAIT: Duration = Duration::from_secs(5);
 
 /// Consecutive failed queries before a watch reports an error.
@@ -163,8 +162,10 @@ impl Watch {
     ///   from that revision.
     /// - [`ClientError::OtherCluster`](crate::replica::ClientError::OtherCluster): the cluster was
     ///   replaced, so changes may be missing. Recover in the same way.
-    /// - Any other [`Error::Client`]: two consecutive queries got no response within the handle's
-    ///   timeout (at least 5 s). The next call resumes at the same position.
+    /// - [`ClientError::Stopped`](crate::replica::ClientError::Stopped): the node has stopped.
+    /// - Any other [`Error::Client`]: two consecutive queries found no replica in contact with a
+    ///   leader within the handle's timeout (at least 5 s). The next call resumes at the same
+    ///   position.
     ///
     /// # Cancel safety
     ///
@@ -242,7 +243,8 @@ async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {
     (kv, answer)
 }
 
-/// Long-polls for changes, moving to another replica if one does not respond.
+/// Long-polls for changes. One failure is tolerated, because it may have happened too shortly
+/// before the deadline for the client to try another replica.
 async fn long_poll<F>(poll: impl Fn() -> F) -> Result<Answer, Error>
 where
     F: Future<Output = Result<Answer, Error>>,

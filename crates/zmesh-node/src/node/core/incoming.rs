@@ -69,6 +69,7 @@ impl<T> Core<T> {
             self.counters.reject("not_joined");
             return None;
         }
+        self.queues.link(route)?.heard = now;
         let payload_max = self.payload_bytes_max(true);
         let bytes_max = payload_max + HEADER_BYTES + SUBJECT_BYTES_MAX;
         match self.queues.add_part(now, route, part, bytes_max, self.settings.queue) {
@@ -110,6 +111,7 @@ impl<T> Core<T> {
         headers: Headers,
     ) {
         let lateness = self.queues.link(route).map_or(Duration::ZERO, |link| {
+            link.heard = now;
             let missing = link.note_sequence(envelope.sequence);
             self.counters.lost_on_links += u64::from(missing);
             link.tick_count.received += u64::from(envelope.kind == Kind::Tick);

@@ -12,20 +12,19 @@
 //!   on every node that hosted the old cluster, or else after a grace period.
 //! - It never returns to a cluster that it has left.
 //!
-//! Pure: time enters as `now`, and the linked peers are passed in.
+//! Pure: time enters as `now`, and the labels of the node and its peers are passed in.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use uuid::Uuid;
 
 use crate::id::NodeId;
 use crate::member::LEVEL_MIN;
-use crate::node::RequiredLabel;
 use crate::protocol::system::Labels;
 use crate::replica::error::ClientError;
+use crate::replica::locator::{Locator, Locators};
 use crate::replica::{labels, levels, successor};
 use crate::time::Time;
 
@@ -36,9 +35,9 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The labels by which replicas of one service are recognized.
 #[derive(Debug)]
 pub(super) struct LabelNames {
-    service: String,
+    service: &'static str,
     raft_id: String,
-    cluster: Arc<str>,
+    cluster: String,
     former: String,
     role: String,
 }
@@ -86,8 +85,7 @@ pub(super) struct Route {
     /// The replicas' cluster. `None` if it has not formed, in which case they respond with an
     /// error.
     pub(super) cluster: Option<Uuid>,
-    /// The label that a replica must have to receive a request.
-    pub(super) announced: Option<RequiredLabel>,
+    pub(super) locator: Arc<Locator>,
     /// The highest agreed feature level that any of the replicas announces.
     pub(super) level: u32,
     /// The newest feature level that all of these replicas support. Disconnected members may not
@@ -99,7 +97,6 @@ pub(super) struct Route {
     leaders: Vec<NodeId>,
     /// The replicas that do not claim leadership, with their Raft ids.
     followers: Vec<(NodeId, u64)>,
-    turn: AtomicUsize,
 }
 
 /// The target cluster cannot be determined.
@@ -111,24 +108,19 @@ pub(super) struct Undecided {
 }
 
 impl LabelNames {
-    pub(super) fn new(service: &str) -> Self {
+    pub(super) fn new(service: &'static str) -> Self {
         Self {
-            service: service.to_owned(),
+            service,
             raft_id: labels::raft_id_label(service),
-            cluster: labels::cluster_label(service).into(),
+            cluster: labels::cluster_label(service),
             former: labels::former_label(service),
             role: labels::role_label(service),
         }
     }
 
-    /// The label that a peer must announce to count as a replica of `cluster`.
-    pub(super) fn announced(&self, cluster: Uuid) -> RequiredLabel {
-        RequiredLabel { label: Arc::clone(&self.cluster), value: cluster.to_string().into() }
-    }
-
     /// The cluster that a replica announces.
     pub(super) fn cluster(&self, labels: &Labels) -> Option<Uuid> {
-        labels.get(&*self.cluster)?.parse().ok()
+        labels.get(&self.cluster)?.parse().ok()
     }
 
     /// What a peer announces about its replica, if it runs one.
@@ -142,9 +134,9 @@ impl LabelNames {
                 .map(|ids| successor::clusters(ids))
                 .unwrap_or_default(),
             leads: labels.get(&self.role).is_some_and(|role| role == "leader"),
-            level: levels::agreed(labels, &self.service),
+            level: levels::agreed(labels, self.service),
             supported: levels::understood(labels),
-            applied: levels::applied(labels, &self.service),
+            applied: levels::applied(labels, self.service),
         })
     }
 }
@@ -173,6 +165,7 @@ impl ClusterBinding {
         now: Time,
         (revision, seen): (u64, &[ReplicaInfo]),
         names: &LabelNames,
+        locators: &Locators,
     ) -> Result<Arc<Route>, Undecided> {
         let cluster = self.select_cluster(now, seen)?;
         self.undecided = None;
@@ -192,19 +185,9 @@ impl ClusterBinding {
         if replicas.is_empty() {
             return Err(Undecided { error: ClientError::NoReplica, until: now });
         }
-        let announced = cluster.map(|cluster| names.announced(cluster));
-        let turn = AtomicUsize::default();
-        let route = Route {
-            cluster,
-            announced,
-            level,
-            supported,
-            applied,
-            replicas,
-            leaders,
-            followers,
-            turn,
-        };
+        let locator = locators.get(names.service, cluster);
+        let route =
+            Route { cluster, locator, level, supported, applied, replicas, leaders, followers };
         let route = Arc::new(route);
         self.route = Some((revision, Arc::clone(&route)));
         Ok(route)
@@ -265,19 +248,16 @@ impl ClusterBinding {
 }
 
 impl Route {
-    /// The leader and the followers with their Raft ids, if exactly one replica claims leadership
-    /// and there are followers.
-    pub(super) fn leader_and_followers(&self) -> Option<(&NodeId, &[(NodeId, u64)])> {
+    /// The leader, if the labels can be trusted: exactly one replica claims leadership, and none is
+    /// a suspect.
+    pub(super) fn leader(&self) -> Option<&NodeId> {
         let [leader] = &self.leaders[..] else { return None };
-        (!self.followers.is_empty()).then_some((leader, &self.followers))
+        (!self.locator.has_suspects()).then_some(leader)
     }
 
-    /// Picks the next replica, round-robin among those that claim leadership or, if none does,
-    /// among all.
-    pub(super) fn choose(&self) -> Option<&NodeId> {
-        let nodes = if self.leaders.is_empty() { &self.replicas } else { &self.leaders };
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        nodes.get(turn.checked_rem(nodes.len())?)
+    /// The [leader](Self::leader) and the followers with their Raft ids, if there are followers.
+    pub(super) fn leader_and_followers(&self) -> Option<(&NodeId, &[(NodeId, u64)])> {
+        (!self.followers.is_empty()).then_some((self.leader()?, &self.followers))
     }
 }
 

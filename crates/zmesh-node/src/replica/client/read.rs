@@ -12,6 +12,7 @@ use super::parallel::Parallel;
 use super::{Client, answered};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
+use crate::node::mark::Kind;
 use crate::replica::ack::{AckLevel, Acks, Applied};
 use crate::replica::error::ClientError;
 use crate::replica::operation::{self, Operation};
@@ -60,8 +61,7 @@ impl Client {
         let raft_ids = followers.clone().map(|(_, raft_id)| *raft_id);
         let Some(query) = operation::with_followers(raft_ids, query) else { return Ok(None) };
         let send = |to: &NodeId, subject: &str, bytes, timeout| {
-            let request = self.node.system_request(to, subject, bytes);
-            request.provided(route.announced.clone()).timeout(timeout).into_future()
+            route.locator.request(&self.node, (to, subject), bytes, Kind::Repeatable, timeout)
         };
         let left = deadline.saturating_since(began);
         let (subject, term_timeout) =

@@ -8,11 +8,16 @@ use uuid::Uuid;
 
 use super::attempts::{Attempts, PAUSE_MIN};
 use super::binding::{Route, Undecided};
+use super::caller::has_caller_left;
 use super::{Client, answered};
-use crate::error::ErrorCode;
+use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
+use crate::node::Node;
+use crate::node::mark::Kind;
+use crate::replica::Replica;
 use crate::replica::ack::Applied;
-use crate::replica::error::ClientError;
+use crate::replica::error::{ClientError, ReplicaError};
+use crate::replica::locator::Locators;
 use crate::replica::operation::Operation;
 use crate::time::{Clock, Time};
 
@@ -20,6 +25,8 @@ use crate::time::{Clock, Time};
 /// twice what a replica reserves for delivering the response.
 const ATTEMPT_SHARE: u32 = 5;
 const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
+/// How long after its deadline a blocking query is given up at a local replica that hangs.
+const LOCAL_GRACE: Duration = Duration::from_secs(1);
 
 /// The answer of a replica.
 #[derive(Debug)]
@@ -45,8 +52,8 @@ impl Client {
         until.repeat(attempts, attempt).await
     }
 
-    fn budget(&self, deadline: Time) -> TimeBudget {
-        TimeBudget { clock: self.clock, deadline, timeout: self.timeout }
+    fn budget(&self, deadline: Time) -> TimeBudget<'_> {
+        TimeBudget { node: &self.node, clock: self.clock, deadline, timeout: self.timeout }
     }
 
     /// Makes one attempt through the local replica, the leader or any replica.
@@ -60,6 +67,11 @@ impl Client {
         if let Some(replica) = &self.local {
             let cluster = replica.cluster();
             ClientError::check(belongs_to, cluster)?;
+            if operation == Operation::Wait {
+                // Boxed to keep the future of reads and writes small.
+                let (node, applied) = Box::pin(self.wait_locally(replica, bytes, limit)).await?;
+                return Ok(Answer { node, cluster, applied });
+            }
             let done = replica.operate(&self.node, self.name, operation, bytes, limit).await;
             let answer = done.map_err(|error| ClientError::answered(error.code, error.message))?;
             let (node, applied) = answered(self.node.id().clone(), answer)?;
@@ -72,10 +84,35 @@ impl Client {
             true => self.read(&route, bytes, deadline).await?,
             false => self.request_leader(&route, operation, bytes, deadline).await?,
         };
+        route.locator.hear_of(applied.term);
         Ok(Answer { node, cluster: route.cluster, applied })
     }
 
-    /// Sends a request to the leader, or to any replica while there is no leader.
+    /// Runs a blocking query on the local replica, and on another if the local one refuses.
+    async fn wait_locally(
+        &self,
+        replica: &Replica,
+        query: Bytes,
+        limit: Duration,
+    ) -> Result<(NodeId, Applied), ClientError> {
+        let (deadline, own) = (self.clock.now() + limit, self.node.id());
+        let wait = replica.wait(query.clone(), limit);
+        let waited = tokio::time::timeout(limit.saturating_add(LOCAL_GRACE), wait).await;
+        let error = match waited.unwrap_or(Err(ReplicaError::NoQuorum)) {
+            Ok(applied) => return Ok((own.clone(), applied)),
+            Err(error) => ClientError::from(error),
+        };
+        if error.code() == ErrorCode::OtherCluster || !self.has_time(deadline) {
+            return Err(error);
+        }
+        let locator = Locators::of(&self.node).get(self.name, replica.cluster());
+        let Some(other) = locator.choose(&self.node, Some(own)) else { return Err(error) };
+        let (subject, left) = (Operation::Wait.subject(self.name), deadline - self.clock.now());
+        let answer = locator.request(&self.node, (&other, &subject), query, Kind::LongPoll, left);
+        answered(other, answer.await?)
+    }
+
+    /// Sends a request to the [chosen](Self::choose) replica.
     pub(super) async fn request_leader(
         &self,
         route: &Route,
@@ -83,10 +120,24 @@ impl Client {
         bytes: Bytes,
         deadline: Time,
     ) -> Result<(NodeId, Applied), ClientError> {
-        let replica = route.choose().ok_or(ClientError::NoReplica)?;
-        let request = self.node.system_request(replica, &operation.subject(self.name), bytes);
+        let (replica, kind) = (self.choose(route)?, operation.kind(&bytes));
         let left = deadline.saturating_since(self.clock.now());
-        answered(replica.clone(), request.provided(route.announced.clone()).timeout(left).await?)
+        let answer = {
+            let subject = operation.subject(self.name);
+            route.locator.request(&self.node, (&replica, &subject), bytes, kind, left)
+        };
+        answered(replica, answer.await?)
+    }
+
+    /// The leader or, if it is unknown or a suspect, another replica, which forwards to the leader.
+    pub(super) fn choose(&self, route: &Route) -> Result<NodeId, ClientError> {
+        let chosen = route.leader().cloned().or_else(|| route.locator.choose(&self.node, None));
+        chosen.ok_or(ClientError::NoReplica)
+    }
+
+    /// Replaces an error with [`ClientError::Stopped`] if the node has stopped.
+    pub(super) fn or_stopped(&self, error: ClientError) -> ClientError {
+        if self.node.is_stopped() { ClientError::Stopped { effect: Effect::None } } else { error }
     }
 
     /// Returns the route to the replicas, waiting briefly while their cluster is undecided.
@@ -104,8 +155,8 @@ impl Client {
         }
     }
 
-    /// Returns the route given the currently connected peers. It is cached until the peer table
-    /// changes.
+    /// Returns the route given the replicas of this node and its peers. It is cached until the peer
+    /// table changes.
     pub(super) fn current_route(&self) -> Result<Arc<Route>, Undecided> {
         let mut binding = self.shared.binding.lock();
         if let Some(route) = binding.route(self.node.peers_revision()) {
@@ -113,8 +164,8 @@ impl Client {
         }
         let mut seen = Vec::new();
         let revision =
-            self.node.for_each_peer(|node, labels| seen.extend(self.labels.read(node, labels)));
-        binding.decide(self.clock.now(), (revision, &seen), &self.labels)
+            self.node.for_each_node(|node, labels| seen.extend(self.labels.read(node, labels)));
+        binding.decide(self.clock.now(), (revision, &seen), &self.labels, &Locators::of(&self.node))
     }
 
     /// Sends a request to the given replica, which must belong to this client's cluster. If the
@@ -125,21 +176,22 @@ impl Client {
         replica: &NodeId,
         subject: &str,
         query: Bytes,
+        kind: Kind,
     ) -> Result<(NodeId, Applied), ClientError> {
         let deadline = self.clock.now() + self.timeout;
         let cluster = match &self.local {
             Some(local) => local.cluster(),
             None => match self.route(deadline).await {
                 Ok(route) => route.cluster,
-                Err(error) if self.cluster.is_some() => return Err(error),
+                Err(error) if self.cluster.is_some() => return Err(self.or_stopped(error)),
                 Err(_) => None,
             },
         };
         ClientError::check(self.cluster, cluster)?;
-        let announced = cluster.map(|cluster| self.labels.announced(cluster));
         let left = deadline.saturating_since(self.clock.now());
-        let request = self.node.system_request(replica, subject, query).provided(announced);
-        match request.timeout(left).await.map_err(ClientError::from) {
+        let locator = Locators::of(&self.node).get(self.name, cluster);
+        let answer = locator.request(&self.node, (replica, subject), query, kind, left).await;
+        match answer.map_err(|error| self.or_stopped(error.into())) {
             Ok(answer) => answered(replica.clone(), answer),
             Err(error) if error.code() == ErrorCode::NoNodesMatchFilter => {
                 ClientError::check(cluster, self.cluster_of(replica))?;
@@ -171,16 +223,18 @@ impl Client {
 
 /// The time budget of an operation.
 #[derive(Clone, Copy)]
-pub(in crate::replica) struct TimeBudget {
+pub(in crate::replica) struct TimeBudget<'a> {
+    /// The node, whose stop ends the operation.
+    pub(in crate::replica) node: &'a Node,
     pub(in crate::replica) clock: Clock,
     pub(in crate::replica) deadline: Time,
     /// The initial length of the budget.
     pub(in crate::replica) timeout: Duration,
 }
 
-impl TimeBudget {
-    /// Retries until there is a response, a failure is permanent, or the deadline passes. `ask`
-    /// receives the timeout of its attempt.
+impl TimeBudget<'_> {
+    /// Retries until there is a response, a failure is permanent, the deadline passes, the node
+    /// stops or the caller leaves. `ask` receives the timeout of its attempt.
     pub(in crate::replica) async fn repeat<T, F>(
         self,
         attempts: &mut Attempts,
@@ -195,10 +249,17 @@ impl TimeBudget {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            if !attempts.may_repeat(&error) || !self.has_time() {
+            let repeats = attempts.may_repeat(&error) && self.has_time();
+            if repeats {
+                Box::pin(self.pause(attempts)).await;
+            }
+            if self.node.is_stopped() {
+                let effect = if attempts.is_uncertain() { Effect::Unknown } else { Effect::None };
+                return Err(ClientError::Stopped { effect });
+            }
+            if !repeats || has_caller_left() {
                 return Err(attempts.conclude(error));
             }
-            self.pause(attempts).await;
         }
     }
 
@@ -211,7 +272,8 @@ impl TimeBudget {
 
     /// Sleeps with jitter, so that clients that failed together do not retry together.
     async fn pause(self, attempts: &mut Attempts) {
-        let until = self.deadline.min(self.clock.now() + attempts.pause(fastrand::f64()));
-        tokio::time::sleep_until(self.clock.instant(until)).await;
+        let left = self.deadline.saturating_since(self.clock.now());
+        let pause = attempts.pause(fastrand::f64()).min(left);
+        let _elapsed = tokio::time::timeout(pause, self.node.stopped()).await;
     }
 }

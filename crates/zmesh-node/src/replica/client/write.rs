@@ -30,6 +30,10 @@ const AGREEMENT: Duration = Duration::from_secs(2);
 impl Client {
     /// Sends a command to a replica, preferably the leader, without waiting for a response.
     pub(super) async fn send(&self, command: Bytes) -> Result<NodeId, ClientError> {
+        self.send_once(command).await.map_err(|error| self.or_stopped(error))
+    }
+
+    async fn send_once(&self, command: Bytes) -> Result<NodeId, ClientError> {
         let bytes = Acks::None.around(Submission::Once { command }.encode());
         if let Some(replica) = &self.local {
             ClientError::check(self.cluster, replica.cluster())?;
@@ -38,11 +42,11 @@ impl Client {
         }
         let route = self.current_route().map_err(|undecided| undecided.error)?;
         ClientError::check(self.cluster, route.cluster)?;
-        let replica = route.choose().ok_or(ClientError::NoReplica)?;
+        let replica = self.choose(&route)?;
         let (subject, announced) =
-            (Operation::Command.subject(self.name), route.announced.as_ref());
-        match self.node.system_tick_if_announced(replica, &subject, &bytes, announced) {
-            Ok(()) => Ok(replica.clone()),
+            (Operation::Command.subject(self.name), route.locator.announced());
+        match self.node.system_tick_if_announced(&replica, &subject, &bytes, announced) {
+            Ok(()) => Ok(replica),
             Err(error) => {
                 Err(ClientError::Refused { code: error.code(), message: error.to_string() })
             }
@@ -81,9 +85,8 @@ impl Client {
         }
         loop {
             let session = self.session(deadline).await?;
-            let until = self.clock.instant(deadline);
-            let Ok(number) = tokio::time::timeout_at(until, session.next()).await else {
-                return Err(ClientError::refused_by_session(SessionError::Full));
+            let Some(number) = self.until(deadline, session.next()).await else {
+                return Err(self.or_stopped(ClientError::refused_by_session(SessionError::Full)));
             };
             match self.submit(Identity::Serial(number), &command, acks, deadline).await {
                 Some(result) => return result,
@@ -109,6 +112,9 @@ impl Client {
             match self.key {
                 Some(key) if level >= NAMES_LEVEL => {
                     return Ok(Some(Name { id: key.id(), cluster: ours, began: key.began() }));
+                }
+                Some(_) if self.node.is_stopped() => {
+                    return Err(ClientError::Stopped { effect: Effect::None });
                 }
                 Some(_) if self.clock.now() < agreement_deadline => {
                     self.pause(&mut attempts, agreement_deadline).await;
@@ -200,9 +206,8 @@ impl Client {
         if let Some(session) = open() {
             return Ok(session);
         }
-        let opening = self.shared.opening.lock();
-        let opening = tokio::time::timeout_at(self.clock.instant(deadline), opening).await;
-        let Ok(_opening) = opening else { return Err(ClientError::late()) };
+        let opening = self.until(deadline, self.shared.opening.lock()).await;
+        let Some(_opening) = opening else { return Err(self.or_stopped(ClientError::late())) };
         if let Some(session) = open() {
             return Ok(session);
         }
@@ -226,6 +231,20 @@ impl Client {
                 return Err(ClientError::late());
             }
             self.pause(&mut attempts, deadline).await;
+        }
+    }
+
+    /// Waits for `future`, unless the deadline passes or the node stops first.
+    async fn until<T>(&self, deadline: Time, future: impl Future<Output = T>) -> Option<T> {
+        // This is only started if `future` has to wait.
+        let ended = async {
+            let left = deadline.saturating_since(self.clock.now());
+            Box::pin(tokio::time::timeout(left, self.node.stopped())).await
+        };
+        tokio::select! {
+            biased;
+            output = future => Some(output),
+            _ = ended => None,
         }
     }
 

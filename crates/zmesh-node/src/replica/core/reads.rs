@@ -73,7 +73,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Accepts or rejects a blocking query. This replica need not be the leader. It responds once
     /// the query's condition is met (see [`Machine::poll_query`]), or at the deadline from its
-    /// current state.
+    /// current state. A replica that has lost contact with the leader does not wait: the result is
+    /// [`ReplicaError::NoQuorum`].
     pub fn wait(&mut self, query: Bytes, deadline: Time, ticket: T) {
         if let Some(reason) = &self.failure {
             let error = ReplicaError::Io { reason: reason.clone() };
@@ -84,6 +85,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         if let Some(response) = self.machine.poll_query(&query, &self.past()) {
             return self.answer_query(ticket, response);
+        }
+        if self.contact.is_lost(self.now) {
+            return self.answer(ticket, Err(ReplicaError::NoQuorum));
         }
         self.read_count += 1;
         self.expire_at(deadline);

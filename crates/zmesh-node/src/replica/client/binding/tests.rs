@@ -31,7 +31,8 @@ impl Harness {
             self.names.read(&node.parse().unwrap(), &labels.collect())
         });
         let seen: Vec<_> = replicas.collect();
-        let decided = self.binding.decide(now, (self.revision, &seen), &self.names);
+        let decided =
+            self.binding.decide(now, (self.revision, &seen), &self.names, &Locators::default());
         decided.map(|route| route.cluster).map_err(|undecided| undecided.error.code())
     }
 }
@@ -125,20 +126,19 @@ fn replica_without_a_cluster_is_asked_while_there_is_no_other() {
     assert_eq!(client.at(0, &[("a", &[])]), Err(ErrorCode::NoReplica));
     assert_eq!(client.at(1, &[("a", &old[..1])]), Ok(None));
     assert_eq!(client.at(2, &[("a", &old[..1]), ("b", &old)]), Ok(Some(OLD)));
-    assert_eq!(client.binding.route(3).unwrap().choose().unwrap().as_str(), "b");
+    assert_eq!(client.binding.route(3).unwrap().replicas, ["b".parse::<NodeId>().unwrap()]);
 }
 
-/// Requests alternate between replicas that claim leadership, because one of them may be
-/// partitioned.
+/// One of two claimants is out of date, and only the locator can find out which.
 #[test]
-fn leaders_are_chosen_round_robin() {
+fn leader_is_taken_from_the_labels_only_without_a_rival() {
     let follower = of(OLD);
     let [raft, cluster] = of(OLD);
     let leader = [raft, cluster, ("_kv.role", "leader".to_owned())];
     let mut client = Harness::new();
     client.at(0, &[("a", &follower), ("b", &leader), ("c", &leader)]).unwrap();
-    let route = client.binding.route(1).unwrap();
-    let asked: Vec<_> = (0..4).filter_map(|_| route.choose()).map(NodeId::as_str).collect();
-    assert_eq!(asked, ["b", "c", "b", "c"]);
+    assert_eq!(client.binding.route(1).unwrap().leader(), None);
     assert!(client.binding.route(2).is_none(), "the peers have changed");
+    client.at(1, &[("a", &follower), ("b", &follower), ("c", &leader)]).unwrap();
+    assert_eq!(client.binding.route(2).unwrap().leader().unwrap().as_str(), "c");
 }

@@ -1,0 +1,53 @@
+//! Whether a replica still receives the log, and may therefore report that there is nothing new.
+//!
+//! A replica that is removed, cut off or unable to write would hold blocking queries forever. It
+//! rejects them instead, and their clients ask another replica. A grace period covers elections.
+//!
+//! Pure.
+
+use std::time::Duration;
+
+use super::Core;
+use crate::consensus::Log;
+use crate::replica::error::ReplicaError;
+use crate::replica::machine::Machine;
+use crate::time::Time;
+
+/// Tracks for how long a replica has not been advancing.
+#[derive(Debug)]
+pub(super) struct Contact {
+    grace: Duration,
+    stalled_since: Option<Time>,
+    /// The persisted index at the last turn.
+    persisted: u64,
+}
+
+impl Contact {
+    pub(super) fn new(now: Time, grace: Duration) -> Self {
+        Self { grace, stalled_since: Some(now), persisted: 0 }
+    }
+
+    pub(super) fn is_lost(&self, now: Time) -> bool {
+        self.stalled_since.is_some_and(|since| now - since >= self.grace)
+    }
+}
+
+impl<M: Machine, T, L: Log> Core<M, T, L> {
+    /// Rejects the blocking queries once contact is lost.
+    pub(super) fn observe_contact(&mut self) {
+        let persisted = self.consensus.persisted_index();
+        let has_written = std::mem::replace(&mut self.contact.persisted, persisted) != persisted;
+        let writes = self.has_space && (has_written || persisted >= self.consensus.last_index());
+        if self.is_leader() || (writes && self.seen.leader.is_some()) {
+            self.contact.stalled_since = None;
+            return;
+        }
+        self.contact.stalled_since.get_or_insert(self.now);
+        if self.contact.is_lost(self.now) {
+            for operation in std::mem::take(&mut self.pending) {
+                self.read_count -= 1;
+                self.answer(operation.ticket, Err(ReplicaError::NoQuorum));
+            }
+        }
+    }
+}
