@@ -20,6 +20,7 @@
 
 mod ack;
 mod admin;
+mod caller;
 mod client;
 mod error;
 mod labels;
@@ -76,9 +77,9 @@ mod turn;
 
 pub use ack::{AckLevel, Acknowledged, Acks, Applied, InvalidAcks};
 pub use admin::Admin;
-pub use client::Client;
 #[doc(hidden)]
-pub use client::until_caller_leaves;
+pub use caller::until_caller_leaves;
+pub use client::Client;
 pub use error::{ClientError, ReplicaError, StopCause, Stopped};
 pub use roster::{Divergence, HashAt, HashReport, Roster, RosterMember, RosterProgress};
 pub use submission::CommandId;

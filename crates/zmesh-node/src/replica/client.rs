@@ -33,7 +33,6 @@ use crate::time::{Clock, Time};
 
 mod attempts;
 mod binding;
-mod caller;
 mod identity;
 mod parallel;
 mod read;
@@ -43,9 +42,6 @@ mod write;
 
 pub(super) use attempts::Attempts;
 use binding::{ClusterBinding, LabelNames, Route};
-#[cfg(feature = "replica")]
-pub(super) use caller::has_caller_left;
-pub use caller::until_caller_leaves;
 use identity::Name;
 use parallel::Parallel;
 use request::Answer;

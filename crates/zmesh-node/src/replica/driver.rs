@@ -601,6 +601,12 @@ impl<M: Machine> Driver<M> {
         self.node.set_system_label(&labels::role_label(self.name), role);
         let role = Some(event.role);
         let leadership = Leadership { role, term: event.term, leader: event.leader };
+        let former = self.shared.leadership().leader;
+        let former =
+            former.filter(|it| it != self.node.id() && leadership.leader.as_ref() != Some(it));
         self.shared.set_leadership(leadership);
+        if let (Some(former), Some(locator)) = (former, self.shared.locator.get()) {
+            locator.leave(&self.node, &former);
+        }
     }
 }

@@ -158,6 +158,13 @@ impl Locator {
         relay
     }
 
+    /// Abandons the requests to a leader that this node's own replica has stopped following. They
+    /// include the probes of other nodes, which no probe from here could release.
+    #[cfg(feature = "replica")]
+    pub(super) fn leave(&self, node: &Node, former_leader: &NodeId) {
+        node.abandon(self.watcher, former_leader, node.clock().now());
+    }
+
     fn ensure_watching(self: &Arc<Self>, node: &Node) {
         if !self.is_watching.load(Ordering::SeqCst)
             && !self.is_watching.swap(true, Ordering::SeqCst)

@@ -30,7 +30,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 
 use super::ack::Acks;
-use super::client::has_caller_left;
+use super::caller::has_caller_left;
 use super::core::Reply;
 use super::error::ReplicaError;
 use super::locator::{Locator, Locators, PROBE};

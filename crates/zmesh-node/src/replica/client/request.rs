@@ -8,7 +8,6 @@ use uuid::Uuid;
 
 use super::attempts::{Attempts, PAUSE_MIN};
 use super::binding::{Route, Undecided};
-use super::caller::has_caller_left;
 use super::{Client, answered};
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
@@ -16,6 +15,7 @@ use crate::node::Node;
 use crate::node::mark::Kind;
 use crate::replica::Replica;
 use crate::replica::ack::Applied;
+use crate::replica::caller::has_caller_left;
 use crate::replica::error::{ClientError, ReplicaError};
 use crate::replica::locator::Locators;
 use crate::replica::operation::Operation;

@@ -26,6 +26,6 @@ pub async fn until_caller_leaves<T>(
 }
 
 /// Whether the caller of the operation that is being polled has left.
-pub(in crate::replica) fn has_caller_left() -> bool {
+pub(super) fn has_caller_left() -> bool {
     HAS_LEFT.try_with(|()| ()).is_ok()
 }
