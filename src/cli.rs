@@ -33,7 +33,6 @@ mod doc;
 mod dump;
 mod failure;
 mod headers;
-mod http;
 mod key;
 mod keyring;
 mod kv;
@@ -47,6 +46,7 @@ mod normalize;
 mod otlp;
 mod output;
 mod peers;
+mod ports;
 mod print;
 mod process;
 mod progress;
@@ -60,7 +60,7 @@ mod restore;
 mod serve;
 mod status;
 mod subscribe;
-mod tcp;
+mod terminal;
 mod tick;
 mod unlinked;
 mod version;
@@ -253,13 +253,7 @@ impl Context {
 
     /// Whether standard error may use colours.
     fn ansi(&self) -> bool {
-        match self.out.color() {
-            ColorChoice::Always | ColorChoice::AlwaysAnsi => true,
-            ColorChoice::Never => false,
-            ColorChoice::Auto => {
-                anstream::AutoStream::choice(&std::io::stderr()) != ColorChoice::Never
-            }
-        }
+        terminal::styled_stderr(self.out.color()).current_choice() != ColorChoice::Never
     }
 }
 

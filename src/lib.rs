@@ -94,6 +94,7 @@ pub mod log;
 #[doc(hidden)]
 pub mod report;
 
+pub use zmesh_base::memory;
 pub use zmesh_base::{
     Clock, Effect, ErrorCode, Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId,
 };
@@ -107,7 +108,7 @@ pub use zmesh_node::node::{
 };
 pub use zmesh_node::{publish, replica, site, status};
 #[cfg(feature = "http")]
-pub use zmesh_ports::gateway;
+pub use zmesh_ports::http as gateway;
 #[cfg(feature = "tcp")]
 pub use zmesh_ports::tcp;
 pub use zmesh_protocol::protocol::headers::{Headers, InvalidHeader};
@@ -126,6 +127,9 @@ pub use crate::former_names::{client, discovery, presence, server, trust};
 pub use zmesh_base::{Time, Wall, earliest, text};
 #[doc(hidden)]
 pub use zmesh_node::node;
+#[cfg(any(feature = "http", feature = "tcp"))]
+#[doc(hidden)]
+pub use zmesh_ports::Listening;
 #[doc(hidden)]
 pub use zmesh_protocol::{link, protocol};
 #[cfg(feature = "replica")]

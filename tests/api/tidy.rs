@@ -14,7 +14,7 @@ use imports::Imports;
 /// Top-level modules, lowest layer first. A module may import from its own layer and lower ones.
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
-    &["tier"],
+    &["memory", "tier"],
     &["keys"],
     &["transport"],
     &["protocol"],
@@ -28,8 +28,10 @@ const LAYERS: &[&[&str]] = &[
     &["document", "service"],
     &["status"],
     &["host", "start"],
-    &["dump", "mirror", "listen", "problem", "tcp"],
-    &["testing", "config", "gateway", "report"],
+    &["dump", "mirror", "port"],
+    &["redis", "simple"],
+    &["tcp"],
+    &["testing", "config", "http", "report"],
     &["former_names"],
     &["cli", "main"],
 ];
@@ -173,6 +175,17 @@ fn platform_code_is_in_one_module() {
         let code = code(&text);
         let found = PLATFORM.iter().find(|sign| code.contains(*sign));
         assert!(found.is_none() || file.contains("/src/platform"), "{file} has {found:?}");
+    }
+}
+
+/// Text that bypasses `cli::terminal` could carry other people's escape sequences to a terminal.
+#[test]
+fn commands_write_through_the_terminal_module() {
+    // The watchdog's standard output is a pipe to its parent.
+    let exempt = ["src/cli/terminal.rs", "src/cli/lock/watchdog.rs"];
+    for (file, text) in sources("src").iter().filter(|(file, _)| !exempt.contains(&file.as_str())) {
+        let (code, signs) = (code(text), ["io::stdout()", "io::stderr()", "print!", "println!"]);
+        assert_eq!(signs.iter().find(|sign| code.contains(*sign)), None, "{file}");
     }
 }
 

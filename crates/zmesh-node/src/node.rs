@@ -27,6 +27,7 @@ mod handler;
 mod handler_queue;
 pub(crate) mod lifecycle;
 pub(crate) mod mark;
+mod memory;
 mod peers;
 mod register;
 mod registry;
@@ -79,6 +80,7 @@ pub use self::unlinked::Unlinked;
 
 use self::calls::Target;
 use self::core::{Message, Reply};
+use self::memory::Memory;
 use self::route::{Choice, Filter};
 use self::shared::Shared;
 use crate::id::{Incarnation, NodeId};
@@ -86,13 +88,14 @@ use crate::keys::AllowList;
 use crate::link::greeting::{PeerInfo, labels_within_limits};
 use crate::link::send_queue::SendQueue;
 use crate::link::trust::NotDialed;
+use crate::memory::Budget;
 use crate::protocol::handlers::Verb;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::histogram::Durations;
 use crate::time::{Clock, Wall};
-use crate::transport::Address;
+use crate::transport::{Address, Route};
 
 /// A handle to a running node. Clones are cheap and refer to the same node.
 ///
@@ -133,6 +136,7 @@ struct Handle {
     address: Option<Address>,
     request_timeout: Duration,
     wall: Wall,
+    memory: Memory,
     encrypted: bool,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `site`, `publish` and `replica` modules.
@@ -164,6 +168,27 @@ impl Node {
     /// The address at which peers can dial the node; `None` if it does not listen.
     pub fn address(&self) -> Option<&Address> {
         self.handle.address.as_ref()
+    }
+
+    /// The node's memory budget, from which its ports and replicas reserve memory for requests and
+    /// replies. Its size follows from [`Builder::memory_max`], and is 1 GiB without that.
+    pub fn budget(&self) -> &Budget {
+        &self.handle.memory.budget
+    }
+
+    pub(crate) fn memory(&self) -> &Memory {
+        &self.handle.memory
+    }
+
+    /// Whether a large reply can be queued on `route` now.
+    pub(crate) fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
+        self.handle.shared.read(|core| core.has_capacity_for_reply(route, bytes))
+    }
+
+    /// The most bytes that the node queues for all peers together, in each direction.
+    #[doc(hidden)]
+    pub fn queue_total(&self) -> usize {
+        self.handle.shared.read(|core| core.queue_total())
     }
 
     /// Returns another handle to this node that adds `headers` to every request, tick and published

@@ -29,7 +29,7 @@ const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
 const LOCAL_GRACE: Duration = Duration::from_secs(1);
 
 /// The answer of a replica.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub(super) node: NodeId,
     /// The replica's cluster, if it was known when the request was sent.
@@ -48,7 +48,8 @@ impl Client {
         attempts: &mut Attempts,
     ) -> Result<Answer, ClientError> {
         let (cluster, until) = (attempts.cluster, self.budget(deadline));
-        let attempt = |limit| self.attempt(operation, bytes.clone(), limit, cluster);
+        let send = |limit| self.attempt(operation, bytes.clone(), limit, cluster);
+        let attempt = |limit| self.combining((operation, &bytes, cluster), limit, send);
         until.repeat(attempts, attempt).await
     }
 
@@ -74,7 +75,10 @@ impl Client {
             }
             let done = replica.operate(&self.node, self.name, operation, bytes, limit).await;
             let answer = done.map_err(|error| ClientError::answered(error.code, error.message))?;
-            let (node, applied) = answered(self.node.id().clone(), answer)?;
+            let node = self.node.id().clone();
+            let Some(applied) = answer.decode() else {
+                return Err(ClientError::InvalidAnswer { node });
+            };
             return Ok(Answer { node, cluster, applied });
         }
         let deadline = self.clock.now() + limit;
@@ -192,7 +196,10 @@ impl Client {
         let locator = Locators::of(&self.node).get(self.name, cluster);
         let answer = locator.request(&self.node, (replica, subject), query, kind, left).await;
         match answer.map_err(|error| self.or_stopped(error.into())) {
-            Ok(answer) => answered(replica.clone(), answer),
+            Ok(answer) => {
+                let (node, applied) = answered(replica.clone(), answer)?;
+                Ok((node, self.share(applied)?))
+            }
             Err(error) if error.code() == ErrorCode::NoNodesMatchFilter => {
                 ClientError::check(cluster, self.cluster_of(replica))?;
                 Err(error)

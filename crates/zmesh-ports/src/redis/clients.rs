@@ -1,0 +1,107 @@
+//! The registry of connected clients, and the `CLIENT` command.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+use crate::kv::redis::args::Args;
+use crate::kv::redis::reply::{Answer, Error, OK, require};
+
+const NAME_BYTES_MAX: usize = 256;
+
+/// The clients of a port, by id.
+#[derive(Debug, Default)]
+pub(super) struct Clients {
+    all: BTreeMap<u64, Client>,
+    /// The number of clients since startup, which is also the last id assigned.
+    pub(super) total: u64,
+}
+
+/// One connection.
+#[derive(Debug, Default)]
+pub(super) struct Client {
+    address: String,
+    pub(super) name: String,
+    library: String,
+    version: String,
+    pub(super) is_blocked: bool,
+}
+
+/// A client's entry in the registry. Dropping it removes the entry.
+pub(super) struct Registered<'a> {
+    clients: &'a Mutex<Clients>,
+    pub(super) id: u64,
+}
+
+impl<'a> Registered<'a> {
+    pub(super) fn new(clients: &'a Mutex<Clients>, address: String) -> Self {
+        let Clients { all, total } = &mut *clients.lock();
+        *total += 1;
+        all.insert(*total, Client { address, ..Client::default() });
+        Self { clients, id: *total }
+    }
+}
+
+impl Drop for Registered<'_> {
+    fn drop(&mut self) {
+        self.clients.lock().all.remove(&self.id);
+    }
+}
+
+impl Clients {
+    pub(super) fn get(&mut self, id: u64) -> &mut Client {
+        self.all.entry(id).or_default()
+    }
+
+    pub(super) fn blocked(&self) -> usize {
+        self.all.values().filter(|client| client.is_blocked).count()
+    }
+
+    /// Runs `CLIENT` for the client `id`.
+    pub(super) fn answer(&mut self, id: u64, args: &mut Args<'_>) -> Answer {
+        let known = ["ID", "INFO", "LIST", "GETNAME", "SETNAME", "SETINFO", "NO-EVICT", "NO-TOUCH"];
+        let own = self.get(id);
+        match args.option(&known).ok_or_else(|| args.unknown_subcommand())? {
+            "ID" => return Ok(id.into()),
+            "INFO" => return Ok(own.line(id).into()),
+            "GETNAME" => return Ok(Some(own.name.as_str()).filter(|name| !name.is_empty()).into()),
+            "LIST" => {
+                args.end()?;
+                return Ok(self
+                    .all
+                    .iter()
+                    .map(|(id, client)| client.line(*id))
+                    .collect::<String>()
+                    .into());
+            }
+            "SETNAME" => own.name = name(args.word()?)?,
+            "SETINFO" if args.flag("LIB-NAME") => own.library = name(args.word()?)?,
+            "SETINFO" if args.flag("LIB-VER") => own.version = name(args.word()?)?,
+            // `NO-EVICT` and `NO-TOUCH` have no effect, because nothing is ever evicted.
+            _ => require(args.option(&["ON", "OFF"]).is_some(), Error::SYNTAX)?,
+        }
+        Ok(OK)
+    }
+}
+
+impl Client {
+    fn line(&self, id: u64) -> String {
+        let Self { address, name, library, version, is_blocked } = self;
+        let flags = if *is_blocked { 'b' } else { 'N' };
+        format!(
+            "id={id} addr={address} name={name} flags={flags} db=0 user=default lib-name={library} lib-ver={version}\n"
+        )
+    }
+}
+
+/// Validates a name, which must be safe to print in a line of `CLIENT LIST`.
+pub(super) fn name(word: &[u8]) -> Answer<String> {
+    require(
+        word.iter().all(u8::is_ascii_graphic),
+        "ERR Client names cannot contain spaces, newlines or special characters.",
+    )?;
+    require(word.len() <= NAME_BYTES_MAX, "ERR a name has at most 256 bytes")?;
+    Ok(String::from_utf8_lossy(word).into_owned())
+}

@@ -1,0 +1,46 @@
+//! Shell: The Redis protocol as a [`Port`].
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::session::{self, NO_SLOT};
+use super::shared::{CONNECTIONS_MAX, Shared};
+use crate::kv::Kv;
+use crate::kv::redis::reply::Reply;
+use crate::log::Log;
+use crate::node::Node;
+use crate::port::problem::Problem;
+use crate::port::{Connection, Port};
+
+/// The Redis port.
+pub(crate) struct Redis(Shared);
+
+impl Redis {
+    pub(crate) fn new(node: &Node, clients: (Kv, Log)) -> Self {
+        Self(Shared::new(node, clients))
+    }
+}
+
+impl Port for Redis {
+    const NAME: &'static str = "redis";
+    const THREAD: &'static str = "zmesh-redis";
+    const CONNECTIONS_MAX: usize = CONNECTIONS_MAX;
+
+    async fn serve(&self, connection: Connection<'_>) {
+        session::serve(&self.0, connection).await;
+    }
+
+    fn refusal(&self, _: &Problem) -> Bytes {
+        let mut out = BytesMut::new();
+        Reply::from(NO_SLOT).write(false, &mut out);
+        out.freeze()
+    }
+
+    /// Deletes expired keys and wakes blocked clients.
+    async fn background(self: Arc<Self>, _: SocketAddr) {
+        let Shared { store, waiters, .. } = &self.0;
+        tokio::join!(store.sweep(), waiters.watch(&store.kv));
+    }
+}
