@@ -3,6 +3,7 @@
 //!
 //! The nodes run on a paused clock and the memory transport, so durations are exact.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -186,14 +187,14 @@ async fn command_is_not_retried_after_its_caller_has_left() {
     let mut world = World::new(1).await;
     let kv = Kv::new(&world.add([0]));
     read_and_add(&kv).await;
-    until_caller_leaves(async {}, async { kv.add("k", 1).await }).await.unwrap();
+    let add = async || until_caller_leaves(async {}, pin!(async { kv.add("k", 1).await })).await;
+    add().await.unwrap();
     world.cut(0, 1);
-    let add = until_caller_leaves(sleep(MARGIN), async { kv.add("k", 1).await });
     let heal = async {
         sleep(Duration::from_secs(2)).await;
         world.network.heal();
     };
-    assert_eq!(tokio::join!(add, heal).0.unwrap_err().effect(), Effect::Unknown);
+    assert_eq!(tokio::join!(add(), heal).0.unwrap_err().effect(), Effect::Unknown);
     assert_eq!(kv.get("k").await.unwrap().unwrap().value, "2");
 }
 

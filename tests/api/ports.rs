@@ -96,6 +96,30 @@ fn command(words: &[&str]) -> String {
     format!("*{}\r\n{all}", words.len())
 }
 
+/// The port stops retrying at the end of the input, but completes the attempt in flight.
+#[tokio::test]
+async fn client_that_has_closed_its_sending_side_gets_its_reply() {
+    let served = Served::start(64 * MIB, None).await;
+    let mut client = served.client().await;
+    assert_eq!(client.ask(&["INCR", "n"]).await, ":1");
+    client.send(command(&["INCR", "n"])).await;
+    client.0.shutdown().await.unwrap();
+    assert_eq!(client.line().await, ":2");
+}
+
+#[tokio::test]
+#[ignore = "full tier: waits for two long polls to fail"]
+async fn blocked_pop_fails_when_no_replica_is_left() {
+    let mut served = Served::start(64 * MIB, None).await;
+    let (mut worker, mut other) = (served.client().await, served.client().await);
+    worker.send(command(&["BLPOP", "jobs", "0"])).await;
+    // The worker is blocked long before another client has timed out.
+    assert_eq!(other.ask(&["BLPOP", "other", "2"]).await, "*-1");
+    served.cluster.kill(0);
+    let refusal = worker.line().await;
+    assert!(refusal.starts_with("-TRYAGAIN NO_QUORUM"), "{refusal}");
+}
+
 /// The budget has space for three copies, and none of the clients reads beyond the header.
 #[tokio::test]
 async fn readers_of_one_value_share_its_bytes() {

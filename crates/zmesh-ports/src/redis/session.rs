@@ -3,11 +3,13 @@
 //! Store commands that arrive together run as one batch. No later command starts before that batch
 //! completes.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::watch;
 use tokio::time::sleep;
+use uuid::Uuid;
 
 use super::channels::{self, Channels};
 use super::clients::Registered;
@@ -25,6 +27,7 @@ use crate::port::charge::{Charge, FREE_BYTES};
 use crate::port::problem::Problem;
 use crate::port::tokens::Credentials;
 use crate::port::{Connection, REQUEST_TIMEOUT};
+use crate::replica::until_caller_leaves;
 use crate::time::Time;
 
 /// The size at which a command batch is full.
@@ -241,6 +244,17 @@ impl Session<'_> {
         Batch { is_resp3: self.state.is_resp3, commands, ..Batch::default() }
     }
 
+    /// Runs a batch on the store. It is not retried once the client has disconnected.
+    async fn store(
+        &mut self,
+        batch: &mut Batch,
+        is_write: bool,
+        of: Option<Uuid>,
+    ) -> Answer<Outcome> {
+        let run = pin!(self.port.store.run(batch, is_write, of));
+        until_caller_leaves(self.socket.closed(), run).await
+    }
+
     async fn run_batch(&mut self) -> Result<(), Closed> {
         let (mut requests, port) = (std::mem::take(&mut self.batch), self.port);
         let mut batch =
@@ -248,8 +262,7 @@ impl Session<'_> {
         (self.batch_bytes, self.batch_memory) = (0, 0);
         while !requests.is_empty() {
             let started = self.now();
-            let outcome =
-                port.store.run(&mut batch, requests.iter().any(|it| it.is_write), None).await;
+            let outcome = self.store(&mut batch, requests.iter().any(|it| it.is_write), None).await;
             let took = self.now() - started;
             let Ok(Outcome { replies, numbered, end }) = outcome else {
                 requests.iter().for_each(|it| {
@@ -284,12 +297,10 @@ impl Session<'_> {
         {
             return Ok(Some(Err(problem.into())));
         }
-        let (waiter, mut expired) = (
-            port.waiters.join(blocked),
-            std::pin::pin!(sleep(Duration::from_millis(blocked.millis))),
-        );
+        let (waiter, mut expired) =
+            (port.waiters.join(blocked), pin!(sleep(Duration::from_millis(blocked.millis))));
         loop {
-            match port.store.run(&mut batch, is_write, None).await {
+            match self.store(&mut batch, is_write, None).await {
                 Ok(Outcome { end: End::Blocked(_), .. }) => {
                     port.clients.lock().get(self.id).is_blocked = true
                 }
@@ -301,6 +312,7 @@ impl Session<'_> {
                 _ = self.stop.changed() => return Err(Closed(None)),
                 () = &mut expired, if blocked.millis > 0 => return Ok(None),
                 () = waiter.woken.notified() => {}
+                error = port.waiters.failed() => return Ok(Some(Err(error))),
             }
         }
     }
@@ -317,7 +329,10 @@ impl Session<'_> {
                     _ = self.stop.changed() => return Err(Closed(None)),
                 }
             }
-            _ if request.executor == Executor::Log => self.port.topics.run(name, args).await,
+            _ if request.executor == Executor::Log => {
+                let run = pin!(self.port.topics.run(name, args));
+                until_caller_leaves(self.socket.closed(), run).await
+            }
             _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,
             "exec" => self.exec().await,
             "watch" => self.watch(&request.words).await,
@@ -470,8 +485,7 @@ impl Session<'_> {
         let commands =
             queued.iter().filter(|it| it.executor == Executor::Store).map(|it| it.words.clone());
         let mut batch = Batch { watched: Some(watched), ..self.batch_of(commands.collect()) };
-        let outcome =
-            self.port.store.run(&mut batch, queued.iter().any(|it| it.is_write), cluster).await?;
+        let outcome = self.store(&mut batch, queued.iter().any(|it| it.is_write), cluster).await?;
         match outcome.end {
             End::Conflict => return Ok(Reply::NullArray),
             End::Failed(limit) => {

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;
+use crate::kv::redis::reply::Error;
 use crate::kv::{KeyRange, Kv};
 
 /// How long the watch stays open without any waiters.
@@ -34,6 +35,8 @@ pub(super) struct Waiters {
     numbers: AtomicU64,
     hasher: RandomState,
     joined: Notify,
+    /// Notified when the watch has found no replica that could report a change.
+    unavailable: Notify,
 }
 
 /// A blocked client. Dropping it unregisters the client.
@@ -67,10 +70,22 @@ impl Waiters {
                 self.joined.notified().await;
             }
             tokio::select! {
-                _failed = self.follow(kv) => sleep(RETRY_DELAY).await,
+                failed = self.follow(kv) => {
+                    // After other errors, such as a replaced cluster, a new watch succeeds.
+                    if failed.is_err_and(|error| error.is_retryable()) {
+                        self.unavailable.notify_waiters();
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
                 () = self.all_left() => {}
             }
         }
+    }
+
+    /// Waits until changes can no longer be noticed. Returns the error for a blocked client.
+    pub(super) async fn failed(&self) -> Error {
+        self.unavailable.notified().await;
+        Error::new("TRYAGAIN NO_QUORUM: no replica is in contact with a leader (nothing was done)")
     }
 
     async fn all_left(&self) {

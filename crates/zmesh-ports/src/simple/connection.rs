@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::port::charge::FREE_BYTES;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
 use crate::port::{Connection, Port};
+use crate::replica::until_caller_leaves;
 
 /// The idle timeout of a connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -137,7 +139,8 @@ impl<P: Protocol> Simple<P> {
     ) -> Result<(), Problem> {
         let (name, is_write) = P::describe(&request);
         let started = caller.clock().now();
-        let answered = self.0.answer(request).await.and_then(|(outcome, response)| {
+        let answered = until_caller_leaves(socket.closed(), pin!(self.0.answer(request))).await;
+        let answered = answered.and_then(|(outcome, response)| {
             self.put(socket, response).map(|()| outcome).map_err(Problem::in_part)
         });
         let answered = answered.map_err(|it| if is_write { it } else { it.of_read() });
