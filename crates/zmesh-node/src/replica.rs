@@ -20,10 +20,12 @@
 
 mod ack;
 mod admin;
+mod caller;
 mod client;
 mod error;
 mod labels;
 mod levels;
+mod locator;
 mod operation;
 mod roster;
 mod stamp;
@@ -75,6 +77,8 @@ mod turn;
 
 pub use ack::{AckLevel, Acknowledged, Acks, Applied, InvalidAcks};
 pub use admin::Admin;
+#[doc(hidden)]
+pub use caller::until_caller_leaves;
 pub use client::Client;
 pub use error::{ClientError, ReplicaError, StopCause, Stopped};
 pub use roster::{Divergence, HashAt, HashReport, Roster, RosterMember, RosterProgress};
@@ -82,6 +86,7 @@ pub use submission::CommandId;
 
 pub use crate::member::{FollowerState, Role};
 pub(crate) use levels::{agreed, understood};
+pub(crate) use locator::Locators;
 
 #[cfg(not(feature = "replica"))]
 pub(crate) use absent::Replica;

@@ -402,7 +402,7 @@ impl Builder {
             memory,
             encrypted: self.keys.is_some(),
             finished,
-            attached: <[OnceLock<_>; 2]>::default(),
+            attached: <[OnceLock<_>; 3]>::default(),
         };
         Ok(Node { handle: Arc::new(handle), headers: Headers::new() })
     }

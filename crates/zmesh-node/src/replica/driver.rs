@@ -236,7 +236,7 @@ impl<M: Machine> Driver<M> {
     async fn run(&mut self) -> Result<(), Stopped> {
         self.turn().await;
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
-        while !self.shared.is_closed() && !self.node.is_stopped() {
+        while !self.shared.is_closed() {
             let due = earliest(self.core.poll_timeout(), self.store.poll_timeout());
             let due = earliest(due, self.scrub_due());
             // Resetting the timer takes a system call, which costs more than an occasional idle
@@ -283,6 +283,9 @@ impl<M: Machine> Driver<M> {
                 written = write => (self.syncing, self.written) = (None, Some(written)),
                 () = self.shared.wake.notified() => {}
                 () = &mut timer, if due.is_some() => {}
+            }
+            if self.written.is_none() && self.node.is_stopped() {
+                break;
             }
             self.scrub();
             self.turn().await;
@@ -602,6 +605,12 @@ impl<M: Machine> Driver<M> {
         self.node.set_system_label(&labels::role_label(self.name), role);
         let role = Some(event.role);
         let leadership = Leadership { role, term: event.term, leader: event.leader };
+        let former = self.shared.leadership().leader;
+        let former =
+            former.filter(|it| it != self.node.id() && leadership.leader.as_ref() != Some(it));
         self.shared.set_leadership(leadership);
+        if let (Some(former), Some(locator)) = (former, self.shared.locator.get()) {
+            locator.leave(&self.node, &former);
+        }
     }
 }
