@@ -26,6 +26,7 @@
 //!    task sleeps.
 //! 9. An implementation may move bytes, accept and connect only while it is polled.
 //! 10. Dropping the transport closes everything immediately, without waiting for peers.
+//!     [`Transport::linger`] and [`Transport::close`] deliver the accepted messages first.
 //! 11. A link to an address with a key is encrypted, and is ready only once the listener has proved
 //!     that it owns that key. A link to an address without a key is neither encrypted nor
 //!     authenticated. The listener of a transport with keys accepts only peers that prove a key on
@@ -121,6 +122,38 @@ pub trait Transport: Send {
 
     /// The transport's cumulative counters.
     fn counters(&self) -> Counters;
+
+    /// Whether the transport can deliver messages after its runtime has ended. If so, the end of
+    /// the runtime waits for [`linger`](Self::linger) and [`close`](Self::close).
+    fn has_sockets(&self) -> bool {
+        false
+    }
+
+    /// Moves accepted messages towards their peers and discards incoming ones, without relying on
+    /// the runtime. An owner that stops calls this repeatedly instead of
+    /// [`poll_event`](Self::poll_event). `is_complete` means that it will not send again.
+    fn linger(&mut self, is_complete: bool) -> Linger {
+        let _ = is_complete;
+        Linger::Done
+    }
+
+    /// Closes every socket after [`linger`](Self::linger), and returns whether that has completed.
+    /// The owner calls this repeatedly, for at most `limit`.
+    fn close(&mut self, limit: Duration) -> bool {
+        let _ = limit;
+        true
+    }
+}
+
+/// The state of a transport whose owner is stopping. See [`Transport::linger`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Linger {
+    /// Messages are waiting to be written, or a peer has sent something.
+    Busy,
+    /// Nothing more can be delivered.
+    Done,
+    /// Nothing has happened, but peers may still be reading.
+    Quiet,
 }
 
 /// Identifies a dialed link. Chosen by the caller and never reused.

@@ -38,7 +38,7 @@ mod zap;
 use contexts::Contexts;
 use link::Link;
 use listener::Listener;
-use readiness::Key;
+use readiness::{Key, Watched};
 use receive::Receiver;
 
 pub use limits::check_descriptors;
@@ -46,8 +46,8 @@ pub use limits::check_descriptors;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
 use super::{
-    Address, BindError, Counters, DialError, Event, LinkId, Options, Report, Route, RoutingId,
-    SendError, Transport,
+    Address, BindError, Counters, DialError, Event, Linger, LinkId, Options, Report, Route,
+    RoutingId, SendError, Transport,
 };
 use crate::keys::{AllowList, KeyPair};
 
@@ -126,6 +126,12 @@ impl ZmqTransport {
         {
             self.queue.keys.push_back(key);
         }
+    }
+
+    /// The sockets that carry messages.
+    fn sockets(&mut self) -> impl Iterator<Item = &mut Watched> {
+        let router = self.listener.as_mut().map(Listener::router);
+        self.links.values_mut().filter_map(Link::dealer).chain(router)
     }
 
     fn check_size(&self, message: &Bytes) -> Result<(), SendError> {
@@ -278,6 +284,28 @@ impl Transport for ZmqTransport {
 
     fn counters(&self) -> Counters {
         self.receiver.counters
+    }
+
+    fn has_sockets(&self) -> bool {
+        true
+    }
+
+    // libzmq writes on its own thread, and does not report its progress.
+    fn linger(&mut self, _is_complete: bool) -> Linger {
+        let busy = self.sockets().map(|socket| usize::from(socket.discard_input())).sum::<usize>();
+        if busy > 0 { Linger::Busy } else { Linger::Quiet }
+    }
+
+    fn close(&mut self, limit: Duration) -> bool {
+        let linger = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
+        for socket in self.sockets() {
+            if let Err(error) = socket.socket().set_linger(linger) {
+                tracing::debug!(%error, "cannot wait for the queued messages of a socket");
+            }
+        }
+        self.links.clear();
+        self.unbind();
+        self.contexts.terminate()
     }
 }
 

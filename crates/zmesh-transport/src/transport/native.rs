@@ -48,8 +48,8 @@ use super::refusal_log::RefusalLog;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
 use super::{
-    Address, BindError, Counters, DialError, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Report,
-    Route, RoutingId, SendError, Transport,
+    Address, BindError, Counters, DialError, Event, HANDSHAKE_CLOSES_MAX, Linger, LinkId, Options,
+    Report, Route, RoutingId, SendError, Transport,
 };
 
 use crate::keys::{AllowList, KeyPair, Role as KeyRole};
@@ -576,6 +576,33 @@ impl Transport for NativeTransport {
 
     fn counters(&self) -> Counters {
         self.counters
+    }
+
+    fn has_sockets(&self) -> bool {
+        true
+    }
+
+    fn linger(&mut self, is_complete: bool) -> Linger {
+        if is_complete {
+            self.listener = None;
+        }
+        let mut is_busy = false;
+        self.connections.retain(|_, connection| {
+            let state = connection.linger(is_complete);
+            is_busy |= state == Linger::Busy;
+            state != Linger::Done
+        });
+        match (self.connections.is_empty(), is_busy) {
+            (true, _) => Linger::Done,
+            (false, true) => Linger::Busy,
+            (false, false) => Linger::Quiet,
+        }
+    }
+
+    fn close(&mut self, _limit: Duration) -> bool {
+        self.listener = None;
+        self.connections.clear();
+        true
     }
 }
 

@@ -5,6 +5,7 @@
 //! thread has closed every socket, so it never happens on a runtime thread.
 
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use super::readiness::Watched;
 
@@ -26,6 +27,8 @@ const EVENTS: i32 = (::zmq::SocketEvent::ACCEPTED as i32)
 pub(super) struct Contexts {
     slots: Vec<Slot>,
     monitors: u64,
+    /// The thread that terminates the contexts.
+    ending: Option<JoinHandle<()>>,
 }
 
 struct Slot {
@@ -85,18 +88,26 @@ impl Contexts {
         monitor.connect(&endpoint)?;
         Ok(monitor)
     }
+
+    /// Starts to terminate the contexts, whose sockets must be closed. Returns whether they have
+    /// ended, which they do once the sockets have sent their messages or given up.
+    pub(super) fn terminate(&mut self) -> bool {
+        let slots = std::mem::take(&mut self.slots);
+        if !slots.is_empty() {
+            match std::thread::Builder::new().name("zmq-end".into()).spawn(move || drop(slots)) {
+                Ok(thread) => self.ending = Some(thread),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot spawn a thread; terminated contexts inline");
+                }
+            }
+        }
+        self.ending.as_ref().is_none_or(JoinHandle::is_finished)
+    }
 }
 
 impl Drop for Contexts {
     fn drop(&mut self) {
-        let slots = std::mem::take(&mut self.slots);
-        if slots.is_empty() {
-            return;
-        }
-        let end = std::thread::Builder::new().name("zmq-end".into()).spawn(move || drop(slots));
-        if let Err(error) = end {
-            tracing::warn!(%error, "cannot spawn a thread; terminated contexts inline");
-        }
+        self.terminate();
     }
 }
 

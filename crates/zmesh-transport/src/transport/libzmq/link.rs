@@ -222,6 +222,12 @@ impl Link {
         Err(SendError::Full)
     }
 
+    /// The socket, if it is connected.
+    pub(super) fn dealer(&mut self) -> Option<&mut Watched> {
+        let connection = self.connection.as_mut().filter(|_| self.phase == Phase::Ready)?;
+        Some(&mut connection.dealer)
+    }
+
     fn arm(&mut self) {
         if let Some(connection) = &mut self.connection {
             connection.dealer.arm(&self.waker);

@@ -102,6 +102,10 @@ impl Listener {
         &self.address
     }
 
+    pub(super) fn router(&mut self) -> &mut Watched {
+        &mut self.router
+    }
+
     /// Performs one step of pending work.
     pub(super) fn service(&mut self, receiver: &mut Receiver) -> Step {
         if std::mem::take(&mut self.woken) {

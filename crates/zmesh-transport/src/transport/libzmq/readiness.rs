@@ -12,6 +12,9 @@ use tokio::io::unix::AsyncFd;
 
 use crate::transport::LinkId;
 
+/// How many frames are discarded at a time, so that a flood cannot delay closing.
+const DISCARDS_MAX: usize = 1_024;
+
 /// The source of a wake-up.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::transport) enum Key {
@@ -84,6 +87,13 @@ impl Watched {
                 false
             }
         }
+    }
+
+    /// Discards the available frames without the runtime, and returns whether there were any.
+    pub(super) fn discard_input(&mut self) -> bool {
+        let mut frame = ::zmq::Message::new();
+        self.dirty = true;
+        (0..DISCARDS_MAX).take_while(|_| self.receive(&mut frame)).count() > 0
     }
 
     /// Whether a message could be sent. This call also processes events of libzmq's I/O thread, so

@@ -20,7 +20,7 @@ use super::curve::Curve;
 use super::socket::Stream;
 use super::wire::{self, Codec, Item, Role, WireError};
 use crate::keys::PublicKey;
-use crate::transport::{LinkId, Options, RoutingId, SendError};
+use crate::transport::{Linger, LinkId, Options, RoutingId, SendError};
 
 /// Handshake timeout, so that idle connections do not pile up.
 const HANDSHAKE: Duration = Duration::from_secs(3);
@@ -81,6 +81,8 @@ pub(super) struct Connection {
     /// Whether the connection is on the transport's flush list.
     pub(super) unflushed: bool,
     has_received: bool,
+    /// Whether the peer has been sent the end of the stream.
+    is_shut_down: bool,
     pub(super) since: Instant,
     /// The peer's IP address at connection time; `None` for Unix sockets.
     pub(super) ip: Option<IpAddr>,
@@ -133,6 +135,7 @@ impl Connection {
             full: false,
             unflushed: false,
             has_received: false,
+            is_shut_down: false,
             since: now,
             ip: stream.ip(),
             stream,
@@ -294,6 +297,30 @@ impl Connection {
     /// Writes until the queue is empty or the socket would block, in which case the waker is
     /// registered.
     pub(super) fn flush(&mut self) {
+        self.flush_with(|stream, waker, slices| {
+            stream.poll_write(&mut Context::from_waker(waker), slices)
+        });
+    }
+
+    /// See [`Transport::linger`](crate::transport::Transport::linger). The peer closes the
+    /// connection when it has read everything.
+    pub(super) fn linger(&mut self, is_complete: bool) -> Linger {
+        self.flush_with(|stream, _, slices| stream.write_now(slices));
+        let has_input = match self.stream.discard_input() {
+            Some(has_input) if self.established && self.broken.is_none() => has_input,
+            Some(_) | None => return Linger::Done,
+        };
+        if is_complete && self.output.is_empty() && !std::mem::replace(&mut self.is_shut_down, true)
+        {
+            self.stream.shut_down();
+        }
+        if has_input || !self.output.is_empty() { Linger::Busy } else { Linger::Quiet }
+    }
+
+    fn flush_with(
+        &mut self,
+        write: impl Fn(&mut Stream, &Waker, &[IoSlice<'_>]) -> Poll<io::Result<usize>>,
+    ) {
         self.seal();
         while self.broken.is_none() && !self.output.is_empty() {
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
@@ -302,8 +329,7 @@ impl Connection {
                 *slice = IoSlice::new(piece);
                 count += 1;
             }
-            let mut cx = Context::from_waker(&self.waker);
-            match self.stream.poll_write(&mut cx, &slices[..count]) {
+            match write(&mut self.stream, &self.waker, &slices[..count]) {
                 Poll::Pending => return,
                 Poll::Ready(Ok(bytes)) => self.advance(bytes),
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -3,13 +3,14 @@
 //! Invariant: the file of a Unix socket is removed when the socket is dropped.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
-use std::net::{IpAddr, SocketAddr};
+use std::io::{self, IoSlice, Read};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::pin::pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::unconstrained;
@@ -27,6 +28,9 @@ const CONNECT: Duration = Duration::from_secs(3);
 
 /// How long to wait for the listener to send first.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many reads discard input at a time, so that a flood cannot delay closing.
+const DISCARDS_MAX: usize = 64;
 
 /// A connected socket.
 #[derive(Debug)]
@@ -113,6 +117,41 @@ impl Stream {
         match self {
             Self::Tcp(stream) => pin!(unconstrained(stream.write_vectored(slices))).poll(cx),
             Self::Unix(stream) => pin!(unconstrained(stream.write_vectored(slices))).poll(cx),
+        }
+    }
+
+    /// Like [`poll_write`](Self::poll_write), without the runtime: no waker is registered.
+    pub(super) fn write_now(&self, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        match self.socket().send_vectored(slices) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+            written => Poll::Ready(written),
+        }
+    }
+
+    /// Discards the available input without the runtime, and returns whether there was any. Returns
+    /// `None` if the connection has ended.
+    pub(super) fn discard_input(&self) -> Option<bool> {
+        let (socket, mut buffer) = (self.socket(), [0; 16 * 1024]);
+        for reads in 0..DISCARDS_MAX {
+            match (&*socket).read(&mut buffer) {
+                Ok(1..) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Some(reads > 0),
+                Ok(0) | Err(_) => return None,
+            }
+        }
+        Some(true)
+    }
+
+    /// Ends the stream in the outgoing direction.
+    pub(super) fn shut_down(&self) {
+        // The next read reports a connection that has failed.
+        drop(self.socket().shutdown(Shutdown::Write));
+    }
+
+    fn socket(&self) -> SockRef<'_> {
+        match self {
+            Self::Tcp(stream) => stream.into(),
+            Self::Unix(stream) => stream.into(),
         }
     }
 }
