@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+/// The longest time that every platform can add to an instant.
+const NEVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+
 /// A point in monotonic time, counted from the start of the process or of the simulation.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Time(Duration);
@@ -75,9 +78,10 @@ impl Clock {
         Time(self.start.elapsed())
     }
 
-    /// Converts `time` to a runtime instant, for use with `sleep_until`.
+    /// Converts `time` to a runtime instant, for use with `sleep_until`. An instant cannot
+    /// represent every time, so "never" becomes 30 years after the start.
     pub fn instant(&self, time: Time) -> tokio::time::Instant {
-        self.start + time.0
+        self.start + time.0.min(NEVER)
     }
 }
 

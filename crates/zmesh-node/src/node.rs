@@ -10,6 +10,7 @@ mod builder;
 mod burst;
 mod busy_poll;
 mod calls;
+mod closing;
 pub(crate) mod contention;
 mod core;
 mod dispatch;
@@ -34,12 +35,14 @@ pub mod route;
 mod shared;
 pub(crate) mod shortcut;
 mod status;
+mod tally;
 mod tick_wait;
 #[doc(hidden)]
 pub mod trace;
 mod unfinished;
 mod unlinked;
 mod window;
+mod worker;
 
 use std::any::Any as AnyType;
 use std::fmt;
@@ -72,6 +75,7 @@ pub(crate) use self::peers::{
 pub use self::register::{HandlerId, On, RegisterError};
 pub(crate) use self::remote::for_other_sites;
 pub use self::status::{Counters, NodeStatus};
+pub(crate) use self::tally::Counted;
 pub use self::tick_wait::TickWait;
 pub use self::unlinked::Unlinked;
 
@@ -94,7 +98,12 @@ use crate::transport::Address;
 
 /// A handle to a running node. Clones are cheap and refer to the same node.
 ///
-/// Dropping the last handle stops the node, as [`stop`](Self::stop) does, without waiting.
+/// Dropping the last handle stops the node, as [`stop`](Self::stop) does, without waiting. Clients
+/// such as `Kv` contain a handle, so one that a handler owns should be made from a
+/// [`weak`](Self::weak) handle.
+///
+/// The node also stops when its runtime ends, as it does when `main` returns. The end of the
+/// runtime then waits until the queued messages are sent, for at most 5 s.
 ///
 /// # Examples
 ///
@@ -134,12 +143,16 @@ struct Handle {
     encrypted: bool,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `site` and `publish` modules.
-    attached: [OnceLock<Arc<dyn AnyType + Send + Sync>>; 2],
+    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 2]>,
+    /// The twin of this handle that does not keep the node running; `None` in that twin.
+    weak: Option<Arc<Self>>,
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.stop();
+        if self.weak.is_some() {
+            self.shared.stop();
+        }
     }
 }
 
@@ -177,9 +190,8 @@ impl Node {
     /// use zmesh::{HandlerError, Peer};
     ///
     /// // Propagate the request's headers, such as `traceparent`, to downstream calls.
-    /// let asker = node.clone();
-    /// node.serve("price", move |from: Peer, item: String| {
-    ///     let node = asker.with_headers(from.headers().clone());
+    /// node.serve("price", |from: Peer, item: String| {
+    ///     let node = from.node().with_headers(from.headers().clone());
     ///     async move { Ok::<u64, HandlerError>(node.request("stock", "price", &item).await?) }
     /// })?;
     /// # Ok(()) }
@@ -187,6 +199,29 @@ impl Node {
     #[must_use]
     pub fn with_headers(&self, headers: Headers) -> Self {
         Self { handle: Arc::clone(&self.handle), headers }
+    }
+
+    /// Returns a handle that does not keep the node running, and neither do its clones or the
+    /// clients made from it. It works like any other until the node stops.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # fn example(node: zmesh::Node) -> Result<(), zmesh::RegisterError> {
+    /// use zmesh::{HandlerError, Peer, kv::Kv};
+    ///
+    /// let kv = Kv::new(&node.weak());
+    /// node.serve("exists", move |_: Peer, key: String| {
+    ///     let kv = kv.clone();
+    ///     async move { Ok::<_, HandlerError>(kv.get(key).await?.is_some()) }
+    /// })?;
+    /// drop(node); // Stops the node, although its handler owns a client.
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn weak(&self) -> Self {
+        let handle = Arc::clone(self.handle.weak.as_ref().unwrap_or(&self.handle));
+        Self { handle, headers: self.headers.clone() }
     }
 
     // ---- requests --------------------------------------------------------------------------
@@ -729,25 +764,10 @@ impl Node {
     pub fn is_stopped(&self) -> bool {
         self.handle.shared.read(|core| core.is_stopped())
     }
-
-    /// Sends a goodbye to every peer, fails the requests in flight and closes every socket.
-    /// Requests that handlers are working on are not answered: use [`drain`](Self::drain) to finish
-    /// them first.
-    ///
-    /// Returns when everything is closed, within 2 s regardless of the peers. Idempotent.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future after it was polled does not cancel the stop.
-    pub async fn stop(&self) {
-        self.handle.shared.stop();
-        let mut finished = self.handle.finished.clone();
-        // An error means that the driver has ended, which is what we wait for.
-        drop(finished.wait_for(|finished| *finished).await);
-    }
 }
 
-/// A handle that does not keep its node running.
+/// A reference that keeps neither its node running nor its state in memory. For the state that is
+/// [attached](Node::attach) to a node, in which a [weak handle](Node::weak) would form a cycle.
 #[derive(Clone)]
 pub(crate) struct WeakNode(std::sync::Weak<Handle>);
 

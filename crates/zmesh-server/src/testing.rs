@@ -591,11 +591,11 @@ impl TestCluster {
         within: Duration,
         mut check: impl AsyncFnMut() -> Result<R, String>,
     ) -> Result<R, TestError> {
-        let end = Instant::now() + within;
+        let began = Instant::now();
         loop {
             match check().await {
                 Ok(found) => return Ok(found),
-                Err(missing) if Instant::now() >= end => {
+                Err(missing) if began.elapsed() >= within => {
                     return Err(TestError::NotYet { within, missing });
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,

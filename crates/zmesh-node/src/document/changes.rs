@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use super::error::Error;
 use super::follower::Follower;
 use super::holder::{Change, Holder};
+use crate::node::lifecycle::Phase;
 use crate::pending::Pending;
 
 /// The changes that others make to a document. Created by
@@ -25,7 +26,7 @@ pub struct Changes {
     /// The sequence number of the last change returned.
     number: u64,
     with_own: bool,
-    waiting: Pending<()>,
+    waiting: Pending<Option<()>>,
 }
 
 impl Changes {
@@ -76,11 +77,10 @@ impl Changes {
             {
                 return Poll::Ready(change);
             }
-            if self.follower.has_stopped() {
-                return Poll::Ready(Err(Error::Stopped));
-            }
-            let mut updates = self.updates.clone();
-            ready!(self.waiting.poll(cx, || async move { drop(updates.changed().await) }));
+            self.follower.check_running()?;
+            let (mut updates, node) = (self.updates.clone(), self.follower.node());
+            let changed = async move { drop(updates.changed().await) };
+            ready!(self.waiting.poll(cx, || node.until(Phase::Stopped, changed)));
         }
     }
 }

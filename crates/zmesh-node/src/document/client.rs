@@ -173,8 +173,10 @@ impl Document {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Damaged`] if the stored data is not a valid document.
+    /// - [`Error::Damaged`]: the stored data is not a valid document.
+    /// - [`Error::Stopped`]: the node has stopped, so the copy is no longer updated.
     pub fn view(&self) -> Result<View, Error> {
+        self.follower.check_running()?;
         self.follower.with_holder(Holder::view)
     }
 
@@ -184,7 +186,7 @@ impl Document {
     /// # Errors
     ///
     /// - [`Error::Type`]: the document does not match `T`.
-    /// - [`Error::Damaged`]: the stored data is not a valid document.
+    /// - The errors of [`view`](Self::view).
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, Error> {
         self.view()?.decode()
     }

@@ -130,7 +130,7 @@ impl Error {
         if let Self::Store(error) = self {
             error.is_retryable()
         } else {
-            self.code().is_retryable()
+            !matches!(self, Self::Stopped) && self.code().is_retryable()
         }
     }
 }

@@ -11,12 +11,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
 
 use super::error::Error;
 use super::holder::{Draft, Gap, Holder};
 use super::record;
 use crate::kv::{self, Kv, StepResult, Txn};
+use crate::node::Node;
+use crate::node::lifecycle::Phase;
 use crate::replica::ClientError;
 
 /// The delay before retrying an unreachable store.
@@ -40,7 +41,7 @@ struct Shared {
     /// A store handle that is not pinned to a cluster.
     kv: Kv,
     state: Mutex<State>,
-    /// The sequence number of the last change. Receivers are also notified when the node stops.
+    /// The sequence number of the last change.
     updates: watch::Sender<u64>,
     /// Held while a change is written, so that one program's changes do not race each other.
     write_lock: tokio::sync::Mutex<()>,
@@ -51,7 +52,6 @@ struct State {
     holder: Holder,
     /// A store handle pinned to the cluster that the holder was loaded from.
     kv: Kv,
-    has_stopped: bool,
 }
 
 impl Drop for Follower {
@@ -71,12 +71,12 @@ impl Follower {
         let holder = Holder::new(name, node.id().as_str(), node.random_nonzero());
         let shared = Arc::new(Shared {
             kv: kv.clone(),
-            state: Mutex::new(State { holder, kv: kv.clone(), has_stopped: false }),
+            state: Mutex::new(State { holder, kv: kv.clone() }),
             updates: watch::Sender::new(0),
             write_lock: tokio::sync::Mutex::default(),
         });
         shared.load().await?;
-        let task = tokio::spawn(Arc::clone(&shared).follow()).abort_handle();
+        let task = node.spawn(node.internal(Arc::clone(&shared).follow())).abort_handle();
         Ok(Self { shared, task, _permit: permit })
     }
 
@@ -85,8 +85,13 @@ impl Follower {
         read(&self.shared.state.lock().holder)
     }
 
-    pub(super) fn has_stopped(&self) -> bool {
-        self.shared.state.lock().has_stopped
+    pub(super) fn node(&self) -> &Node {
+        self.shared.kv.client().node()
+    }
+
+    /// Fails once the node has stopped, because the copy is then no longer updated.
+    pub(super) fn check_running(&self) -> Result<(), Error> {
+        if self.node().has_reached(Phase::Stopped) { Err(Error::Stopped) } else { Ok(()) }
     }
 
     /// Returns a receiver that is notified of every later change.
@@ -96,6 +101,7 @@ impl Follower {
 
     /// Waits until the copy includes every change acknowledged before the call.
     pub(super) async fn catch_up(&self) -> Result<(), Error> {
+        self.check_running()?;
         self.shared.catch_up().await
     }
 
@@ -105,13 +111,13 @@ impl Follower {
         &self,
         mut draft: impl FnMut(&Holder) -> Result<Option<Draft>, Error>,
     ) -> Result<u64, Error> {
-        let shared = &self.shared;
+        self.check_running()?;
+        let (shared, clock) = (&self.shared, self.node().clock());
         let within = shared.kv.operation_timeout();
         let busy = || Error::Busy { within };
-        let deadline = Instant::now() + within;
-        let _guard = tokio::time::timeout_at(deadline, shared.write_lock.lock())
-            .await
-            .map_err(|_| busy())?;
+        let deadline = clock.now() + within;
+        let _guard =
+            tokio::time::timeout(within, shared.write_lock.lock()).await.map_err(|_| busy())?;
         loop {
             let (drafted, version) = self.with_holder(|holder| (draft(holder), holder.version()));
             if let Ok(Some(draft)) = drafted {
@@ -125,7 +131,7 @@ impl Follower {
                     return drafted.map(|_| version);
                 }
             }
-            if Instant::now() >= deadline {
+            if clock.now() >= deadline {
                 return Err(busy());
             }
         }
@@ -219,16 +225,11 @@ impl Shared {
         Ok(None)
     }
 
-    /// Keeps the copy in sync until the node stops.
+    /// Keeps the copy in sync.
     async fn follow(self: Arc<Self>) {
         loop {
             let mut result = self.watch().await;
             while let Err(error) = result {
-                if self.kv.client().node().is_stopped() {
-                    self.state.lock().has_stopped = true;
-                    self.updates.send_modify(|_| {});
-                    return;
-                }
                 tracing::debug!(%error, "reloading a document");
                 let is_damaged = matches!(error, Error::Damaged { .. });
                 tokio::time::sleep(if is_damaged { DAMAGED_RETRY_DELAY } else { RETRY_DELAY })
@@ -257,7 +258,7 @@ impl Shared {
                         return self.load().await;
                     }
                 }
-                Err(error) if error.is_retryable() && !kv.client().node().is_stopped() => {
+                Err(error) if error.is_retryable() => {
                     tracing::warn!(%error, "cannot reach the store; retrying the document watch");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }

@@ -84,6 +84,17 @@ impl Default for TopicOptions {
 }
 
 impl TopicOptions {
+    /// Replaces [`Duration::MAX`], which means no limit, with values that can be stored.
+    pub(crate) fn normalized(self) -> Self {
+        let longest = |time| if time == Duration::MAX { AGE_MAX } else { time };
+        let compaction = self.compaction.map(|it| Compaction {
+            after: longest(it.after),
+            tombstones_for: longest(it.tombstones_for),
+            ..it
+        });
+        Self { age: self.age.filter(|age| *age != Duration::MAX), compaction, ..self }
+    }
+
     /// Checks that every option is in range.
     ///
     /// # Errors

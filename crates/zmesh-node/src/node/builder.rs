@@ -1,7 +1,7 @@
 //! Shell: Configures and starts a node.
 
 use std::num::NonZeroU32;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -370,21 +370,24 @@ impl Builder {
         for seed in seeds {
             shared.with(|core, now| core.connect(now, seed))?;
         }
-        runtime.spawn(Driver::new(Arc::clone(&shared), transport, self.queue, busy_poll, finish));
         tracing::info!(%node, %incarnation, address = address.as_ref().map(tracing::field::display), "node started");
-        let request_timeout = self.request_timeout;
-        let handle = Handle {
-            shared,
-            node,
+        let attached = Arc::default();
+        let handle = |weak| Handle {
+            shared: Arc::clone(&shared),
+            node: node.clone(),
             incarnation,
-            address,
-            request_timeout,
-            wall: self.wall,
+            address: address.clone(),
+            request_timeout: self.request_timeout,
+            wall: self.wall.clone(),
             encrypted: self.keys.is_some(),
-            finished,
-            attached: <[OnceLock<_>; 2]>::default(),
+            finished: finished.clone(),
+            attached: Arc::clone(&attached),
+            weak,
         };
-        Ok(Node { handle: Arc::new(handle), headers: Headers::new() })
+        let handle = Arc::new(handle(Some(Arc::new(handle(None)))));
+        let node = Node { handle, headers: Headers::new() };
+        runtime.spawn(Driver::new(node.weak(), transport, self.queue, busy_poll, finish));
+        Ok(node)
     }
 
     /// Checks whether the node may dial this address of another site.

@@ -2,7 +2,10 @@
 //!
 //! A handler's future is polled once when its message arrives, and becomes a task only if it has to
 //! wait. Most handlers complete immediately, and so need no task. A handler that panics fails only
-//! its own request.
+//! its own request. On a multi-thread runtime, the first poll of an application handler happens in
+//! a [lane] and not in the driver.
+
+mod lane;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -15,6 +18,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::lane::{Arrivals, Lane};
+use super::Node;
 use super::core::{CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, ReplyTo};
 use super::drops::{self, DROPPED_SUBJECT, Drops};
 use super::error::HandlerError;
@@ -26,6 +31,7 @@ use super::shortcut::{self, Finish};
 use super::tick_wait::FLOW_CONTROL_SUBJECT;
 use super::trace::Span;
 use super::unfinished::Hold;
+use super::worker::{self, Requeue};
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
 use crate::link::send_queue::QueueLimits;
@@ -74,12 +80,17 @@ type Queue = (QueueId, Arc<HandlerQueue<Queued>>);
 /// Routes incoming messages to handlers and collects their outcomes.
 pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
+    /// The weak handle that handlers get.
+    node: Node,
     finish: Finish,
     queues: BTreeMap<QueueId, Arc<HandlerQueue<Queued>>>,
     /// The queue that was used last. The next message probably uses it too, which saves a lookup.
     recent: Option<Queue>,
     payloads: Payloads,
-    drops: Arc<Drops>,
+    backlog: Backlog,
+    /// Set on a multi-thread runtime, where application messages go through `lanes`.
+    arrivals: Option<Arc<Arrivals>>,
+    lanes: BTreeMap<QueueId, Arc<Lane>>,
     /// Outcomes of handlers that completed immediately, not yet passed to the core.
     outcomes: Vec<(ReplyTo, Outcome)>,
     /// Reused for the handlers of one message.
@@ -90,19 +101,28 @@ pub(crate) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(crate) fn new(shared: Arc<Shared>, limits: QueueLimits) -> Self {
+    pub(crate) fn new(node: Node, limits: QueueLimits, has_workers: bool) -> Self {
+        let shared = Arc::clone(&node.handle.shared);
         let of_node = Arc::clone(&shared);
         Self {
+            backlog: Backlog { shared: Arc::clone(&shared), drops: Arc::default() },
             shared,
+            node,
             finish: Arc::new(move |to, outcome| finish(&of_node, to, outcome)),
             queues: BTreeMap::new(),
             recent: None,
             payloads: Payloads::new(limits),
-            drops: Arc::default(),
+            arrivals: has_workers.then(Arc::default),
+            lanes: BTreeMap::new(),
             outcomes: Vec::new(),
             found: Vec::new(),
             ended: None,
         }
+    }
+
+    /// Ready unless the lanes have to catch up before more messages are delivered.
+    pub(crate) fn poll_capacity(&self, cx: &Context<'_>) -> Poll<()> {
+        self.arrivals.as_ref().map_or(Poll::Ready(()), |arrivals| arrivals.poll_capacity(cx))
     }
 
     /// Runs the handlers of one message.
@@ -146,7 +166,7 @@ impl Dispatcher {
             return;
         }
         let deadline = delivery.deadline;
-        let call = Call::new(self.shared.clock, verb, delivery, &self.shared.unfinished);
+        let call = Call::new(&self.node, verb, delivery);
         let mut found = std::mem::take(&mut self.found);
         for Handler { call: handler, order, .. } in found.drain(..) {
             let (call, middleware) = (call.clone(), middleware.clone());
@@ -228,12 +248,15 @@ impl Dispatcher {
     fn submit(&mut self, order: Order, job: Job) {
         let bytes = job.held_bytes();
         if !self.payloads.has_capacity(bytes) {
-            return self.busy(job);
+            return self.backlog.busy(&job);
         }
         let (id, queue) = self.queue(order, &job.call.peer.node);
-        match queue.enter() {
-            true => self.start(order, &queue, job),
-            false => self.wait(order, &queue, job),
+        if self.arrivals.is_some() && !job.is_system() {
+            self.pass_to_lane(order, &id, &queue, job);
+        } else if queue.enter() {
+            self.start(order, &queue, job);
+        } else {
+            self.wait(order, &queue, job);
         }
         self.recent = Some((id, queue));
     }
@@ -263,40 +286,47 @@ impl Dispatcher {
                 let request = if is_system { RequestId::NONE } else { reply_to.request };
                 let hold = self.shared.unfinished.hold(reply_to.route, request, is_system);
                 let started = Started { future, reply_to, held: self.payloads.hold(bytes), hold };
-                tokio::spawn(run_queue(Arc::clone(&self.shared), Arc::clone(queue), started));
+                tokio::spawn(run_queue(
+                    Arc::clone(&self.shared),
+                    Arc::clone(queue),
+                    started,
+                    false,
+                ));
             }
         }
     }
 
-    /// Queues a message for its handler, which may evict other messages.
+    /// Queues a message that found no free slot.
     fn wait(&mut self, order: Order, queue: &Arc<HandlerQueue<Queued>>, job: Job) {
-        let (peer, subject) = (job.call.peer.node.clone(), job.call.peer.subject.clone());
-        let (held, is_system) = (self.payloads.hold(job.held_bytes()), job.is_system());
-        let ReplyTo { route, request, .. } = job.reply_to;
-        let hold = self.shared.unfinished.hold(route, request, is_system);
-        let waiting = Waiting {
-            subject: subject.clone(),
-            bytes: job.call.payload.len(),
-            since: self.shared.clock.now(),
-            is_flow_controlled: job.receipt.is_some(),
-            job: Queued { job, held, hold },
-        };
-        match queue.push(&peer, waiting) {
-            Pushed::Entered(Queued { job, held, hold: _known }) => {
-                drop(held);
-                self.start(order, queue, job);
-            }
-            Pushed::Kept => {
-                if order.queue == SHARED_QUEUE && !is_system && queue.wants_watch(&subject) {
-                    tokio::spawn(watch_queue(Arc::clone(&self.shared), Arc::clone(queue), peer));
-                }
-            }
-            Pushed::Replaced(older) => {
-                self.shared.with(|core, _| core.counters_mut().handlers_busy += 1);
-                self.refuse(&older.job);
-            }
-            Pushed::Dropped(dropped) => dropped.into_iter().for_each(|it| self.busy(it.job)),
+        let entered = self.backlog.push(order, queue, self.track(job));
+        if let Some(Queued { job, held, hold: _known }) = entered {
+            drop(held);
+            self.start(order, queue, job);
         }
+    }
+
+    fn pass_to_lane(
+        &mut self,
+        order: Order,
+        id: &QueueId,
+        queue: &Arc<HandlerQueue<Queued>>,
+        job: Job,
+    ) {
+        let message = self.track(job);
+        if let Some(lane) = self.lanes.get(id) {
+            return lane.push(message);
+        }
+        let arrivals = self.arrivals.clone().unwrap_or_default();
+        let lane = Arc::new(Lane::new(self.backlog.clone(), arrivals, order, Arc::clone(queue)));
+        lane.push(message);
+        self.lanes.insert(id.clone(), lane);
+    }
+
+    /// Accounts for a message whose handler does not start immediately.
+    fn track(&self, job: Job) -> Queued {
+        let ReplyTo { route, request, .. } = job.reply_to;
+        let hold = self.shared.unfinished.hold(route, request, job.is_system());
+        Queued { held: self.payloads.hold(job.held_bytes()), hold, job }
     }
 
     fn queue(&mut self, order: Order, peer: &NodeId) -> Queue {
@@ -312,7 +342,10 @@ impl Dispatcher {
         // Peers and handlers change over time, so remove idle queues whenever the number of queues
         // doubles.
         if self.queues.len() >= 64 && self.queues.len().is_power_of_two() {
-            self.queues.retain(|_, queue| queue.is_busy());
+            // A lane enters its queue before it becomes idle, so check the lane first.
+            let is_arriving = |id: &QueueId| self.lanes.get(id).is_some_and(|lane| lane.is_busy());
+            self.queues.retain(|id, queue| is_arriving(id) || queue.is_busy());
+            self.lanes.retain(|id, _| self.queues.contains_key(id));
         }
         let limits = self.payloads.limits();
         let queue = Arc::new(HandlerQueue::new(Limits {
@@ -325,26 +358,6 @@ impl Dispatcher {
         (id, queue)
     }
 
-    /// Rejects a message because its handler's queue is full.
-    fn busy(&mut self, job: Job) {
-        self.shared.with(|core, _| core.counters_mut().handlers_busy += 1);
-        if let Some(receipt) = &job.receipt {
-            receipt.dropped.store(true, Ordering::Relaxed);
-        }
-        if job.reply_to.request == RequestId::NONE && !job.is_system() {
-            let peer = &job.call.peer;
-            self.drops.note(&self.shared, &peer.node, &peer.subject);
-        }
-        self.refuse(&job);
-    }
-
-    fn refuse(&mut self, job: &Job) {
-        if job.reply_to.request != RequestId::NONE {
-            let error = HandlerError::new(ErrorCode::Busy, "the handler queue is full");
-            self.outcomes.push((job.reply_to, Err(error)));
-        }
-    }
-
     pub(crate) fn has_answers(&self) -> bool {
         !self.outcomes.is_empty()
     }
@@ -355,6 +368,67 @@ impl Dispatcher {
         for (reply_to, outcome) in self.outcomes.drain(..) {
             reply(core, now, reply_to, outcome);
         }
+    }
+}
+
+/// Queues messages for busy handlers, and rejects those that do not fit.
+#[derive(Clone)]
+struct Backlog {
+    shared: Arc<Shared>,
+    drops: Arc<Drops>,
+}
+
+impl Backlog {
+    /// Queues a message, which may evict others. Returns it if it got a slot in the meantime.
+    fn push(
+        &self,
+        order: Order,
+        queue: &Arc<HandlerQueue<Queued>>,
+        message: Queued,
+    ) -> Option<Queued> {
+        let job = &message.job;
+        let (peer, subject) = (job.call.peer.node.clone(), job.call.peer.subject.clone());
+        let is_watched = order.queue == SHARED_QUEUE && !job.is_system();
+        let waiting = Waiting {
+            subject: subject.clone(),
+            bytes: job.call.payload.len(),
+            since: self.shared.clock.now(),
+            is_flow_controlled: job.receipt.is_some(),
+            job: message,
+        };
+        match queue.push(&peer, waiting) {
+            Pushed::Entered(message) => return Some(message),
+            Pushed::Kept => {
+                if is_watched && queue.wants_watch(&subject) {
+                    tokio::spawn(watch_queue(Arc::clone(&self.shared), Arc::clone(queue), peer));
+                }
+            }
+            Pushed::Replaced(older) => self.refuse(&older.job),
+            Pushed::Dropped(dropped) => dropped.iter().for_each(|it| self.busy(&it.job)),
+        }
+        None
+    }
+
+    /// Rejects a message because its handler's queue is full.
+    fn busy(&self, job: &Job) {
+        if let Some(receipt) = &job.receipt {
+            receipt.dropped.store(true, Ordering::Relaxed);
+        }
+        self.refuse(job);
+        if job.reply_to.request == RequestId::NONE && !job.is_system() {
+            let peer = &job.call.peer;
+            self.drops.note(&self.shared, &peer.node, &peer.subject);
+        }
+    }
+
+    fn refuse(&self, job: &Job) {
+        self.shared.with(|core, now| {
+            core.counters_mut().handlers_busy += 1;
+            if job.reply_to.request != RequestId::NONE {
+                let error = HandlerError::new(ErrorCode::Busy, "the handler queue is full");
+                reply(core, now, job.reply_to, Err(error));
+            }
+        });
     }
 }
 
@@ -415,18 +489,38 @@ impl Drop for Receipt {
     }
 }
 
-/// Drives a pending handler to completion, then runs the messages queued for its slot.
-async fn run_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, first: Started) {
-    let mut next = Some(first);
+/// Drives a pending handler to completion, then runs the messages queued for its slot. `may_block`
+/// is set for application handlers on a multi-thread runtime.
+async fn run_queue(
+    shared: Arc<Shared>,
+    queue: Arc<HandlerQueue<Queued>>,
+    first: Started,
+    may_block: bool,
+) {
+    let (mut next, mut requeue) = (Some(first), Requeue::default());
     while let Some(Started { mut future, reply_to, held, hold }) = next {
-        let (outcome, _) = poll_fn(|cx| future.poll(&shared, cx)).await;
+        let polled = poll_fn(|cx| match may_block {
+            true => {
+                ready!(requeue.poll(cx));
+                worker::in_handler(|| future.poll(&shared, cx))
+            }
+            false => future.poll(&shared, cx),
+        });
+        let (outcome, _) = polled.await;
         drop(future);
         drop(held);
         // Free the slot before the caller gets its reply and can send the next request.
         let waiting = queue.pop();
         finish(&shared, reply_to, outcome);
         drop(hold);
-        next = waiting.and_then(|waiting| start_next(&shared, &queue, waiting));
+        next = match waiting {
+            Some(waiting) if may_block => {
+                worker::requeue().await;
+                worker::in_handler(|| start_next(&shared, &queue, waiting))
+            }
+            Some(waiting) => start_next(&shared, &queue, waiting),
+            None => None,
+        };
         // A long queue of handlers that complete immediately must not monopolize the runtime.
         tokio::task::consume_budget().await;
     }

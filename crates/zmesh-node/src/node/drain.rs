@@ -1,4 +1,7 @@
-//! Shell: Graceful shutdown: stops a node without losing its in-flight requests.
+//! Shell: Graceful shutdown: stops a node without losing the work that it holds.
+//!
+//! Each step needs what the later ones give up: handlers and consumers take locks and write, and a
+//! lock must outlast the writes that it guards.
 
 use std::future::IntoFuture;
 use std::sync::atomic::Ordering;
@@ -8,7 +11,8 @@ use tokio::task::JoinSet;
 
 use super::Node;
 use super::core::{Core, DRAINING_LABEL};
-use super::lifecycle::{Phase, Stage};
+use super::lifecycle::{Item, Phase, Stage};
+use super::shared::Shared;
 
 /// A subject that no node handles: the response proves that a peer has read all earlier messages.
 const BARRIER_SUBJECT: &str = "_drain";
@@ -16,22 +20,34 @@ const BARRIER_SUBJECT: &str = "_drain";
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long to wait for requests that were in transit when their sender learned of the drain.
 const TRANSIT_GRACE: Duration = Duration::from_millis(50);
+/// How long a drain waits for the application to release its locks. A lock may be held for the life
+/// of the program, even by the caller of the drain, so this cannot be the whole limit.
+const GUARD_GRACE: Duration = Duration::from_secs(2);
+/// How long a stop waits for dropped locks and consumers to be released.
+const RELEASE_LIMIT: Duration = Duration::from_millis(800);
 
 impl Node {
-    /// Stops the node gracefully: refuses new requests, finishes and answers the requests in
-    /// flight, and then [stops](Self::stop). Waits at most `limit` for them.
+    /// Completes the work that the node holds, and then [stops](Self::stop) it. Waits at most
+    /// `limit` for these steps:
     ///
-    /// Peers are notified first, and choose other nodes for [`request_any`](Self::request_any).
-    /// From then on, peers see only this node's system labels. A request that still arrives is
-    /// refused with [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has no effect.
-    /// Ticks are still handled. Handlers can use the node until they are done.
+    /// 1. Peers are notified, and choose other nodes for [`request_any`](Self::request_any) and for
+    ///    queue groups. From then on, they see only this node's system labels. A request that still
+    ///    arrives is refused with [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has
+    ///    no effect. Ticks are still handled.
+    /// 2. Consumers stop fetching and return what they have prefetched. Handlers finish, and the
+    ///    application processes the messages and deliveries that it has received.
+    /// 3. Waits for locks fail. The application has up to 2 s to release the locks that it holds.
+    /// 4. Pending writes, appends and publications complete. New writes fail without effect.
+    /// 5. The remaining locks and elections are released, which their guards report as
+    ///    [lost](crate::kv::Guard::lost). Consumers leave their consumer groups.
     ///
-    /// Returns the number of messages that were unfinished when `limit` expired. Their callers
-    /// cannot know whether they had an effect. 0 means that nothing was interrupted.
+    /// Returns the number of messages, deliveries, writes and locks that were unfinished when
+    /// `limit` expired. 0 means that none was interrupted. A lock is not released while a handler,
+    /// a delivery or a write is unfinished; it then expires after its TTL.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the node continues to refuse requests. Call `drain` again, or call
+    /// If the future is dropped, the node continues to refuse new work. Call `drain` again, or call
     /// [`stop`](Self::stop).
     ///
     /// # Examples
@@ -43,53 +59,132 @@ impl Node {
     /// # }
     /// ```
     pub async fn drain(&self, limit: Duration) -> usize {
+        let (shared, lifecycle) = (&self.handle.shared, &self.handle.shared.lifecycle);
+        let deadline = shared.clock.now() + limit;
+        let steps = async {
+            self.stop_intake().await;
+            lifecycle.advance(Phase::Leaving);
+            self.run_stage(Stage::Work).await;
+            shared.unfinished.idle().await;
+            lifecycle.tally(Item::Delivery).idle().await;
+
+            lifecycle.advance(Phase::Releasing);
+            let grace = GUARD_GRACE.min((deadline - shared.clock.now()) / 2);
+            let _held = tokio::time::timeout(grace, lifecycle.tally(Item::Guard).idle()).await;
+
+            lifecycle.advance(Phase::Closing);
+            lifecycle.tally(Item::Write).idle().await;
+            self.run_stage(Stage::Output).await;
+
+            self.run_stage(Stage::Claims).await;
+            lifecycle.tally(Item::Release).idle().await;
+        };
         let stages = [Stage::Intake, Stage::Work, Stage::Output, Stage::Claims];
-        let left = self.run_stages(&stages, limit).await;
+        let left = self.run_steps(steps, &stages, limit).await;
+        let items = [Item::Delivery, Item::Write, Item::Release];
+        let left = left + items.iter().map(|&item| lifecycle.tally(item).count()).sum::<usize>();
+        shared.stop();
         self.stop().await;
         left
     }
 
-    /// Runs the first phase of [`drain`](Self::drain), without stopping the node. The node stays
-    /// linked, so that the program can release the resources that its handlers used before it calls
-    /// [`stop`](Self::stop).
+    /// Runs the first step of [`drain`](Self::drain), and waits at most `limit` for handlers and
+    /// pending publications. Returns the number of messages that are still unfinished.
+    ///
+    /// The node stays linked, and its consumers, locks and writes keep working, so that the program
+    /// can end its own tasks before it calls `drain` or [`stop`](Self::stop).
     ///
     /// # Cancel safety
     ///
     /// The same as for [`drain`](Self::drain).
     pub async fn finish(&self, limit: Duration) -> usize {
-        self.run_stages(&[Stage::Intake, Stage::Output], limit).await
+        let steps = async {
+            self.stop_intake().await;
+            self.handle.shared.unfinished.idle().await;
+            self.run_stage(Stage::Output).await;
+        };
+        self.run_steps(steps, &[Stage::Intake, Stage::Output], limit).await
     }
 
-    /// Runs `stages` for at most `limit`, and returns how much of their work is unfinished.
-    async fn run_stages(&self, stages: &[Stage], limit: Duration) -> usize {
+    /// Sends the queued messages and a goodbye to every peer, fails the requests in flight and
+    /// closes every socket. Locks and consumers that were dropped before are released first.
+    /// Requests that handlers are working on are not answered, and locks that are still held expire
+    /// after their TTL: use [`drain`](Self::drain) to complete them.
+    ///
+    /// Returns when everything is closed, within 2 s regardless of the peers. Idempotent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future after it was polled does not cancel the stop.
+    pub async fn stop(&self) {
+        let stops = StopOnDrop(&self.handle.shared);
+        let releases = self.handle.shared.lifecycle.tally(Item::Release);
+        if releases.count() > 0 {
+            let _late = tokio::time::timeout(RELEASE_LIMIT, releases.idle()).await;
+        }
+        drop(stops);
+        let mut finished = self.handle.finished.clone();
+        // An error means that the driver has ended, which is what we wait for.
+        drop(finished.wait_for(|finished| *finished).await);
+    }
+
+    /// Runs `steps` and empties the send queues, for at most `limit`. Returns the number of
+    /// unfinished messages, and of unfinished items of `stages`.
+    async fn run_steps(
+        &self,
+        steps: impl Future<Output = ()>,
+        stages: &[Stage],
+        limit: Duration,
+    ) -> usize {
         let shared = &self.handle.shared;
         shared.lifecycle.advance(Phase::Draining);
-        let finish = async {
-            self.announce_drain();
-            for &stage in stages {
-                let mut tasks = JoinSet::new();
-                for participant in shared.lifecycle.participants() {
-                    tasks.spawn_on(participant.drain(stage), self.runtime());
+        let complete = async {
+            steps.await;
+            // Wait for replies queued for slow readers, for forwarded requests, and for the
+            // handlers of ticks that have arrived in the meantime.
+            let is_done = |core: &Core<_>| core.forwarded() == 0 && core.is_drained();
+            loop {
+                shared.until(|core, _| is_done(core).then_some(())).await;
+                if shared.unfinished.messages() == 0 {
+                    break;
                 }
-                if stage == Stage::Intake {
-                    self.barrier().await;
-                    shared.refuses.store(true, Ordering::SeqCst);
-                    tokio::time::sleep(TRANSIT_GRACE).await;
-                }
-                while tasks.join_next().await.is_some() {}
                 shared.unfinished.idle().await;
             }
-            // Wait for replies queued for slow readers, and for forwarded requests.
-            let is_done = |core: &Core<_>| core.forwarded() == 0 && core.is_drained();
-            shared.until(|core, _| (is_done(core) || core.is_stopped()).then_some(())).await;
         };
-        if tokio::time::timeout(limit, finish).await.is_err() {
-            tracing::warn!(?limit, "timed out waiting for in-flight requests to finish");
-        }
+        let completed = tokio::time::timeout(limit, self.until(Phase::Stopped, complete)).await;
         shared.refuses.store(true, Ordering::SeqCst);
+        let messages = match completed {
+            Ok(Some(())) => 0,
+            Ok(None) => shared.unfinished.messages(),
+            Err(_) => {
+                tracing::warn!(?limit, "timed out waiting for in-flight work to finish");
+                let queued = shared.read(|core| core.forwarded() + core.unsent_messages());
+                shared.unfinished.messages() + queued
+            }
+        };
         let participants = shared.lifecycle.participants();
         let of_stage = |&stage: &Stage| participants.iter().map(move |it| it.unfinished(stage));
-        shared.unfinished.messages() + stages.iter().flat_map(of_stage).sum::<usize>()
+        messages + stages.iter().flat_map(of_stage).sum::<usize>()
+    }
+
+    /// Makes the peers send their work elsewhere, and receives what they have already sent.
+    async fn stop_intake(&self) {
+        self.announce_drain();
+        let requests = async {
+            self.barrier().await;
+            self.handle.shared.refuses.store(true, Ordering::SeqCst);
+            tokio::time::sleep(TRANSIT_GRACE).await;
+        };
+        tokio::join!(self.run_stage(Stage::Intake), requests);
+    }
+
+    /// Runs one stage of all participants concurrently.
+    async fn run_stage(&self, stage: Stage) {
+        let mut tasks = JoinSet::new();
+        for participant in self.handle.shared.lifecycle.participants() {
+            tasks.spawn_on(participant.drain(stage), self.runtime());
+        }
+        while tasks.join_next().await.is_some() {}
     }
 
     /// Withdraws the application labels, so that even peers without drain support stop choosing
@@ -109,9 +204,18 @@ impl Node {
         let mut peers = JoinSet::new();
         for peer in self.peers() {
             let request = self.system_request(&peer.node, BARRIER_SUBJECT, bytes::Bytes::new());
-            peers.spawn(request.timeout(BARRIER_TIMEOUT).into_future());
+            peers.spawn_on(request.timeout(BARRIER_TIMEOUT).into_future(), self.runtime());
         }
         // It does not matter whether the response is a reply or an error.
         while peers.join_next().await.is_some() {}
+    }
+}
+
+/// Stops the node even if the future of [`Node::stop`] is dropped.
+struct StopOnDrop<'a>(&'a Shared);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.stop();
     }
 }

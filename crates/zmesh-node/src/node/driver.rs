@@ -8,21 +8,24 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio::time::Sleep;
 
+use super::Node;
 use super::busy_poll::BusyPoll;
+use super::closing::{self, Closing, Transit};
 use super::core::Output;
 use super::dispatch::Dispatcher;
 use super::event::Event;
 use super::shared::{Shared, Ticket};
 use crate::link::send_queue::QueueLimits;
 use crate::time::Time;
-use crate::transport::{self, Transport};
+use crate::transport::{self, Route, Transport};
 
 /// Transport events per turn. Kept small, so that the replies to the first events of a batch are
 /// sent while the next are handled.
@@ -35,6 +38,8 @@ const TURNS_BEFORE_YIELD: usize = 8;
 const GOODBYE_GRACE: Duration = Duration::from_millis(50);
 /// How long a stop may take when a peer does not read its goodbye.
 const STOP_LIMIT: Duration = Duration::from_secs(1);
+/// How long the end of a runtime may take while the peers keep reading.
+const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
 /// The task that performs a node's I/O.
 pub(crate) struct Driver {
@@ -50,6 +55,9 @@ pub(crate) struct Driver {
     end: Option<Time>,
     /// When the last goodbye was passed to the transport.
     drained: Option<Time>,
+    transit: Transit,
+    /// Set once the driver only closes the transport.
+    closing: Option<Closing>,
     finished: watch::Sender<bool>,
     /// Whether the driver yields after delivering a reply, so that the caller can send its next
     /// message sooner. Disabled on a multi-thread runtime, where the yield would wake other
@@ -67,7 +75,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        node: Node,
         transport: Box<dyn Transport>,
         queue: QueueLimits,
         busy_poll: Duration,
@@ -75,8 +83,8 @@ impl Driver {
     ) -> Self {
         let shares_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
         Self {
-            dispatcher: Dispatcher::new(Arc::clone(&shared), queue),
-            shared,
+            shared: Arc::clone(&node.handle.shared),
+            dispatcher: Dispatcher::new(node, queue, !shares_one_thread),
             transport,
             incoming: Vec::with_capacity(EVENTS_PER_TURN),
             reports: Vec::new(),
@@ -85,6 +93,8 @@ impl Driver {
             timer_due: None,
             end: None,
             drained: None,
+            transit: Transit::default(),
+            closing: None,
             finished,
             yields_to_callers: shares_one_thread,
             resolved: false,
@@ -182,15 +192,17 @@ impl Driver {
         }
         let now = self.shared.clock.now();
         self.dispatcher.answer(&mut state.core, now);
-        let mut sent = 0;
+        let (mut sent, mut bytes) = (0, 0);
         while sent < SENDS_PER_TURN {
             let Some(outbound) = state.core.poll_send() else { break };
             let result = self.transport.send(outbound.route, &outbound.frame);
             sent += outbound.messages().max(1);
+            bytes += outbound.frame.len();
             state.core.sent(now, outbound, result);
         }
         drop(state);
         if sent > 0 {
+            self.transit.add(now, sent, bytes);
             self.delivered = false;
             self.shared.moved();
         }
@@ -242,6 +254,44 @@ impl Driver {
         let end = *self.end.get_or_insert(now + STOP_LIMIT);
         now >= end || self.drained.is_some_and(|drained| now >= drained + GOODBYE_GRACE)
     }
+
+    /// Closes the transport of a stopped node, by the deadline for exiting.
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            let now = self.shared.clock.now();
+            let left = self.end.map_or(Duration::ZERO, |end| end - now);
+            let closing =
+                self.closing.get_or_insert_with(|| Closing::new(now, Vec::new(), self.transit));
+            if closing.step(now, self.transport.as_mut(), left) || left.is_zero() {
+                self.end = Some(now);
+                return Poll::Ready(());
+            }
+            self.timer.as_mut().reset(self.shared.clock.instant(now + closing::STEP));
+            ready!(self.timer.as_mut().poll(cx));
+        }
+    }
+
+    /// Sends the last frames and closes the transport while the runtime shuts down. This blocks,
+    /// because the process may exit as soon as it returns.
+    fn close_blocking(&mut self, unsent: Vec<(Route, Bytes)>) {
+        let (start, began) = (self.shared.clock.now(), now());
+        let is_over = self.closing.is_some() && self.end.is_some_and(|end| end <= start);
+        // Transports need the runtime's context, and only sockets have to be waited for.
+        if is_over || Handle::try_current().is_err() || !self.transport.has_sockets() {
+            return;
+        }
+        let closing = self.closing.get_or_insert_with(|| Closing::new(start, unsent, self.transit));
+        loop {
+            // The runtime's clock may be paused.
+            let at = start + now().duration_since(began);
+            let left = (closing.progress_at + STOP_LIMIT).min(start + EXIT_LIMIT) - at;
+            if closing.step(at, self.transport.as_mut(), left) || left.is_zero() {
+                return;
+            }
+            #[expect(clippy::disallowed_methods, reason = "the runtime's timers have stopped")]
+            std::thread::sleep(closing::STEP);
+        }
+    }
 }
 
 impl Future for Driver {
@@ -249,14 +299,18 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
+        if driver.closing.is_some() {
+            return driver.poll_close(cx);
+        }
         // Usually only one message is waiting, so the first turn reads just one event. Its reply is
         // then sent before the extra transport poll that finds nothing. If callers have just run,
         // the first turn reads no event, so that their messages are sent first.
         let mut events_max = if std::mem::take(&mut driver.callers_ran) { 0 } else { 1 };
         for _ in 0..TURNS_BEFORE_YIELD {
+            ready!(driver.dispatcher.poll_capacity(cx));
             let busy = driver.turn(cx, events_max);
             if driver.is_finished() {
-                return Poll::Ready(());
+                return driver.poll_close(cx);
             }
             if busy {
                 driver.busy_poll.found(now);
@@ -304,9 +358,16 @@ fn now() -> Instant {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // The runtime may shut down before the node is stopped. Waiting callers and event
-        // subscribers must still be notified. The core's other outputs need a runtime, so they are
-        // discarded.
+        // The runtime may shut down before the node is stopped. The accepted messages are then sent
+        // without a goodbye, because the program may have been interrupted. Waiting callers and
+        // event subscribers must still be notified. The core's other outputs need a runtime, so they
+        // are discarded.
+        let unsent = self.shared.with(|core, now| {
+            self.dispatcher.answer(core, now);
+            let unsent = core.take_unsent(now);
+            core.stop(now);
+            unsent
+        });
         self.shared.stop();
         self.advance();
         for output in std::mem::take(&mut self.outputs) {
@@ -320,6 +381,7 @@ impl Drop for Driver {
                 | Output::HangUp(_) => {}
             }
         }
+        self.close_blocking(unsent);
         // Drop the handlers to break reference cycles: they often hold a handle to their node.
         let registry = std::mem::take(&mut *self.shared.registry.write());
         drop(registry);

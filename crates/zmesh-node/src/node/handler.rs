@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::core::Delivery;
 use super::error::HandlerError;
-use super::unfinished::Unfinished;
+use super::{Handle, Node};
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::envelope::{Format, Subject};
@@ -42,13 +42,19 @@ pub struct Peer {
     pub(crate) clock: Clock,
     route: Route,
     request: RequestId,
-    unfinished: Arc<Unfinished>,
+    /// The weak handle of the receiving node.
+    receiver: Arc<Handle>,
 }
 
 impl Peer {
     /// The sender's id, as it was checked in the handshake.
     pub fn id(&self) -> &NodeId {
         &self.node
+    }
+
+    /// A [weak](Node::weak) handle to the node that received the message.
+    pub fn node(&self) -> Node {
+        Node { handle: Arc::clone(&self.receiver), headers: Headers::new() }
     }
 
     /// The actual subject of the message, not the pattern that matched it.
@@ -109,7 +115,7 @@ impl Peer {
             }
         };
         tokio::select! {
-            () = self.unfinished.cancelled(self.route, self.request) => {}
+            () = self.receiver.shared.unfinished.cancelled(self.route, self.request) => {}
             () = late => {}
         }
     }
@@ -135,21 +141,16 @@ pub struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(
-        clock: Clock,
-        verb: Verb,
-        delivery: Delivery,
-        unfinished: &Arc<Unfinished>,
-    ) -> Self {
+    pub(crate) fn new(receiver: &Node, verb: Verb, delivery: Delivery) -> Self {
         let peer = Peer {
             node: delivery.peer,
             subject: delivery.subject,
             deadline: delivery.deadline,
             headers: delivery.headers,
-            clock,
+            clock: receiver.clock(),
             route: delivery.route,
             request: delivery.request,
-            unfinished: Arc::clone(unfinished),
+            receiver: Arc::clone(&receiver.handle),
         };
         Self { peer, verb, format: delivery.format, payload: delivery.payload }
     }

@@ -2,11 +2,13 @@
 //! part in a [drain](super::drain).
 //!
 //! A handle that holds work registers a [`Participant`]. A drain runs the [`Stage`]s in order, and
-//! starts each one when all participants have completed the previous one.
+//! starts each one when all participants have completed the previous one. Short-lived items are too
+//! numerous for that, and are only [counted](Node::hold).
 //!
 //! Invariant: the phase only advances, and it reaches `Stopped` even if the runtime ends first.
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -16,7 +18,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::Node;
+use super::tally::{Counted, Tally};
 use crate::id::NodeId;
+
+tokio::task_local! {
+    /// Set within [`Node::internal`].
+    static INTERNAL: ();
+}
 
 /// A part of a node that holds work which a shutdown must not lose.
 pub(crate) trait Participant: Send + Sync + 'static {
@@ -29,8 +37,8 @@ pub(crate) trait Participant: Send + Sync + 'static {
     /// How many items of `stage` a stop would interrupt now. The sum is the result of the drain.
     fn unfinished(&self, stage: Stage) -> usize;
 
-    /// The system ticks to send just before the node's goodbye. Called once, however the node
-    /// stops; its last handle or its runtime may already be gone. Dropping a [`Node`] can call
+    /// The system ticks to send just before the node's goodbye. Called when the node
+    /// stops; its last handle may already be gone. Dropping a [`Node`] can call
     /// this, so never drop one while holding a lock that this takes.
     fn last_ticks(&self) -> Vec<LastTick> {
         Vec::new()
@@ -57,32 +65,65 @@ pub(crate) enum Stage {
     Claims,
 }
 
+/// How far a shutdown has come. Each phase also refuses what the earlier ones refuse.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Running,
+    /// Peers choose other nodes.
     Draining,
+    /// Consumers fetch nothing, and none can join.
+    Leaving,
+    /// No lock can be acquired.
+    Releasing,
+    /// Writes are refused.
+    Closing,
     Stopped,
+}
+
+/// The items that a node counts until they are finished.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Item {
+    /// A record that the application has received, until the consumer group has its verdict.
+    Delivery,
+    /// A lock that the application holds or waits for.
+    Guard,
+    /// A lock or a consumer that was given up, until the cluster knows.
+    Release,
+    /// A write or an append, until its outcome is known.
+    Write,
 }
 
 /// The lifecycle state of one node.
 pub(crate) struct Lifecycle {
     pub(super) runtime: runtime::Handle,
     phase: watch::Sender<Phase>,
+    /// A copy of `phase` that can be read without a lock.
+    phase_number: AtomicU8,
     participants: Mutex<Vec<Weak<dyn Participant>>>,
+    /// One tally for each [`Item`].
+    tallies: [Arc<Tally>; 4],
 }
 
 impl Lifecycle {
     pub(super) fn new(runtime: runtime::Handle) -> Self {
-        Self { runtime, phase: watch::Sender::new(Phase::Running), participants: Mutex::default() }
+        Self {
+            runtime,
+            phase: watch::Sender::new(Phase::Running),
+            phase_number: AtomicU8::new(Phase::Running as u8),
+            participants: Mutex::default(),
+            tallies: Default::default(),
+        }
     }
 
-    /// Enters `next`; returns false if the node had already reached it.
-    pub(super) fn advance(&self, next: Phase) -> bool {
-        self.phase.send_if_modified(|phase| {
-            let is_later = *phase < next;
-            *phase = next.max(*phase);
-            is_later
-        })
+    /// Enters `next`, unless the node has already reached it.
+    pub(super) fn advance(&self, next: Phase) {
+        if self.phase_number.fetch_max(next as u8, Ordering::SeqCst) < next as u8 {
+            self.phase.send_modify(|phase| *phase = next.max(*phase));
+        }
+    }
+
+    pub(super) fn tally(&self, item: Item) -> &Arc<Tally> {
+        &self.tallies[item as usize]
     }
 
     /// The participants that still exist, in the order of their registration.
@@ -95,6 +136,12 @@ impl Lifecycle {
         // An error means that the node no longer exists.
         async move { drop(phase.wait_for(|phase| *phase >= wanted).await) }
     }
+}
+
+/// A write that a drain waits for.
+#[derive(Debug, Default)]
+pub(crate) struct PendingWrite {
+    _counted: Option<Counted>,
 }
 
 impl Node {
@@ -137,7 +184,53 @@ impl Node {
 
     /// Whether a [drain](Self::drain) has begun or the node has stopped.
     pub fn is_draining(&self) -> bool {
-        *self.handle.shared.lifecycle.phase.borrow() >= Phase::Draining
+        self.has_reached(Phase::Draining)
+    }
+
+    pub(crate) fn has_reached(&self, phase: Phase) -> bool {
+        self.handle.shared.lifecycle.phase_number.load(Ordering::SeqCst) >= phase as u8
+    }
+
+    /// Runs `future`, or drops it and returns `None` when the node reaches `phase`.
+    pub(crate) fn until<F: Future>(
+        &self,
+        phase: Phase,
+        future: F,
+    ) -> impl Future<Output = Option<F::Output>> + use<F> {
+        // Boxed, because an async block would store the future twice.
+        let (reached, future) = (self.handle.shared.lifecycle.reached(phase), Box::pin(future));
+        async move {
+            tokio::select! {
+                biased;
+                () = reached => None,
+                output = future => Some(output),
+            }
+        }
+    }
+
+    /// Runs a handle's own work until the node stops. A drain neither counts nor refuses its
+    /// writes, because the handle accounts for that work itself.
+    pub(crate) fn internal<F: Future>(
+        &self,
+        future: F,
+    ) -> impl Future<Output = Option<F::Output>> + use<F> {
+        INTERNAL.scope((), self.until(Phase::Stopped, future))
+    }
+
+    /// Counts one item as unfinished until the result is dropped.
+    pub(crate) fn hold(&self, item: Item) -> Counted {
+        self.handle.shared.lifecycle.tally(item).hold()
+    }
+
+    /// Admits a write, which is pending until the result is dropped. Returns `None` if the node
+    /// accepts no more writes.
+    pub(crate) fn admit_write(&self) -> Option<PendingWrite> {
+        if INTERNAL.try_with(|()| ()).is_ok() {
+            return Some(PendingWrite { _counted: None });
+        }
+        // Count first: a drain then either waits for this write or is seen here.
+        let counted = self.hold(Item::Write);
+        (!self.has_reached(Phase::Closing)).then_some(PendingWrite { _counted: Some(counted) })
     }
 
     /// Includes `participant` in every drain until it is dropped. It misses the stages that have

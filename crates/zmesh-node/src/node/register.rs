@@ -32,8 +32,8 @@ impl Node {
     /// not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers of raw
     /// bytes.
     ///
-    /// The handler's future is first polled by the task that receives messages: a long computation
-    /// before its first await blocks the whole node.
+    /// On a multi-thread runtime, a handler may compute or call `block_in_place` without stalling
+    /// the node or other handlers. On a current-thread runtime, that blocks the whole node.
     ///
     /// # Errors
     ///

@@ -19,6 +19,7 @@ use super::registry::Registry;
 use super::route::{Choice, Filter};
 use super::unfinished::Unfinished;
 use super::window::Windows;
+use super::worker;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::handlers::Verb;
 use crate::time::histogram::Histogram;
@@ -120,18 +121,17 @@ impl Shared {
 
     /// Stops the node: queues the participants' last ticks and the goodbyes, and wakes every waiter.
     pub(super) fn stop(&self) {
-        if self.read(Core::is_stopped) {
-            return;
+        if !self.read(Core::is_stopped) {
+            let participants = self.lifecycle.participants();
+            let ticks: Vec<_> = participants.iter().flat_map(|it| it.last_ticks()).collect();
+            self.with(|core, now| {
+                for (to, subject, payload) in &ticks {
+                    // A tick that does not fit in the queue is counted as dropped.
+                    drop(core.tick(now, to.as_str(), Message::of_system(subject, payload)));
+                }
+                core.stop(now);
+            });
         }
-        let participants = self.lifecycle.participants();
-        let ticks: Vec<_> = participants.iter().flat_map(|it| it.last_ticks()).collect();
-        self.with(|core, now| {
-            for (to, subject, payload) in &ticks {
-                // A tick that does not fit in the queue is counted as dropped.
-                drop(core.tick(now, to.as_str(), Message::of_system(subject, payload)));
-            }
-            core.stop(now);
-        });
         self.lifecycle.advance(Phase::Stopped);
         self.moved();
     }
@@ -205,7 +205,9 @@ impl Shared {
         state.burst = Some(burst);
         let waker = state.waker.take();
         drop(state);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            worker::wake_driver(waker, &self.lifecycle.runtime);
+        }
         true
     }
 
@@ -231,7 +233,7 @@ impl Shared {
         };
         drop(state);
         if let Some(waker) = waker {
-            waker.wake();
+            worker::wake_driver(waker, &self.lifecycle.runtime);
         }
         result
     }

@@ -6,12 +6,11 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
+use super::tally::Tally;
 use crate::id::RequestId;
 use crate::transport::Route;
 
@@ -23,8 +22,7 @@ type Key = (Route, RequestId);
 #[derive(Debug, Default)]
 pub(crate) struct Unfinished {
     /// The number of unfinished application messages.
-    messages: AtomicUsize,
-    idle: Notify,
+    messages: Tally,
     calls: Mutex<BTreeMap<Key, State>>,
 }
 
@@ -40,20 +38,12 @@ struct State {
 impl Unfinished {
     /// The number of application messages that are queued or have a pending handler.
     pub(crate) fn messages(&self) -> usize {
-        self.messages.load(Ordering::SeqCst)
+        self.messages.count()
     }
 
     /// Waits until no application message is unfinished.
     pub(crate) async fn idle(&self) {
-        loop {
-            let mut idle = std::pin::pin!(self.idle.notified());
-            // Register before checking, so that no notification is missed.
-            idle.as_mut().enable();
-            if self.messages() == 0 {
-                return;
-            }
-            idle.await;
-        }
+        self.messages.idle().await;
     }
 
     /// Marks a request as cancelled by its caller.
@@ -83,7 +73,7 @@ impl Unfinished {
         is_system: bool,
     ) -> Hold {
         if !is_system {
-            self.messages.fetch_add(1, Ordering::SeqCst);
+            self.messages.enter();
         }
         Hold { registration: self.register((route, request)), counts: !is_system }
     }
@@ -157,9 +147,8 @@ pub(crate) struct Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        let unfinished = &self.registration.unfinished;
-        if self.counts && unfinished.messages.fetch_sub(1, Ordering::SeqCst) == 1 {
-            unfinished.idle.notify_waiters();
+        if self.counts {
+            self.registration.unfinished.messages.leave();
         }
     }
 }

@@ -198,7 +198,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let repair_due = setup.now + setup.options.repair_interval;
         let mark_due = setup.now + setup.options.hash_interval;
         let times = &setup.options.consensus;
-        let grace = times.election_timeout_max * GRACE_ELECTIONS;
+        let grace = times.election_timeout_max.saturating_mul(GRACE_ELECTIONS);
         let pause_max = times.election_timeout_min / 2;
         let acks = Acknowledgements::new(setup.options.in_sync_lag_max, grace, pause_max);
         let consensus = Consensus::new(consensus::Setup {

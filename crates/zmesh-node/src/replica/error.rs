@@ -241,6 +241,15 @@ pub enum ClientError {
         /// The replica's message.
         message: String,
     },
+    /// The client's own node has stopped, so no operation of this client can succeed any more.
+    #[error("this node has stopped: {}", match effect {
+        Effect::None => "nothing was done",
+        Effect::Unknown => "the outcome is unknown",
+    })]
+    Stopped {
+        /// Whether a command that was in flight may have been applied.
+        effect: Effect,
+    },
     /// Replicas of two clusters are connected, and neither supersedes the other. A client already
     /// bound to one of them keeps using it; this client is unbound and cannot choose. The operation
     /// had no effect.
@@ -272,6 +281,7 @@ impl ClientError {
             Self::NoReplica => ErrorCode::NoReplica,
             Self::OtherCluster { .. } | Self::TwoClusters { .. } => ErrorCode::OtherCluster,
             Self::Refused { code, .. } | Self::Unknown { code, .. } => *code,
+            Self::Stopped { .. } => ErrorCode::ShuttingDown,
         }
     }
 
@@ -283,15 +293,17 @@ impl ClientError {
             | Self::Refused { .. }
             | Self::TwoClusters { .. } => Effect::None,
             Self::InvalidAnswer { .. } | Self::Unknown { .. } => Effect::Unknown,
+            Self::Stopped { effect } => *effect,
         }
     }
 
     /// Whether the same operation may succeed later. Check [`effect`](Self::effect) first.
     pub const fn is_retryable(&self) -> bool {
         match self {
-            Self::InvalidAnswer { .. } | Self::OtherCluster { .. } | Self::TwoClusters { .. } => {
-                false
-            }
+            Self::InvalidAnswer { .. }
+            | Self::OtherCluster { .. }
+            | Self::Stopped { .. }
+            | Self::TwoClusters { .. } => false,
             Self::NoReplica | Self::Unknown { .. } => true,
             Self::Refused { code, .. } => code.is_retryable(),
         }

@@ -116,7 +116,7 @@ impl Replica {
         let shared = Arc::new(Shared::new(node.clock(), others.cloned().collect()));
         service::register(node, name, &shared)?;
         let (running, of_node) = (Arc::clone(&shared), node.clone());
-        tokio::spawn(async move {
+        node.spawn(async move {
             // Waiting callers must also be notified of a panic.
             let _guard = PanicGuard(Arc::clone(&running));
             let files = (Arc::clone(&disk), settings.data_dir.clone());

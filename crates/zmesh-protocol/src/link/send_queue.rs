@@ -416,6 +416,19 @@ impl SendQueues {
         self.list(route);
     }
 
+    /// Unblocks every route.
+    #[doc(hidden)]
+    pub fn all_writable(&mut self) {
+        let routes: Vec<Route> = self.queues.keys().copied().collect();
+        routes.into_iter().for_each(|route| self.writable(route));
+    }
+
+    /// The number of queued messages, without those of the link protocol.
+    #[doc(hidden)]
+    pub fn application_messages(&self) -> usize {
+        self.queues.values().flat_map(|link| &link.queue).filter(|it| !it.is_system()).count()
+    }
+
     /// Whether a frame is ready for the transport.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()

@@ -70,10 +70,14 @@ impl Options {
         if self.heartbeat_interval < self.tick_interval {
             return refuse("heartbeat_interval must be at least tick_interval");
         }
-        if self.election_timeout_min < self.heartbeat_interval * (Self::HEARTBEATS_MISSED_MIN + 1) {
+        if self.election_timeout_min
+            < self.heartbeat_interval.saturating_mul(Self::HEARTBEATS_MISSED_MIN + 1)
+        {
             return refuse("election_timeout_min must be at least 3 heartbeat_interval");
         }
-        if self.election_ticks_max() < self.election_ticks_min() + Self::ELECTION_STEPS_MIN {
+        if self.election_ticks_max()
+            < self.election_ticks_min().saturating_add(Self::ELECTION_STEPS_MIN)
+        {
             return refuse(
                 "election_timeout_max must be 3 tick_interval over election_timeout_min",
             );

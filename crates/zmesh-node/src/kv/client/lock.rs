@@ -21,9 +21,11 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::Kv;
-use crate::error::ErrorCode;
+use crate::error::{Effect, ErrorCode};
 use crate::kv::command::{Condition, Entry, Failure, KeyRange, Operation};
 use crate::kv::error::Error;
+use crate::node::lifecycle::Phase;
+use crate::replica::ClientError;
 use crate::time::Clock;
 
 mod keeper;
@@ -50,8 +52,9 @@ pub struct Fence {
 
 /// A held lock. It is held until it is released, dropped or lost.
 ///
-/// Dropping it on a tokio runtime releases the lock in the background. Otherwise the lock is freed
-/// when its lease expires.
+/// Dropping it releases the lock in the background, which [`Node::stop`](crate::node::Node::stop)
+/// waits for. A [drain](crate::node::Node::drain) also releases a lock that is still held. If the
+/// node stops in any other way, the lock counts as lost, and is freed when its lease expires.
 ///
 /// # Examples
 ///
@@ -82,7 +85,8 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// [`Error`]: the queue could not be joined. Any partially created state expires automatically.
+    /// [`Error`]: the queue could not be joined, or the node is shutting down. Any partially created
+    /// state expires automatically.
     ///
     /// # Cancel safety
     ///
@@ -101,14 +105,17 @@ impl Kv {
     ///
     /// As [`lock`](Self::lock).
     pub async fn try_lock(&self, name: &str, ttl: Duration) -> Result<Option<Guard>, Error> {
-        let guard = self.queue(name, Bytes::new(), ttl).await?;
-        match guard.predecessor().await? {
-            None => Ok(Some(guard.elected())),
-            Some(_) => {
-                guard.release().await?;
-                Ok(None)
+        self.while_open(async {
+            let guard = self.queue(name, Bytes::new(), ttl).await?;
+            match guard.predecessor().await? {
+                None => Ok(Some(guard.elected())),
+                Some(_) => {
+                    guard.release().await?;
+                    Ok(None)
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Like [`lock`](Self::lock), but if `give_up` completes first, leaves the queue immediately
@@ -141,7 +148,7 @@ impl Kv {
         ttl: Duration,
         give_up: impl Future<Output = ()>,
     ) -> Result<Option<Guard>, Error> {
-        self.wait_unless(name, Bytes::new(), ttl, give_up).await
+        self.while_open(self.wait_unless(name, Bytes::new(), ttl, give_up)).await
     }
 
     /// Campaigns in an election and waits until elected. An election is a lock whose holder
@@ -161,10 +168,19 @@ impl Kv {
         ttl: Duration,
     ) -> Result<Guard, Error> {
         let never = std::future::pending();
-        match self.wait_unless(name, value.into(), ttl, never).await? {
+        match self.while_open(self.wait_unless(name, value.into(), ttl, never)).await? {
             Some(guard) => Ok(guard),
             None => Err(Error::LockLost { name: name.to_owned() }),
         }
+    }
+
+    /// Runs `acquire` unless the node is shutting down, in which case the caller leaves the queue.
+    async fn while_open(
+        &self,
+        acquire: impl Future<Output = Result<Option<Guard>, Error>>,
+    ) -> Result<Option<Guard>, Error> {
+        let acquired = self.client.node().until(Phase::Releasing, acquire).await;
+        acquired.ok_or(ClientError::Stopped { effect: Effect::None })?
     }
 
     async fn wait_unless(
@@ -284,17 +300,17 @@ impl Guard {
 
     /// The lock's lease. Other keys may be attached to it as well.
     pub fn lease(&self) -> u64 {
-        self.keeper.lease.id
+        self.keeper.lease()
     }
 
-    /// Whether the lock may have been lost, because it was not renewed in time or its key was
-    /// deleted. Once lost, it stays lost.
+    /// Whether the lock may have been lost, because it was not renewed in time, its key was deleted
+    /// or its node has shut down. Once lost, it stays lost.
     pub fn is_lost(&self) -> bool {
         self.time_left().is_zero()
     }
 
     /// How long the lock is guaranteed to be held without further renewal, or 0 if it may have been
-    /// lost. Only manually breaking the lock ends it sooner.
+    /// lost. Only a drain or manually breaking the lock ends it sooner.
     pub fn time_left(&self) -> Duration {
         self.keeper.time_left()
     }
@@ -338,11 +354,17 @@ impl Guard {
     /// Dropping the future does not cancel the release. At the latest, the lock is freed when its
     /// lease expires.
     pub async fn release(mut self) -> Result<(), Error> {
-        let lease = self.keeper.stop();
-        match self.kv.revoke(lease).await {
-            // The key was deleted while the lease was still alive.
-            Ok(_) if self.keeper.is_certainly_lost() => Err(self.loss()),
-            Ok(_) => Ok(()),
+        let is_stopped = self.kv.client.node().has_reached(Phase::Stopped);
+        let effect = if is_stopped { Effect::None } else { Effect::Unknown };
+        // Once the lease is revoked, the watch reports the key as deleted.
+        let was_lost = self.keeper.is_certainly_lost();
+        let released = self.keeper.release().await.ok().flatten();
+        match released.unwrap_or_else(|| Err(ClientError::Stopped { effect }.into())) {
+            // The key was deleted while the lease was still alive, or a drain released the lock.
+            Ok(()) | Err(Error::Client(ClientError::Stopped { .. })) if was_lost => {
+                Err(self.loss())
+            }
+            Ok(()) => Ok(()),
             Err(error) if is_gone(&error) => Err(self.loss()),
             Err(error) => Err(error),
         }

@@ -26,7 +26,7 @@ use crate::kv::error::Error;
 ///
 /// # Cancel safety
 ///
-/// Dropping the future does not cancel the write.
+/// If the future is dropped, the write may or may not be applied.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is written unless it is awaited"]
 pub struct Set {

@@ -14,9 +14,13 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::appended::Appended;
+use crate::error::Effect;
 use crate::log::command::refusal::Refusal;
 use crate::log::error::Error;
 use crate::log::record::WithHeaders;
+use crate::node::Node;
+use crate::node::lifecycle::PendingWrite;
+use crate::replica::ClientError;
 
 /// Maximum records per batch.
 const RECORDS_MAX: usize = 1_024;
@@ -56,6 +60,7 @@ struct Waiting {
     reply: oneshot::Sender<Result<Appended, Error>>,
     /// Released when the append completes.
     _permit: OwnedSemaphorePermit,
+    _pending: PendingWrite,
 }
 
 impl Batcher {
@@ -71,30 +76,26 @@ impl Batcher {
         permit.expect("the semaphore is never closed")
     }
 
-    /// Queues the records and spawns the sending task unless it is running.
+    /// Queues the records and spawns the sending task on `node` unless it is running. The channel
+    /// closes if the node stops while the records are in flight.
     pub(super) fn put(
         self: &Arc<Self>,
+        node: &Node,
         topic: &impl Appender,
         records: Vec<WithHeaders>,
-        permit: OwnedSemaphorePermit,
+        (_permit, _pending): (OwnedSemaphorePermit, PendingWrite),
     ) -> oneshot::Receiver<Result<Appended, Error>> {
         let (reply, answer) = oneshot::channel();
         let bytes = records.iter().map(WithHeaders::encoded_bytes).sum();
         let mut state = self.state.lock();
-        state.waiting.push_back(Waiting { records, bytes, reply, _permit: permit });
+        state.waiting.push_back(Waiting { records, bytes, reply, _permit, _pending });
         if !std::mem::replace(&mut state.is_sending, true) {
-            let (batcher, topic) = (Arc::clone(self), topic.clone());
-            tokio::spawn(async move { batcher.send_all(topic).await });
+            // A runtime that has ended drops the task immediately, which takes the lock.
+            drop(state);
+            let sending = Sending { batcher: Arc::clone(self), is_done: false };
+            node.spawn(node.internal(sending.run(topic.clone())));
         }
         answer
-    }
-
-    /// Sends batches sequentially until the queue is empty.
-    async fn send_all(self: Arc<Self>, topic: impl Appender) {
-        // If the runtime shuts down, waiting callers see their channel close.
-        while let Some(batch) = self.take() {
-            send(&topic, batch).await;
-        }
     }
 
     /// Takes the next batch. Returns `None` if the queue is empty, which ends the task.
@@ -110,6 +111,31 @@ impl Batcher {
         }
         state.is_sending = !batch.is_empty();
         (!batch.is_empty()).then_some(batch)
+    }
+}
+
+/// The task that sends a queue's batches. If it is dropped, the queued appends fail.
+struct Sending {
+    batcher: Arc<Batcher>,
+    is_done: bool,
+}
+
+impl Sending {
+    /// Sends batches sequentially until the queue is empty.
+    async fn run(mut self, topic: impl Appender) {
+        while let Some(batch) = self.batcher.take() {
+            send(&topic, batch).await;
+        }
+        self.is_done = true;
+    }
+}
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        if !self.is_done {
+            let State { waiting, .. } = std::mem::take(&mut *self.batcher.state.lock());
+            reply_all(waiting.into(), &Err(ClientError::Stopped { effect: Effect::None }.into()));
+        }
     }
 }
 
@@ -164,7 +190,9 @@ mod tests {
         let (reply, _) = oneshot::channel();
         let permit = Arc::clone(&batcher.capacity).try_acquire_owned().unwrap();
         let records = vec![WithHeaders::default(); records];
-        batcher.state.lock().waiting.push_back(Waiting { records, bytes, reply, _permit: permit });
+        let _pending = PendingWrite::default();
+        let waiting = Waiting { records, bytes, reply, _permit: permit, _pending };
+        batcher.state.lock().waiting.push_back(waiting);
     }
 
     /// A backlog produces full batches. Only a single oversized append may exceed the limits.

@@ -16,12 +16,13 @@ use tokio::task::JoinHandle;
 use super::lag::{OnLag, Position};
 use super::lookup::{origin, page, stored};
 use super::topic::{ReadLimits, Stored, Topic};
-use crate::error::ErrorCode;
+use crate::error::{Effect, ErrorCode};
 use crate::log::bookmark::{Bookmark, Origin};
 use crate::log::command::answer::Page;
 use crate::log::command::refusal::Refusal;
 use crate::log::consumers::Start;
 use crate::log::error::Error;
+use crate::node::lifecycle::Phase;
 use crate::protocol::headers::Headers;
 use crate::replica::ClientError;
 use crate::time::{Clock, Time};
@@ -65,8 +66,8 @@ pub struct Tail {
     page: VecDeque<(Stored, Headers)>,
     /// The headers of the last record returned.
     headers: Headers,
-    /// The prefetch of the next page.
-    ahead: Option<JoinHandle<Fetched>>,
+    /// The prefetch of the next page, which returns `None` if the node stops.
+    ahead: Option<JoinHandle<Option<Fetched>>>,
     source: Source,
     start: Start,
     /// The stream has yielded a terminal error.
@@ -201,6 +202,7 @@ impl Tail {
     ///   [`Refusal::TopicRemade`]: it was also recreated; the new topic's records are not returned.
     /// - [`Error::Client`] with [`ClientError::OtherCluster`]: the cluster was replaced; the new
     ///   cluster's records are not returned.
+    /// - [`Error::Client`] with [`ClientError::Stopped`]: the node has stopped.
     /// - [`Error::Client`]: no replica responded within the timeout.
     ///
     /// # Cancel safety
@@ -211,6 +213,9 @@ impl Tail {
     }
 
     fn poll_record(&mut self, cx: &mut Context<'_>) -> Poll<Result<Stored, Error>> {
+        if self.source.topic.log().node.has_reached(Phase::Stopped) {
+            return Poll::Ready(Err(stopped()));
+        }
         loop {
             if let Some(next) = self.take()? {
                 return Poll::Ready(Ok(next));
@@ -263,11 +268,11 @@ impl Tail {
         if self.ahead.is_none() {
             self.fetch(self.position.map_or(PageStart::Start(self.start), PageStart::Offset));
         }
-        let Some(ahead) = &mut self.ahead else { return Poll::Ready(Err(ended())) };
+        let Some(ahead) = &mut self.ahead else { return Poll::Ready(Err(stopped())) };
         let fetched = ready!(Pin::new(ahead).poll(cx));
         self.ahead = None;
-        let Ok(Fetched { source, begin, result }) = fetched else {
-            return Poll::Ready(Err(ended()));
+        let Ok(Some(Fetched { source, begin, result })) = fetched else {
+            return Poll::Ready(Err(stopped()));
         };
         self.source = source;
         self.position = self.position.or(begin);
@@ -281,7 +286,9 @@ impl Tail {
 
     fn fetch(&mut self, from: PageStart) {
         let skips = matches!(self.on_lag, OnLag::DropOldest(_));
-        self.ahead = Some(tokio::spawn(self.source.clone().fetch(from, self.limits, skips)));
+        let node = &self.source.topic.log().node;
+        let fetch = self.source.clone().fetch(from, self.limits, skips);
+        self.ahead = Some(node.spawn(node.internal(fetch)));
     }
 
     fn stop(&mut self) {
@@ -454,10 +461,6 @@ impl Source {
     }
 }
 
-fn ended() -> Error {
-    ClientError::Refused {
-        code: ErrorCode::ShuttingDown,
-        message: "the runtime is shutting down".to_owned(),
-    }
-    .into()
+fn stopped() -> Error {
+    ClientError::Stopped { effect: Effect::None }.into()
 }

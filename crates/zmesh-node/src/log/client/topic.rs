@@ -10,7 +10,7 @@ use super::appended::{Accepted, Appended};
 use super::batch::{Appender, Batcher};
 use super::known_topic::KnownTopic;
 use super::{Log, decode_answer, unexpected_answer};
-use crate::error::ErrorCode;
+use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::log::bookmark::{Bookmark, Origin};
 use crate::log::command::answer::{Answer, TopicView};
@@ -168,14 +168,13 @@ impl Topic {
         R: Into<WithHeaders>,
     {
         let records: Vec<WithHeaders> = records.into_iter().map(Into::into).collect();
+        let node = &self.log.node;
+        let pending = node.admit_write().ok_or(ClientError::Stopped { effect: Effect::None })?;
         let bytes = self.check_records(&records).await?;
         let permit = tokio::time::timeout(self.log.timeout, self.batcher.reserve(bytes)).await;
         let Ok(permit) = permit else { return Err(full().into()) };
-        match self.batcher.put(self, records, permit).await {
-            Ok(result) => result,
-            // The runtime has shut down while the batch was in flight.
-            Err(_) => Err(lost().into()),
-        }
+        let appended = self.batcher.put(node, self, records, (permit, pending)).await;
+        appended.map_err(|_| ClientError::Stopped { effect: Effect::Unknown })?
     }
 
     /// Appends records only if the first one gets the offset `expected`. A caller that has read up
@@ -445,6 +444,7 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn create(&self, options: TopicOptions) -> Result<TopicView, Error> {
+        let options = options.normalized();
         self.change_topic(&Command::Create { topic: self.name_bytes(), options }).await
     }
 
@@ -459,6 +459,7 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn configure(&self, options: TopicOptions) -> Result<TopicView, Error> {
+        let options = options.normalized();
         self.change_topic(&Command::Configure { topic: self.name_bytes(), options }).await
     }
 
@@ -611,13 +612,5 @@ fn full() -> ClientError {
     ClientError::Refused {
         code: ErrorCode::WouldBlock,
         message: "the append queue is full".to_owned(),
-    }
-}
-
-fn lost() -> ClientError {
-    ClientError::Unknown {
-        code: ErrorCode::ShuttingDown,
-        message: "the runtime shut down".to_owned(),
-        command: None,
     }
 }

@@ -24,7 +24,8 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The delivery options of a consumer group.
 ///
 /// Timeouts are measured in coarse steps to save log entries. A timeout never fires early, but may
-/// fire up to 50% late, or later after a leader change.
+/// fire up to 50% late, or later after a leader change. When a consumer group is created,
+/// [`Duration::MAX`] stands for the longest timeout.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct GroupOptions {
     /// How long a consumer may hold a record before it is redelivered

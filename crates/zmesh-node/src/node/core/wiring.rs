@@ -345,6 +345,22 @@ impl<T> Core<T> {
         self.drain_discovery(now);
     }
 
+    /// The number of application messages that the transport has not accepted yet.
+    pub(crate) fn unsent_messages(&self) -> usize {
+        self.queues.application_messages()
+    }
+
+    /// Takes all queued frames as if the transport had accepted them.
+    pub(crate) fn take_unsent(&mut self, now: Time) -> Vec<(Route, bytes::Bytes)> {
+        self.queues.all_writable();
+        let mut frames = Vec::new();
+        while let Some(outbound) = self.poll_send() {
+            frames.push((outbound.route, outbound.frame.clone()));
+            self.sent(now, outbound, Ok(()));
+        }
+        frames
+    }
+
     /// Fails the requests in flight on a lost link immediately, since no reply can arrive.
     fn lose_requests(&mut self, route: Route, peer: &NodeId) {
         for (_, waiting) in self.requests.fail_route(route) {

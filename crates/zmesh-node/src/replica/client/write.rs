@@ -55,6 +55,8 @@ impl Client {
         command: Bytes,
         acks: Acks,
     ) -> Result<(NodeId, Applied), ClientError> {
+        let stopped = ClientError::Stopped { effect: Effect::None };
+        let _pending = self.node.admit_write().ok_or(stopped)?;
         let deadline = self.clock.now() + self.timeout;
         // `leader` writes use no session: a session may reject a command at apply time, after the
         // client has already been answered.

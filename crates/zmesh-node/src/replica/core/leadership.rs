@@ -223,7 +223,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     fn transfer_cooldown(&self) -> Duration {
-        self.options.consensus.election_timeout_max * COOLDOWN_ELECTIONS
+        self.options.consensus.election_timeout_max.saturating_mul(COOLDOWN_ELECTIONS)
     }
 
     fn begin_transfer(&mut self, to: u64) {

@@ -432,7 +432,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         consensus: &crate::consensus::Consensus<L>,
         options: &Options,
     ) -> Transfers {
-        let timeout = options.consensus.election_timeout_min * SILENT_TIMEOUTS;
+        let timeout = options.consensus.election_timeout_min.saturating_mul(SILENT_TIMEOUTS);
         let part_bytes = options.snapshot_part_bytes;
         Transfers::new(consensus.cluster(), consensus.raft_id(), part_bytes, timeout)
     }

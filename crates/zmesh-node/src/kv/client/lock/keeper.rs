@@ -1,19 +1,22 @@
 //! Shell: Renews a lock's lease in the background and detects when the lock is lost.
 //!
 //! A lock is held until `ttl` after the last acknowledged renewal was sent. It is also lost when
-//! its key is deleted, which a watch reports immediately. A lost lock stays lost: a late renewal
-//! response does not restore it.
+//! its key is deleted, which a watch reports immediately, and when its node stops. A lost lock stays
+//! lost: a late renewal response does not restore it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::{Fence, is_gone};
 use crate::kv::client::{Kv, Watch};
 use crate::kv::command::{Failure, KeyRange, Lease};
 use crate::kv::error::Error;
+use crate::node::lifecycle::{Draining, Item, Participant, Phase, Stage};
+use crate::node::{Counted, Node};
 use crate::time::{Clock, Time};
 
 /// Renewals per TTL.
@@ -30,12 +33,20 @@ pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// Owns the tasks that renew and monitor a lock. Dropping it releases the lock in the background.
 #[derive(Debug)]
 pub(super) struct Keeper {
-    kv: Kv,
-    pub(super) lease: Lease,
+    claim: Arc<Claim>,
     clock: Clock,
-    held: Arc<Held>,
     tasks: JoinSet<()>,
-    is_stopped: bool,
+    _counted: Counted,
+}
+
+/// The lease of a lock, which a drain revokes.
+#[derive(Debug)]
+struct Claim {
+    kv: Kv,
+    lease: Lease,
+    held: Held,
+    /// Whether the lease is revoked, or the task that revokes it has been started.
+    is_revoked: AtomicBool,
 }
 
 /// The time until which the lock is held; [`Time::ZERO`] if it is definitely lost.
@@ -45,77 +56,123 @@ struct Held(watch::Sender<Time>);
 impl Keeper {
     /// Starts renewing `lease`, which was requested at `requested_at`.
     pub(super) fn start(kv: &Kv, lease: Lease, clock: Clock, requested_at: Time) -> Self {
-        let held = Arc::new(Held(watch::Sender::new(requested_at + lease.ttl)));
-        let mut tasks = JoinSet::new();
-        tasks.spawn(keep(kv.clone(), lease, clock, requested_at, Arc::clone(&held)));
-        Self { kv: kv.clone(), lease, clock, held, tasks, is_stopped: false }
+        let held = Held(watch::Sender::new(requested_at + lease.ttl));
+        let claim = Arc::new(Claim { kv: kv.clone(), lease, held, is_revoked: false.into() });
+        let node = claim.node();
+        node.take_part(&claim);
+        let _counted = node.hold(Item::Guard);
+        let mut keeper = Self { claim, clock, tasks: JoinSet::new(), _counted };
+        keeper.spawn(keep(Arc::clone(&keeper.claim), clock, requested_at));
+        keeper
     }
 
     /// Starts watching the fence's key, and marks the lock as lost when the key is deleted.
     pub(super) fn watch(&mut self, fence: &Fence) {
-        let (kv, fence, held) = (self.kv.clone(), fence.clone(), Arc::clone(&self.held));
-        self.tasks.spawn(async move {
-            key_gone(&kv, &fence).await;
-            held.0.send_replace(Time::ZERO);
+        let (claim, fence) = (Arc::clone(&self.claim), fence.clone());
+        self.spawn(async move {
+            key_gone(&claim.kv, &fence).await;
+            claim.held.0.send_replace(Time::ZERO);
         });
     }
 
     /// Renews the lease after a gap in renewals, and restarts the background tasks.
     pub(super) async fn renew(&mut self, fence: &Fence) -> Result<(), Error> {
-        let requested_at = self.clock.now();
-        self.kv.keep_alive(self.lease.id).await?;
+        let (claim, requested_at) = (Arc::clone(&self.claim), self.clock.now());
+        claim.kv.keep_alive(claim.lease.id).await?;
         if !self.is_certainly_lost() {
-            self.held.0.send_replace(requested_at + self.lease.ttl);
+            claim.held.0.send_replace(requested_at + claim.lease.ttl);
             self.tasks.abort_all();
-            let keeping =
-                keep(self.kv.clone(), self.lease, self.clock, requested_at, self.held.clone());
-            self.tasks.spawn(keeping);
+            self.spawn(keep(claim, self.clock, requested_at));
             self.watch(fence);
         }
         Ok(())
     }
 
+    /// Stops renewing the lease, and revokes it in a task that a stop of the node waits for. The
+    /// task returns `None` if the node stops first.
+    pub(super) fn release(&mut self) -> JoinHandle<Option<Result<(), Error>>> {
+        self.tasks.abort_all();
+        let (kv, lease, node) = (self.claim.kv.clone(), self.lease(), self.claim.node());
+        let counted = node.hold(Item::Release);
+        self.claim.is_revoked.store(true, Ordering::SeqCst);
+        node.spawn(node.internal(async move {
+            let _counted = counted;
+            kv.revoke(lease).await.map(drop)
+        }))
+    }
+
+    pub(super) fn lease(&self) -> u64 {
+        self.claim.lease.id
+    }
+
     /// How long the lock remains held without another renewal.
     pub(super) fn time_left(&self) -> Duration {
-        self.held.until().saturating_since(self.clock.now())
+        match self.claim.node().has_reached(Phase::Stopped) {
+            true => Duration::ZERO,
+            false => self.claim.held.until().saturating_since(self.clock.now()),
+        }
     }
 
     /// Whether the lock is definitely lost, rather than possibly lost.
     pub(super) fn is_certainly_lost(&self) -> bool {
-        self.held.until() == Time::ZERO
+        self.claim.held.until() == Time::ZERO
     }
 
     /// Waits until the lock may have been lost.
     pub(super) async fn lost(&self) {
-        let mut until = self.held.0.subscribe();
+        let mut until = self.claim.held.0.subscribe();
         loop {
             let end = self.clock.instant(*until.borrow_and_update());
             tokio::select! {
                 biased;
+                () = self.claim.node().stopped() => return,
                 _ = until.changed() => {}
                 () = tokio::time::sleep_until(end) => return,
             }
         }
     }
 
-    /// Stops renewing the lease, and returns its id.
-    pub(super) fn stop(&mut self) -> u64 {
-        self.is_stopped = true;
-        self.tasks.abort_all();
-        self.lease.id
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let node = self.claim.node();
+        let task = node.internal(task);
+        self.tasks.spawn_on(async { task.await.unwrap_or_default() }, node.runtime());
     }
 }
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        if self.is_stopped {
-            return;
+        if !self.claim.is_revoked.load(Ordering::SeqCst) {
+            drop(self.release());
         }
-        let lease = self.stop();
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let kv = self.kv.clone();
-            runtime.spawn(async move { kv.revoke(lease).await.map(drop) });
+    }
+}
+
+impl Claim {
+    fn node(&self) -> &Node {
+        self.kv.client.node()
+    }
+
+    /// Takes the lock from its holder, which learns of that before any successor can acquire it.
+    async fn revoke(self: Arc<Self>) {
+        self.held.0.send_replace(Time::ZERO);
+        let revoked = self.node().internal(self.kv.revoke(self.lease.id)).await;
+        if revoked.is_some_and(|revoked| revoked.err().is_none_or(|error| is_gone(&error))) {
+            self.is_revoked.store(true, Ordering::SeqCst);
         }
+    }
+}
+
+impl Participant for Claim {
+    fn drain(self: Arc<Self>, stage: Stage) -> Draining {
+        Box::pin(async move {
+            if self.unfinished(stage) > 0 {
+                self.revoke().await;
+            }
+        })
+    }
+
+    fn unfinished(&self, stage: Stage) -> usize {
+        usize::from(stage == Stage::Claims && !self.is_revoked.load(Ordering::SeqCst))
     }
 }
 
@@ -139,7 +196,8 @@ impl Held {
 ///
 /// Renewals are idempotent, so a slow request is hedged with another to the next replica. Otherwise
 /// a hung leader could use up all the time in which a new leader could renew the lease.
-async fn keep(kv: Kv, lease: Lease, clock: Clock, requested_at: Time, held: Arc<Held>) {
+async fn keep(claim: Arc<Claim>, clock: Clock, requested_at: Time) {
+    let (kv, lease, held) = (&claim.kv, claim.lease, &claim.held);
     let pause = lease.ttl / RENEWALS_PER_TTL;
     let hedge_delay = (lease.ttl / HEDGE_DELAY_DIVISOR).min(HEDGE_DELAY_MAX);
     let mut requests = JoinSet::new();
@@ -148,7 +206,7 @@ async fn keep(kv: Kv, lease: Lease, clock: Clock, requested_at: Time, held: Arc<
         let until = held.until();
         tokio::select! {
             biased;
-            Some(Ok((requested_at, kept))) = requests.join_next() => match kept {
+            Some(Ok(Some((requested_at, kept)))) = requests.join_next() => match kept {
                 Ok(_) => {
                     held.extend(clock.now(), requested_at + lease.ttl);
                     next = next.max(requested_at + pause);
@@ -162,7 +220,8 @@ async fn keep(kv: Kv, lease: Lease, clock: Clock, requested_at: Time, held: Arc<
                 let requested_at = clock.now();
                 let within = until.saturating_since(requested_at).min(REQUEST_TIMEOUT_MAX);
                 let kv = kv.clone().with_timeout(within).at_most_once();
-                requests.spawn(async move { (requested_at, kv.keep_alive(lease.id).await) });
+                let renewal = async move { (requested_at, kv.keep_alive(lease.id).await) };
+                requests.spawn(claim.node().internal(renewal));
                 next = requested_at + hedge_delay;
             }
         }

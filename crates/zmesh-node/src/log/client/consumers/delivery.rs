@@ -12,10 +12,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::error::GroupError;
 use super::group::Group;
-use crate::log::consumers::BATCH_MAX;
+use crate::error::Effect;
 use crate::log::consumers::GroupCommand;
+use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
 use crate::log::{Record, Stored};
+use crate::node::Counted;
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 
@@ -49,6 +51,8 @@ pub(crate) struct Ticket {
     member: u64,
     /// The record is guaranteed to be assigned to the consumer until this time.
     expires: Time,
+    /// Makes a drain wait, once the application has received the record.
+    counted: Option<Counted>,
 }
 
 /// The sending end of the settlement queue. The queue needs no limit, because the number of
@@ -62,6 +66,7 @@ pub(crate) struct SettleRequest {
     member: u64,
     verdict: Verdict,
     reply: Option<oneshot::Sender<Result<(), GroupError>>>,
+    _counted: Option<Counted>,
 }
 
 impl Delivery {
@@ -96,12 +101,14 @@ impl Delivery {
     ///
     /// # Errors
     ///
-    /// As [`ack`](Self::ack). A delay of more than one day is rejected.
+    /// As [`ack`](Self::ack). A delay of more than one day is rejected, except that
+    /// [`Duration::MAX`] stands for one day.
     ///
     /// # Cancel safety
     ///
     /// As [`ack`](Self::ack).
     pub async fn nack(self, after: Duration) -> Result<(), GroupError> {
+        let after = if after == Duration::MAX { TIMEOUT_MAX } else { after };
         self.ticket.settle(Verdict::Again { after }).await
     }
 
@@ -143,7 +150,8 @@ impl Delivery {
     }
 
     /// Marks the delivery as received by the application, so that dropping it counts as a failure.
-    pub(crate) fn seen(mut self) -> Self {
+    pub(crate) fn seen(mut self, counted: Counted) -> Self {
+        self.ticket.counted = Some(counted);
         self.ticket.on_drop = Verdict::Again { after: Duration::ZERO };
         self
     }
@@ -158,7 +166,14 @@ impl Ticket {
         expires: Time,
         settler: Settler,
     ) -> Self {
-        Self { settlement, settler: Some(settler), on_drop: Verdict::Release, member, expires }
+        Self {
+            settlement,
+            settler: Some(settler),
+            on_drop: Verdict::Release,
+            member,
+            expires,
+            counted: None,
+        }
     }
 
     /// Acknowledges a record that the topic no longer contains.
@@ -169,20 +184,27 @@ impl Ticket {
     /// Queues the verdict on the first poll, then waits for the response.
     async fn settle(mut self, verdict: Verdict) -> Result<(), GroupError> {
         let settler = self.settler.take().ok_or(GroupError::Left)?;
-        self.submit(&settler, verdict).await
+        let counted = self.counted.take();
+        self.submit(&settler, verdict, counted).await
     }
 
     async fn extend(&self) -> Result<(), GroupError> {
         let settler = self.settler.as_ref().ok_or(GroupError::Left)?;
-        self.submit(settler, Verdict::Extend).await
+        self.submit(settler, Verdict::Extend, None).await
     }
 
-    async fn submit(&self, settler: &Settler, verdict: Verdict) -> Result<(), GroupError> {
+    async fn submit(
+        &self,
+        settler: &Settler,
+        verdict: Verdict,
+        _counted: Option<Counted>,
+    ) -> Result<(), GroupError> {
         let (reply, answer) = oneshot::channel();
         let (settlement, member) = (self.settlement, self.member);
-        let request = SettleRequest { settlement, member, verdict, reply: Some(reply) };
-        settler.send(request).map_err(|_| GroupError::Left)?;
-        answer.await.unwrap_or(Err(GroupError::Left))
+        let request = SettleRequest { settlement, member, verdict, reply: Some(reply), _counted };
+        // Only a stop of the node ends the queue while a delivery exists.
+        settler.send(request).map_err(|_| GroupError::stopped(Effect::None))?;
+        answer.await.map_err(|_| GroupError::stopped(Effect::Unknown))?
     }
 }
 
@@ -191,7 +213,9 @@ impl Drop for Ticket {
         if let Some(settler) = self.settler.take() {
             let (settlement, member, verdict) = (self.settlement, self.member, self.on_drop);
             // If the queue is closed, the record is freed when the consumer leaves or times out.
-            let _ignored = settler.send(SettleRequest { settlement, member, verdict, reply: None });
+            let _counted = self.counted.take();
+            let _ignored =
+                settler.send(SettleRequest { settlement, member, verdict, reply: None, _counted });
         }
     }
 }

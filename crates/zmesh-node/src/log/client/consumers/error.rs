@@ -4,6 +4,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::log::Error;
 use crate::log::consumers::Refusal;
 use crate::node::HandlerError;
+use crate::replica::ClientError;
 
 /// Why a consumer group operation failed. [`Self::effect`] reports whether it may have taken
 /// effect.
@@ -42,6 +43,11 @@ pub enum GroupError {
 }
 
 impl GroupError {
+    /// The error of a consumer whose node is shutting down.
+    pub(super) const fn stopped(effect: Effect) -> Self {
+        Self::Log(Error::Client(ClientError::Stopped { effect }))
+    }
+
     /// The stable code of this error.
     pub const fn code(&self) -> ErrorCode {
         match self {

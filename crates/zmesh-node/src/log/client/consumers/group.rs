@@ -1,10 +1,12 @@
 //! Shell: The handle to a consumer group. It works on any node that is linked to a replica.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::error::GroupError;
 use crate::id::NodeId;
-use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, Start};
+use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, Start, TIMEOUT_MAX};
 use crate::log::consumers::{DeadLetter, GroupResponse, GroupStatus, MemberStatus, Outcome};
 use crate::log::consumers::{GroupCommand, GroupQuery};
 use crate::log::{Answer, Command, Error, Query, Topic};
@@ -81,6 +83,10 @@ impl Group {
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn create(&self, start: Start, options: GroupOptions) -> Result<(), GroupError> {
         let group = self.name.clone();
+        let longest = |timeout| if timeout == Duration::MAX { TIMEOUT_MAX } else { timeout };
+        let (ack_timeout, session_timeout) =
+            (longest(options.ack_timeout), longest(options.session_timeout));
+        let options = GroupOptions { ack_timeout, session_timeout, ..options };
         self.done(&GroupCommand::Create { group, start, options }).await
     }
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::consumer::join;
 use super::error::GroupError;
 use super::group::{Group, invalid};
-use super::member::join;
 use crate::log::consumers::{
     Delivered, GroupCommand, GroupResponse, Outcome, Refusal, Settlement, Verdict,
 };

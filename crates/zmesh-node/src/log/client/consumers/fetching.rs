@@ -1,0 +1,330 @@
+//! Shell: The background work of a consumer: fetching records, heartbeats and leaving.
+//!
+//! Invariant: heartbeats continue until the consumer leaves, so that the deliveries that the
+//! application is still processing stay assigned to it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinHandle};
+
+use super::consumer::{Consumer, join};
+use super::delivery::{Delivery, Settler, Ticket, send_settlements};
+use super::error::GroupError;
+use super::group::{Group, invalid};
+use crate::id::NodeId;
+use crate::log::consumers::{
+    Delivered, GroupCommand, GroupOptions, GroupResponse, Refusal, Settlement,
+};
+use crate::log::{self, Error, ReadLimits};
+use crate::node::lifecycle::Phase;
+
+/// Initial backoff after an empty or failed fetch. It doubles up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Heartbeats per session timeout.
+const HEARTBEATS_PER_TIMEOUT: u32 = 4;
+/// The largest offset gap that one read spans. A larger gap starts a separate request.
+const GAP_MAX: u64 = 16;
+
+/// Starts the heartbeats and settlements of a consumer that has joined. The returned future fetches
+/// records into `out` until the consumer is closed or fails, and then leaves.
+pub(super) fn start(
+    consumer: Arc<Consumer>,
+    (group, name, options): (Group, String, GroupOptions),
+    prefetch: u32,
+    out: mpsc::Sender<Result<Delivery, GroupError>>,
+) -> impl Future<Output = Result<(), GroupError>> + Send {
+    let node = &consumer.node;
+    let (settler, requests) = mpsc::unbounded_channel();
+    let alive = keep_alive(group.clone(), Arc::clone(&consumer), options);
+    let alive = node.spawn(node.internal(alive)).abort_handle();
+    let settled = node.spawn(node.internal(send_settlements(group.clone(), requests)));
+    Task { group, name, options, prefetch, consumer, settler, settled, alive, out }.run()
+}
+
+/// Sends heartbeats, and notifies the fetch task if the consumer group no longer knows the
+/// consumer. Continues after a failed heartbeat.
+async fn keep_alive(group: Group, consumer: Arc<Consumer>, options: GroupOptions) {
+    loop {
+        tokio::time::sleep(options.session_timeout / HEARTBEATS_PER_TIMEOUT).await;
+        let (group_name, member) = (group.name().to_owned(), consumer.member());
+        let alive = GroupCommand::KeepAlive { group: group_name, member };
+        if let Err(error) = group.done(&alive).await {
+            tracing::debug!(group = group.name(), member, %error, "heartbeat failed");
+            if is_unknown(&error) {
+                consumer.lost.notify_one();
+            }
+        }
+    }
+}
+
+/// The task that fetches records until it is stopped, and then leaves the consumer group.
+struct Task {
+    group: Group,
+    name: String,
+    options: GroupOptions,
+    prefetch: u32,
+    consumer: Arc<Consumer>,
+    settler: Settler,
+    settled: JoinHandle<Option<()>>,
+    alive: AbortHandle,
+    out: mpsc::Sender<Result<Delivery, GroupError>>,
+}
+
+impl Task {
+    async fn run(self) -> Result<(), GroupError> {
+        let (mut pause, mut is_likely) = (PAUSE_MIN, false);
+        let ended = loop {
+            // A stop request interrupts only the wait, never a fetch, so fetched records are not
+            // lost.
+            let waited = tokio::select! {
+                biased;
+                () = self.consumer.closed.notified() => break Ok(()),
+                waited = self.wait(is_likely) => waited,
+            };
+            let fetched = match (waited, self.unmet_demand()) {
+                (Ok(true), 1..) => self.fetch().await,
+                // The long poll timed out, or the application no longer wants records.
+                (Ok(_), _) => continue,
+                (Err(error), _) => Err(error),
+            };
+            match self.handle_fetch_result(fetched).await {
+                Ok(has_some) => is_likely = has_some,
+                Err(error) => break Err(error),
+            }
+            if is_likely {
+                pause = PAUSE_MIN;
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = self.consumer.closed.notified() => break Ok(()),
+                () = tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)) => {}
+            }
+            pause = (pause * 2).min(PAUSE_MAX);
+        };
+        self.leave(ended).await
+    }
+
+    /// Waits until the application wants records and the consumer group has some available.
+    /// `is_likely` is set after a non-empty fetch and skips the availability check. Returns false
+    /// if the long poll times out.
+    async fn wait(&self, is_likely: bool) -> Result<bool, GroupError> {
+        loop {
+            let changed = self.consumer.changed.notified();
+            if self.unmet_demand() > 0 {
+                break;
+            }
+            changed.await;
+        }
+        if is_likely {
+            return Ok(true);
+        }
+        tokio::select! {
+            biased;
+            () = self.consumer.lost.notified() => Err(Refusal::NotMember.into()),
+            ready = self.group.ready(self.consumer.member()) => ready,
+        }
+    }
+
+    /// The number of records requested but not yet buffered.
+    fn unmet_demand(&self) -> u32 {
+        let demand = self.consumer.wanted.load(Ordering::Relaxed).max(self.prefetch);
+        let here = self.out.max_capacity() - self.out.capacity();
+        demand.saturating_sub(u32::try_from(here).unwrap_or(u32::MAX))
+    }
+
+    /// Fetches and buffers records. Returns whether there were any.
+    async fn fetch(&self) -> Result<bool, GroupError> {
+        let (group, member) = (self.group.name().to_owned(), self.consumer.member());
+        // This expiry errs on the early side: the consumer group starts the ack timeout later, when
+        // it assigns the records.
+        let expires = self.consumer.node.clock().now() + self.options.ack_timeout;
+        let max = self.unmet_demand();
+        let fetched = self.group.command(&GroupCommand::Fetch { group, member, max }).await?;
+        let (node, GroupResponse::Fetched(fetched)) = fetched else {
+            return Err(invalid(fetched.0));
+        };
+        let has_some = !fetched.is_empty();
+        let ticket = |delivered: &Delivered| {
+            let Delivered { offset, delivery, .. } = *delivered;
+            Ticket::new(Settlement { offset, delivery }, member, expires, self.settler.clone())
+        };
+        // On any later failure, dropping the tickets releases the records.
+        let mut fetched: Vec<_> = fetched.iter().map(|of| (*of, ticket(of))).collect();
+        fetched.sort_by_key(|(delivered, _)| delivered.offset);
+        self.read(node, member, VecDeque::from(fetched)).await?;
+        Ok(has_some)
+    }
+
+    /// Reads the assigned records from the topic and buffers them.
+    async fn read(
+        &self,
+        node: NodeId,
+        member: u64,
+        mut fetched: VecDeque<(Delivered, Ticket)>,
+    ) -> Result<(), GroupError> {
+        while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
+            let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset));
+            let limits = ReadLimits { records, ..ReadLimits::default() };
+            let (records, headers, gaps) =
+                match self.group.topic().read_of(None, from, limits).await {
+                    // The topic, and so the consumer group, was recreated after this consumer
+                    // joined.
+                    Ok((origin, ..)) if origin.id > member => return Err(Refusal::NotMember.into()),
+                    Ok((_, found, headers)) => (found.records, headers, found.gaps),
+                    Err(Error::Refused(log::Refusal::OffsetTooOld { first })) if first > from => {
+                        // Retention removed these records; the consumer group will drop them too.
+                        fetched.retain(|(delivered, _)| delivered.offset >= first);
+                        continue;
+                    }
+                    Err(error) => return Err(error.into()),
+                };
+            if records.first().is_none_or(|first| first.offset != from && !gaps) {
+                return Err(invalid(node));
+            }
+            for (stored, headers) in records.into_iter().zip(headers) {
+                // Missing records were compacted away.
+                let is_gone = |(delivered, _): &(Delivered, _)| delivered.offset < stored.offset;
+                while fetched.front().is_some_and(is_gone) {
+                    fetched.pop_front().into_iter().for_each(|(_, ticket)| ticket.gone());
+                }
+                let is_next = |(delivered, _): &(Delivered, _)| delivered.offset == stored.offset;
+                if fetched.front().is_some_and(is_next)
+                    && let Some((delivered, ticket)) = fetched.pop_front()
+                {
+                    let delivery = Delivery::new(stored, headers, delivered.tries, ticket);
+                    // If the consumer was dropped, this releases the record.
+                    self.buffer(Ok(delivery)).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn buffer(&self, item: Result<Delivery, GroupError>) {
+        let _closed = self.out.send(item).await;
+        // An item can still enter a buffer that is being closed.
+        if self.out.is_closed() {
+            self.consumer.close();
+        }
+    }
+
+    /// Handles the result of a fetch. Retryable errors do not stop the consumer.
+    async fn handle_fetch_result(
+        &self,
+        fetched: Result<bool, GroupError>,
+    ) -> Result<bool, GroupError> {
+        let error = match fetched {
+            Ok(has_some) => return Ok(has_some),
+            Err(error) if is_unknown(&error) => match self.rejoin().await {
+                Ok(()) => return Ok(false),
+                Err(error) => error,
+            },
+            Err(error) => error,
+        };
+        if !error.is_retryable() {
+            return Err(error);
+        }
+        tracing::debug!(group = self.group.name(), member = self.name, %error, "fetch failed");
+        if self.consumer.wanted.load(Ordering::Relaxed) > 0 {
+            self.buffer(Err(error)).await;
+        }
+        Ok(false)
+    }
+
+    /// Recovers when a replica does not know the consumer: the replica may be lagging, or the
+    /// consumer may have timed out or been replaced.
+    async fn rejoin(&self) -> Result<(), GroupError> {
+        let (group, member) = (self.group.name().to_owned(), self.consumer.member());
+        match self.group.done(&GroupCommand::KeepAlive { group, member }).await {
+            Err(GroupError::Refused(Refusal::NotMember)) => {}
+            Err(GroupError::Refused(Refusal::NoGroup)) => return Err(self.why_gone(member).await),
+            other => return other,
+        }
+        let members = self.group.members().await?;
+        if members.iter().any(|other| other.name == self.name) {
+            return Err(GroupError::Replaced { name: self.name.clone() });
+        }
+        let (member, _) = join(&self.group, &self.name).await?;
+        tracing::info!(group = self.group.name(), member = self.name, "rejoined consumer group");
+        self.consumer.member.store(member, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Determines why the consumer group is missing: it may have been deleted with its topic, which
+    /// may since have been recreated.
+    async fn why_gone(&self, member: u64) -> GroupError {
+        let topic = self.group.topic();
+        match topic.lookup(topic.clock().now()).await {
+            // Topic and consumer ids are the log indexes of the commands that created them, so a
+            // higher topic id means that the topic was created after this consumer joined.
+            Ok((origin, _)) if origin.id > member => {
+                GroupError::TopicRemade { topic: topic.name().to_owned() }
+            }
+            Ok(_) => Refusal::NoGroup.into(),
+            Err(error) => error.into(),
+        }
+    }
+
+    /// Waits for outstanding deliveries to be settled, then leaves the consumer group.
+    async fn leave(self, ended: Result<(), GroupError>) -> Result<(), GroupError> {
+        let Self { group, consumer, settler, settled, alive, out, options, .. } = self;
+        if let Err(error) = &ended {
+            tracing::debug!(group = group.name(), %error, "leaving consumer group");
+            // The application's next call to `next` or `fetch` returns this error.
+            *consumer.failure.lock() = Some(error.clone());
+        }
+        drop((settler, out));
+        // A drain has its own limit, and the application may be extending its deliveries.
+        let is_drained = consumer.node.has_reached(Phase::Leaving);
+        let limit = if is_drained { Duration::MAX } else { options.ack_timeout };
+        let _late = tokio::time::timeout(limit, settled).await;
+        alive.abort();
+        let (group_name, member) = (group.name().to_owned(), consumer.member());
+        let goodbye = group.done(&GroupCommand::Leave { group: group_name, member }).await;
+        ended.and(goodbye)
+    }
+}
+
+/// Whether the error means that the replica does not know the consumer.
+fn is_unknown(error: &GroupError) -> bool {
+    matches!(
+        error,
+        GroupError::Refused(Refusal::NotMember | Refusal::NoGroup)
+            | GroupError::Log(Error::Refused(log::Refusal::TopicUnknown))
+    )
+}
+
+/// The number of records that one read should cover, from the first offset up to the first large
+/// gap.
+fn read_span(mut offsets: impl Iterator<Item = u64>) -> u32 {
+    let Some(first) = offsets.next() else { return 0 };
+    let mut last = first;
+    for offset in offsets {
+        if offset - last > GAP_MAX {
+            break;
+        }
+        last = offset;
+    }
+    u32::try_from(last - first + 1).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reading across a small gap is cheaper than a second request.
+    #[test]
+    fn read_spans_small_gaps_only() {
+        let run = |offsets: &[u64]| read_span(offsets.iter().copied());
+        assert_eq!(run(&[]), 0);
+        assert_eq!(run(&[7]), 1);
+        assert_eq!(run(&[7, 8, 9]), 3);
+        assert_eq!(run(&[7, 7 + GAP_MAX, 7 + 2 * GAP_MAX + 1]), 17);
+    }
+}
