@@ -75,8 +75,10 @@
 //! # General guarantees
 //!
 //! - Everything needs a tokio runtime, of any flavor. A node runs as one task, and its handlers run
-//!   on the same runtime: move blocking work to `tokio::task::spawn_blocking`.
-//! - Every wait is bounded: requests and operations time out after 5 s by default.
+//!   on the same runtime. On a current-thread runtime, move blocking work to
+//!   `tokio::task::spawn_blocking`.
+//! - Every wait is bounded: requests and operations time out after 5 s by default. `Duration::MAX`
+//!   means no limit.
 //! - A message is sent at most once. Dropping a future discards the response, but does not cancel a
 //!   message that was already sent.
 //! - An error reports whether the operation may have taken effect: see [`Effect`].

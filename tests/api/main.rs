@@ -17,6 +17,7 @@ mod hostile_mesh;
 mod hostile_wire;
 mod http;
 mod kv;
+mod lifecycle;
 mod log;
 mod members;
 mod mesh;

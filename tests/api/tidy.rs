@@ -167,6 +167,15 @@ fn pure_modules_touch_nothing() {
     }
 }
 
+/// Adding a caller's `Duration::MAX` to an `Instant` panics, whereas `Time` saturates.
+#[test]
+fn deadlines_are_not_computed_with_instants() {
+    for (file, text) in source_folders().flat_map(|folder| sources(&folder)) {
+        let is_test = file.contains("/conformance") || file.contains("testkit");
+        assert!(is_test || !code(&text).contains("Instant::now() +"), "{file}: use a `Clock`");
+    }
+}
+
 #[test]
 fn platform_code_is_in_one_module() {
     for (file, text) in source_folders().flat_map(|folder| sources(&folder)) {
