@@ -145,7 +145,7 @@ struct Handle {
     address: Option<Address>,
     request_timeout: Duration,
     wall: Wall,
-    memory: Memory,
+    memory: Arc<Memory>,
     encrypted: bool,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `site`, `publish` and `replica` modules.

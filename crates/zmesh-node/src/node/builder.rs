@@ -390,7 +390,7 @@ impl Builder {
             shared.with(|core, now| core.connect(now, seed))?;
         }
         tracing::info!(%node, %incarnation, address = address.as_ref().map(tracing::field::display), "node started");
-        let attached = Arc::default();
+        let (attached, memory) = (Arc::default(), Arc::new(memory));
         let handle = |weak| Handle {
             shared: Arc::clone(&shared),
             node: node.clone(),
@@ -398,7 +398,7 @@ impl Builder {
             address: address.clone(),
             request_timeout: self.request_timeout,
             wall: self.wall.clone(),
-            memory: memory.clone(),
+            memory: Arc::clone(&memory),
             encrypted: self.keys.is_some(),
             finished: finished.clone(),
             attached: Arc::clone(&attached),

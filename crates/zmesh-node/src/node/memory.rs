@@ -33,7 +33,7 @@ pub(super) const HEADROOM_BYTES: usize = 1 << 20;
 const DEFAULT_BUDGET_BYTES: usize = 1 << 30;
 
 /// The memory of one node.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Memory {
     pub(super) budget: Budget,
     /// What large responses are charged to. It is unlimited for a node without a total.
