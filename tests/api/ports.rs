@@ -251,6 +251,18 @@ async fn a_publisher_that_vanishes_disconnects_no_subscriber() {
 }
 
 #[tokio::test]
+async fn a_payload_is_converted_to_json_only_within_the_budget() {
+    let served = Served::start(16 * MIB, None).await;
+    let mut subscriber = served.client().await;
+    subscriber.send("SUBSCRIBE news\r\n").await;
+    subscriber.push().await.unwrap();
+    served.node.publish("news", &(1, "a")).await.unwrap();
+    assert_eq!(subscriber.push().await.unwrap(), r#"[1,"a"]"#);
+    served.node.publish("news", &vec![false; 1_000_000]).await.unwrap();
+    assert!(subscriber.push().await.unwrap_err().contains("memory budget"));
+}
+
+#[tokio::test]
 async fn reset_clears_the_name_of_the_client() {
     let served = Served::start(64 * MIB, None).await;
     let mut client = served.client().await;

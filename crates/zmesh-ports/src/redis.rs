@@ -8,6 +8,7 @@ mod channels;
 mod clients;
 mod decoder;
 mod introspection;
+mod json;
 mod plain_reads;
 mod port;
 mod request;

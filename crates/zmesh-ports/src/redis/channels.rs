@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 
+use super::json;
 use crate::error::Effect;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::glob::Glob;
@@ -19,7 +20,6 @@ use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::problem::Problem;
 use crate::protocol::envelope::Format;
-use crate::protocol::json::to_json;
 use crate::publish::{Message, OnSlow, PatternId, SubscribeError, Subscription};
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
@@ -90,13 +90,13 @@ impl Channels {
     }
 
     /// Waits for the next message. After an error, messages are lost. Cancel safe.
-    pub(super) async fn next(&mut self) -> Answer {
+    pub(super) async fn next(&mut self, caller: &Caller) -> Answer {
         loop {
             let Some(messages) = &mut self.messages else { return std::future::pending().await };
             match messages.next().await {
                 Ok(Some(message)) => {
-                    if let Some(push) = self.push(message) {
-                        return Ok(push);
+                    if let Some(push) = self.push(caller, message) {
+                        return push;
                     }
                 }
                 Ok(None) => return Err("ERR the node has stopped".into()),
@@ -108,8 +108,8 @@ impl Channels {
     }
 
     /// Like [`next`](Self::next), but does not wait.
-    pub(super) fn try_next(&mut self) -> Option<Answer> {
-        match pin!(self.next()).poll(&mut Context::from_waker(Waker::noop())) {
+    pub(super) fn try_next(&mut self, caller: &Caller) -> Option<Answer> {
+        match pin!(self.next(caller)).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(answer) => Some(answer),
             Poll::Pending => None,
         }
@@ -130,7 +130,7 @@ impl Channels {
     }
 
     /// Returns the reply for a message, unless the client has unsubscribed or its glob differs.
-    fn push(&self, message: Message) -> Option<Reply> {
+    fn push(&self, caller: &Caller, message: Message) -> Option<Answer> {
         let mut reply = match self.names.get(&message.pattern)? {
             (name, None) => vec![Bytes::from_static(b"message").into(), name.into()],
             (name, Some(glob)) => {
@@ -139,11 +139,14 @@ impl Channels {
                 vec![Bytes::from_static(b"pmessage").into(), name.into(), channel?.into()]
             }
         };
-        reply.push(match message.format {
-            Format::Raw => message.payload.into(),
-            Format::MessagePack => to_json(message.format, &message.payload).to_string().into(),
-        });
-        Some(Reply::Push(reply))
+        let payload = match message.format {
+            Format::Raw => Ok(message.payload),
+            Format::MessagePack => json::text(caller, &message.payload),
+        };
+        Some(payload.map_err(Into::into).map(|payload| {
+            reply.push(payload.into());
+            Reply::Push(reply)
+        }))
     }
 }
 

@@ -115,7 +115,7 @@ impl Session<'_> {
             )?;
             tokio::select! {
                 filled = self.socket.fill() => filled?,
-                message = self.state.channels.next() => self.deliver(message)?,
+                message = self.state.channels.next(self.caller) => self.deliver(message)?,
                 () = sleep(left), if !is_authenticated => return Err(NO_AUTH.into()),
                 _ = self.stop.changed() => return Err(Closed(None)),
             }
@@ -126,7 +126,7 @@ impl Session<'_> {
     fn deliver(&mut self, message: Answer) -> Answer<()> {
         self.write(&message?);
         while !self.socket.is_full()
-            && let Some(message) = self.state.channels.try_next()
+            && let Some(message) = self.state.channels.try_next(self.caller)
         {
             self.write(&message?);
         }
