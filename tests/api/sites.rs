@@ -5,6 +5,8 @@ use std::time::Duration;
 use zmesh::keys::{KeyPair, Role};
 use zmesh::route::{Choice, Filter};
 use zmesh::site::Uplink;
+use zmesh::transport::Options;
+use zmesh::transport::memory::Network;
 use zmesh::{
     Address, Builder, Effect, ErrorCode, HandlerError, Node, Peer, RequestError, TickError,
 };
@@ -288,6 +290,28 @@ async fn full_hub_redirects_to_another_one() {
     // When the hub stops, its uplinked node moves to the other hub too.
     hub.stop().await;
     until("the first node has reconnected", async || greet(&first, "second").await.ok()).await;
+}
+
+/// Time is simulated. During the longer outage the sites fall back on one of them as their hub.
+#[tokio::test(start_paused = true)]
+async fn fifty_sites_are_back_within_a_second_of_their_hub() {
+    let network = Network::new(1);
+    let builder = |name: &str| {
+        let transport = network.transport(Options::default());
+        Node::builder(name).transport(transport).bind(format!("inproc://{name}"))
+    };
+    let shop = |number| builder(&format!("shop{number}")).uplink("inproc://hub").start().unwrap();
+    let mut hub = builder("hub").start().unwrap();
+    let shops: Vec<Node> = (0..50).map(shop).collect();
+    hub.wait_for_peers(&Filter::any(), 50, DEADLINE).await.unwrap();
+    for outage in [0, 5] {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        hub.stop().await;
+        tokio::time::sleep(Duration::from_secs(outage)).await;
+        hub = builder("hub").start().unwrap();
+        hub.wait_for_peers(&Filter::any(), 50, Duration::from_secs(1)).await.unwrap();
+    }
+    assert!(shops.iter().all(|shop| shop.sites().uplink_outages == 2));
 }
 
 /// With keys, a node may speak only for itself, unless the allow-list names others. This never

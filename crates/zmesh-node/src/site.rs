@@ -11,8 +11,9 @@
 //! - **Hubs form a tree.** A hub can be behind another hub. An uplink that would create a loop is
 //!   refused, and the refusal names the existing route.
 //! - **One active uplink.** All nodes of a site may be configured with the same hubs: one node
-//!   connects, and another takes over when that node fails. When a hub is lost, its nodes fail over
-//!   to the next configured hub, or to an alternative that the lost hub advertised.
+//!   connects, and another takes over when that node fails. A lost hub is retried first. If it
+//!   stays away, its nodes fail over to the next configured hub, or to an alternative that it
+//!   advertised.
 //! - **Locality first.** A message for any one of several nodes goes to a node in the sender's zone
 //!   (label `zone`) if one accepts it, and otherwise preferably to a node in the sender's site.
 //!
@@ -41,12 +42,14 @@
 //! # Ok(()) }
 //! ```
 
+mod scope;
 mod service;
 mod table;
 mod uplink;
 mod wire;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 pub use uplink::Uplink;
 
@@ -89,6 +92,28 @@ impl Node {
     pub fn uplink(&self) -> Option<Uplink> {
         self.attached::<Service>()?.uplink()
     }
+
+    /// This node's links to other sites.
+    pub fn sites(&self) -> Sites {
+        self.attached::<Service>().map_or_else(Sites::default, |service| Sites {
+            uplink: service.uplink(),
+            uplink_outages: service.outages.load(Ordering::Relaxed),
+            gateways: service.gateways(),
+        })
+    }
+}
+
+/// A node's links to other sites. See [`Node::sites`].
+#[derive(Clone, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Sites {
+    /// The state of the node's uplink; `None` if it has none configured.
+    pub uplink: Option<Uplink>,
+    /// How often the node has lost its hub since it started.
+    pub uplink_outages: u64,
+    /// The number of nodes that use this node as their hub.
+    pub gateways: usize,
 }
 
 /// Validates and returns the hub addresses of a node that is about to start.

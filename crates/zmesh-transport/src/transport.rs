@@ -62,6 +62,9 @@ pub use report::Report;
 
 use crate::keys::{AllowList, PublicKey};
 
+/// The maximum reconnect delay of a link that was [dialed eagerly](Transport::dial_eagerly).
+const EAGER_RECONNECT_MAX_MS: u16 = 400;
+
 /// Sends and receives messages. The [module documentation](self) defines the contract.
 pub trait Transport: Send {
     /// Starts listening on `address` and returns the address that peers can dial, with a wildcard
@@ -89,6 +92,21 @@ pub trait Transport: Send {
         address: &Address,
         routing_id: RoutingId,
     ) -> Result<(), DialError>;
+
+    /// Like [`dial`](Self::dial), but with a reconnect backoff of less than half a second. For the
+    /// few links on which many nodes depend.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`dial`](Self::dial).
+    fn dial_eagerly(
+        &mut self,
+        link: LinkId,
+        address: &Address,
+        routing_id: RoutingId,
+    ) -> Result<(), DialError> {
+        self.dial(link, address, routing_id)
+    }
 
     /// Closes a link; no further events are reported for it. Unknown links are ignored.
     fn hang_up(&mut self, link: LinkId);

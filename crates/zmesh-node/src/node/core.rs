@@ -65,8 +65,8 @@ pub(crate) enum Output<T> {
     Answer(ReplyTo, Result<(Format, Bytes), HandlerError>),
     /// Dispatch a request or a tick to the handlers.
     Deliver(Delivery),
-    /// Open a link.
-    Dial { link: LinkId, address: Address, routing_id: RoutingId },
+    /// Open a link. A whole site depends on an uplink, so it reconnects eagerly.
+    Dial { link: LinkId, address: Address, routing_id: RoutingId, is_uplink: bool },
     /// Report an event to the subscribers.
     Event(Event),
     /// Close a link.

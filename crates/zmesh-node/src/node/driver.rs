@@ -144,8 +144,12 @@ impl Driver {
                     self.delivered = true;
                     self.dispatcher.deliver(delivery);
                 }
-                Output::Dial { link, address, routing_id } => {
-                    if let Err(error) = self.transport.dial(link, &address, routing_id) {
+                Output::Dial { link, address, routing_id, is_uplink } => {
+                    let dialed = match is_uplink {
+                        true => self.transport.dial_eagerly(link, &address, routing_id),
+                        false => self.transport.dial(link, &address, routing_id),
+                    };
+                    if let Err(error) = dialed {
                         let reason = error.to_string();
                         self.incoming.push(transport::Event::Closed { link, reason });
                     }

@@ -8,13 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::scope::is_shared;
 use super::table::{Neighbour, Page, Seen, Side, Table};
 use super::uplink::{Action, Uplink, Uplinks, View};
 use super::wire::{HUBS_MAX, JOIN, Join, Joined, NODES, Reason};
@@ -61,6 +62,8 @@ pub(super) struct Service {
     /// Wakes the main task.
     work: Notify,
     has_stopped: AtomicBool,
+    /// How often the uplink was lost.
+    pub(super) outages: AtomicU64,
 }
 
 struct State {
@@ -118,6 +121,7 @@ impl Service {
             changed: Notify::new(),
             work: Notify::new(),
             has_stopped: AtomicBool::new(false),
+            outages: AtomicU64::new(0),
         }
     }
 
@@ -127,12 +131,17 @@ impl Service {
         if self.settings.joined_max == 0 && node.labels().len() < LABELS_MAX {
             node.set_system_label(NO_HUB_LABEL, Some("1".to_owned()));
         }
-        tokio::spawn(Arc::clone(self).run(node.downgrade(), node.events()));
+        node.spawn(Arc::clone(self).run(node.downgrade(), node.events()));
         Ok(())
     }
 
     pub(super) fn uplink(&self) -> Option<Uplink> {
         self.state.lock().uplinks.as_ref().map(Uplinks::status)
+    }
+
+    /// The number of nodes that use this node as their hub.
+    pub(super) fn gateways(&self) -> usize {
+        self.state.lock().joined.len()
     }
 
     // ---- the task --------------------------------------------------------------------------
@@ -202,7 +211,7 @@ impl Service {
         }
         for (neighbour, incarnation) in state.take_unpolled() {
             let service = Arc::clone(self);
-            tokio::spawn(service.follow(node.downgrade(), neighbour, incarnation));
+            node.spawn(service.follow(node.downgrade(), neighbour, incarnation));
         }
     }
 
@@ -216,6 +225,13 @@ impl Service {
                 }
                 Action::HangUp(address) => node.disconnect(&address),
                 Action::Join(hub) => self.join(node, hub),
+                Action::Lost(hub) => {
+                    self.outages.fetch_add(1, Ordering::Relaxed);
+                    tracing::warn!(%hub, "lost the uplink: other sites are unreachable; retrying");
+                }
+                Action::Restored(hub, outage) => {
+                    tracing::info!(%hub, ?outage, "the uplink is restored");
+                }
                 Action::Refused { address, reason: Reason::Loop, text } => {
                     tracing::info!(%address, reason = text, "this uplink is not needed");
                 }
@@ -233,7 +249,7 @@ impl Service {
         let address = self.address.clone().filter(|_| self.settings.joined_max > 0);
         let request = node.system_request(&hub, JOIN, Join { address }.encode()).into_future();
         let (service, weak) = (Arc::clone(self), node.downgrade());
-        tokio::spawn(async move {
+        node.spawn(async move {
             let answer = match request.await {
                 Ok(bytes) => Joined::decode(bytes).ok(),
                 Err(error) => refusal(&error),
@@ -241,8 +257,9 @@ impl Service {
             let Some(node) = weak.upgrade() else { return };
             let mut state = service.state.lock();
             let now = service.clock.now();
-            let uplinks = state.uplinks.as_mut();
-            let actions = uplinks.map(|uplinks| uplinks.answered(now, &hub, answer));
+            let State { uplinks, table, linked, .. } = &mut *state;
+            let view = NodeView { table, linked };
+            let actions = uplinks.as_mut().map(|it| it.answered(now, &hub, answer, &view));
             drop(state);
             service.perform(&node, actions.unwrap_or_default());
             service.step(&node);
@@ -358,7 +375,7 @@ impl Service {
             ),
             Some(_) => drop(state.joined.remove(requester)),
         }
-        let hubs = state.other_hubs();
+        let hubs = state.other_hubs(self.address.as_ref());
         self.propagate(node, &mut state);
         Ok(Joined { refusal, hubs })
     }
@@ -458,12 +475,13 @@ impl State {
     }
 
     /// Hubs that could replace this node: first the other nodes of its site, then the nodes that
-    /// use it as their hub.
-    fn other_hubs(&self) -> Vec<Address> {
+    /// use it as their hub, unless their address is private to their site.
+    fn other_hubs(&self, own: Option<&Address>) -> Vec<Address> {
         let is_hub = |link: &&Link| !link.is_no_hub && self.side(link) == Some(Side::Inside);
         let of_site = self.linked.iter().filter(is_hub);
         let of_site = of_site.filter_map(|link| link.address.clone());
         let behind = self.joined.values().filter_map(|behind| behind.address.clone());
+        let behind = behind.filter(|address| own.is_some_and(|own| is_shared(address, own)));
         of_site.chain(behind).take(HUBS_MAX).collect()
     }
 }
@@ -482,6 +500,11 @@ impl View for NodeView<'_> {
 
     fn has_other_route(&self, node: &NodeId) -> bool {
         self.table.has_other_route(node)
+    }
+
+    fn is_of_site(&self, address: &Address) -> bool {
+        // Links to other sites have no address.
+        self.linked.iter().any(|link| link.address.as_ref() == Some(address))
     }
 }
 

@@ -2,11 +2,14 @@
 //! node of its site.
 //!
 //! ```text
-//! Dialing ──linked──> Joining ──accepted──> Joined ──lost──> Dialing the next
+//! Dialing ──linked──> Joining ──accepted──> Joined ──lost──> Dialing the same
 //!    ^                   │  refused: full           │ the site has another route to the hub
 //!    ├───────────────────┘                          v
 //!    └──the other route is lost────────────── StandingBy <── refused: a route already exists
 //! ```
+//!
+//! A hub that was lost is retried first. If it stays silent, the others are tried in turn, but the
+//! lost hub and the configured ones stay dialed, and the first to answer is joined.
 //!
 //! The sites and their uplinks must form a tree. A hub refuses a node that it already reaches by
 //! another route. If two concurrent uplinks create a cycle, both ends detect it shortly afterwards,
@@ -14,8 +17,10 @@
 //!
 //! Pure: time enters as `now`, and the node's links and routes as a [`View`].
 
+use std::fmt;
 use std::time::Duration;
 
+use super::scope::is_shared;
 use super::wire::{HUBS_MAX, Joined, Reason};
 use crate::id::NodeId;
 use crate::time::{Time, earliest};
@@ -23,6 +28,8 @@ use crate::transport::Address;
 
 /// How long a hub has to answer before the next one is tried.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a lost hub is the only one that is dialed.
+const HEAD_START: Duration = Duration::from_secs(1);
 /// The backoff after every hub has refused.
 const BACKOFF: Duration = Duration::from_secs(5);
 /// The interval at which the join is renewed, which also refreshes the list of alternative hubs.
@@ -38,6 +45,8 @@ pub(super) trait View {
     fn linked(&self, address: &Address) -> Option<NodeId>;
     /// Whether a node is reachable other than through the uplink dialed to it.
     fn has_other_route(&self, node: &NodeId) -> bool;
+    /// Whether another node of this site listens at an address.
+    fn is_of_site(&self, address: &Address) -> bool;
 }
 
 /// An action for the shell to perform.
@@ -47,6 +56,10 @@ pub(super) enum Action {
     HangUp(Address),
     /// Ask this node to be the hub.
     Join(NodeId),
+    /// Log that the link to the hub is lost.
+    Lost(NodeId),
+    /// Log that this node has a hub again, and after how long.
+    Restored(NodeId, Duration),
     /// Log that a hub refused this node.
     Refused {
         address: Address,
@@ -56,7 +69,7 @@ pub(super) enum Action {
 }
 
 /// The state of a node's connection to other sites.
-#[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Uplink {
@@ -81,6 +94,24 @@ pub enum Uplink {
     Resting,
 }
 
+impl Uplink {
+    /// Whether the node reaches a hub, itself or through another node of its site.
+    pub fn reaches_hub(&self) -> bool {
+        matches!(self, Self::Joined { .. } | Self::StandingBy { .. })
+    }
+}
+
+impl fmt::Display for Uplink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Connecting { address } => write!(f, "down, trying {address}"),
+            Self::Joined { hub, address } => write!(f, "joined to {hub} at {address}"),
+            Self::Resting => f.write_str("down, refused by every hub"),
+            Self::StandingBy { hub } => write!(f, "standing by for {hub}"),
+        }
+    }
+}
+
 /// The state machine that selects a node's hub.
 #[derive(Debug)]
 pub(super) struct Uplinks {
@@ -93,6 +124,10 @@ pub(super) struct Uplinks {
     own: Option<Address>,
     /// The index of the current hub in the concatenation of `configured` and `advertised`.
     at: usize,
+    /// The hubs that stay dialed in addition to the current one, in order of preference.
+    kept: Vec<Address>,
+    /// The hub that was lost and when, until another route exists.
+    outage: Option<(Address, Time)>,
     /// The number of consecutive refusals.
     refusals: usize,
     state: State,
@@ -127,7 +162,8 @@ impl Uplinks {
     /// `configured` lists the hubs in the order in which they are tried, and must not be empty.
     pub(super) fn new(configured: Vec<Address>, own: Option<Address>, rng: fastrand::Rng) -> Self {
         let state = State::Resting { until: Time::ZERO };
-        Self { configured, advertised: Vec::new(), own, at: 0, refusals: 0, state, rng }
+        let (advertised, kept) = (Vec::new(), Vec::new());
+        Self { configured, advertised, own, at: 0, kept, outage: None, refusals: 0, state, rng }
     }
 
     fn hubs(&self) -> impl Iterator<Item = &Address> {
@@ -164,16 +200,20 @@ impl Uplinks {
         let address = self.address().clone();
         let linked = view.linked(&address);
         match &mut self.state {
-            State::Dialing { until } => match linked {
-                Some(hub) => {
-                    self.state = State::Joining { hub: hub.clone() };
-                    vec![Action::Join(hub)]
+            State::Dialing { until } => {
+                let is_due = now >= *until && self.hubs().nth(1).is_some();
+                match self.join_first(view) {
+                    Some(actions) => actions,
+                    None if is_due => self.next(now, self.stays_dialed(&address)),
+                    None => Vec::new(),
                 }
-                None if now >= *until && self.hubs().nth(1).is_some() => self.next(now),
-                None => Vec::new(),
-            },
-            State::Joined { hub, .. } | State::Joining { hub } if linked.as_ref() != Some(hub) => {
-                self.next(now)
+            }
+            State::Joined { hub, .. } if linked.as_ref() != Some(hub) => {
+                let hub = hub.clone();
+                self.lost(now, hub, address)
+            }
+            State::Joining { hub } if linked.as_ref() != Some(hub) => {
+                self.next(now, self.stays_dialed(&address))
             }
             State::Joining { .. } => Vec::new(),
             State::Joined { hub, renew_at, leave_at } => {
@@ -205,12 +245,44 @@ impl Uplinks {
         }
     }
 
+    /// Starts over with a hub that was lost. A connection that went silent may never recover, so
+    /// it is replaced.
+    fn lost(&mut self, now: Time, hub: NodeId, address: Address) -> Vec<Action> {
+        self.state = State::Dialing { until: now + HEAD_START };
+        let mut actions =
+            vec![Action::Lost(hub), Action::HangUp(address.clone()), Action::Dial(address.clone())];
+        // A fallback hub must not delay the return to the preferred one.
+        if !self.configured.contains(&address) {
+            self.kept.push(self.configured[0].clone());
+            actions.push(Action::Dial(self.configured[0].clone()));
+        }
+        self.outage = Some((address, now));
+        actions
+    }
+
+    /// Joins the first dialed hub that is linked, and hangs up on the others.
+    fn join_first(&mut self, view: &impl View) -> Option<Vec<Action>> {
+        let dialed: Vec<Address> = self.kept.iter().chain([self.address()]).cloned().collect();
+        let (address, hub) = dialed.iter().find_map(|it| Some((it, view.linked(it)?)))?;
+        let at = self.hubs().position(|known| known == address)?;
+        self.at = at;
+        self.kept.clear();
+        self.state = State::Joining { hub: hub.clone() };
+        let others = dialed.iter().filter(|other| *other != address).cloned();
+        Some(others.map(Action::HangUp).chain([Action::Join(hub)]).collect())
+    }
+
+    fn stays_dialed(&self, hub: &Address) -> bool {
+        self.configured.contains(hub) || self.outage.as_ref().is_some_and(|(lost, _)| lost == hub)
+    }
+
     /// Handles a hub's response to a join; `None` if there was no response.
     pub(super) fn answered(
         &mut self,
         now: Time,
         from: &NodeId,
         answer: Option<Joined>,
+        view: &impl View,
     ) -> Vec<Action> {
         let (State::Joining { hub } | State::Joined { hub, .. }) = &self.state else {
             return Vec::new();
@@ -225,14 +297,15 @@ impl Uplinks {
             // link goes down, which triggers failover.
             return if was_joined { Vec::new() } else { self.refused(now, address) };
         };
-        self.set_advertised(&address, hubs);
+        self.set_advertised(&address, hubs, view);
         let Some((reason, text)) = refusal else {
             self.refusals = 0;
             if !was_joined {
                 let renew_at = now + RENEW_INTERVAL;
-                self.state = State::Joined { hub, renew_at, leave_at: None };
+                self.state = State::Joined { hub: hub.clone(), renew_at, leave_at: None };
             }
-            return Vec::new();
+            let outage = self.outage.take().map(|(_, since)| now.saturating_since(since));
+            return outage.map(|outage| Action::Restored(hub, outage)).into_iter().collect();
         };
         let refused = Action::Refused { address: address.clone(), reason, text };
         let mut actions = match reason {
@@ -240,6 +313,7 @@ impl Uplinks {
                 // This node's table may not have the other route yet.
                 let until = now + ROUTE_WAIT.mul_f64(1.0 + self.rng.f64());
                 self.state = State::StandingBy { hub, until: Some(until) };
+                self.outage = None;
                 vec![Action::HangUp(address)]
             }
             Reason::Full | Reason::Rule => self.refused(now, address),
@@ -249,9 +323,11 @@ impl Uplinks {
     }
 
     /// Stores the hubs that the current hub advertises, keeping the position in the list.
-    fn set_advertised(&mut self, present: &Address, hubs: Vec<Address>) {
-        let is_new = |hub: &Address| !self.configured.contains(hub);
-        self.advertised = hubs.into_iter().filter(is_new).take(HUBS_MAX).collect();
+    fn set_advertised(&mut self, present: &Address, hubs: Vec<Address>, view: &impl View) {
+        let is_usable = |hub: &Address| {
+            !self.configured.contains(hub) && is_shared(hub, present) && !view.is_of_site(hub)
+        };
+        self.advertised = hubs.into_iter().filter(is_usable).take(HUBS_MAX).collect();
         let place = self.hubs().position(|hub| hub == present);
         self.at = place.unwrap_or_else(|| {
             self.advertised.insert(0, present.clone());
@@ -262,15 +338,15 @@ impl Uplinks {
     fn refused(&mut self, now: Time, address: Address) -> Vec<Action> {
         self.refusals += 1;
         if self.refusals < self.hubs().count() {
-            return self.next(now);
+            return self.next(now, false);
         }
         (self.refusals, self.at) = (0, 0);
         self.state = State::Resting { until: now + BACKOFF.mul_f64(1.0 + self.rng.f64()) };
         vec![Action::HangUp(address)]
     }
 
-    /// Fails over to the next hub in the list.
-    fn next(&mut self, now: Time) -> Vec<Action> {
+    /// Fails over to the next hub in the list. `keep` leaves the current one dialed.
+    fn next(&mut self, now: Time, keep: bool) -> Vec<Action> {
         let former = self.address().clone();
         self.at = (self.at + 1) % self.hubs().count();
         if self.own.as_ref() == Some(self.address()) {
@@ -278,12 +354,20 @@ impl Uplinks {
             // node, while this node keeps retrying the earlier hubs.
             self.at = 0;
         }
-        if *self.address() == former {
-            self.state = State::Dialing { until: now + DIAL_TIMEOUT };
+        self.state = State::Dialing { until: now + DIAL_TIMEOUT };
+        let next = self.address().clone();
+        if next == former {
             return Vec::new();
         }
-        let mut actions = vec![Action::HangUp(former)];
-        actions.extend(self.dial(now));
+        let mut actions = Vec::new();
+        match keep {
+            true => self.kept.push(former),
+            false => actions.push(Action::HangUp(former)),
+        }
+        match self.kept.iter().position(|kept| *kept == next) {
+            Some(position) => drop(self.kept.remove(position)),
+            None => actions.push(Action::Dial(next)),
+        }
         actions
     }
 

@@ -132,6 +132,36 @@ impl ZmqTransport {
         let (bytes, max) = (message.len(), self.options.message_bytes_max);
         if bytes > max { Err(SendError::TooLarge { bytes, max }) } else { Ok(()) }
     }
+
+    fn open_link(
+        &mut self,
+        link: LinkId,
+        address: &Address,
+        routing_id: RoutingId,
+        reconnect_max_ms: i32,
+    ) -> Result<(), DialError> {
+        let refused = |reason| DialError::Refused { address: address.clone(), reason };
+        if !address.is_dialable() {
+            return Err(refused("a wildcard is for binding only".into()));
+        }
+        if self.links.contains_key(&link) {
+            return Err(refused("the link already exists".into()));
+        }
+        let keys = match (address.key(), &self.keys) {
+            (None, _) => None,
+            (Some(theirs), Some(ours)) => Some((ours.clone(), theirs)),
+            (Some(_), None) => {
+                return Err(refused("the address has a key, but this node has none".into()));
+            }
+        };
+        let waker = self.queue.waker(Key::Link(link));
+        let mut new = Link::new(link, address, keys, routing_id, waker);
+        new.reconnect_max_ms = reconnect_max_ms;
+        new.start(&mut self.contexts, &self.options).map_err(refused)?;
+        self.links.insert(link, new);
+        self.schedule(Key::Link(link), true);
+        Ok(())
+    }
 }
 
 impl Polled for ZmqTransport {
@@ -210,26 +240,16 @@ impl Transport for ZmqTransport {
         address: &Address,
         routing_id: RoutingId,
     ) -> Result<(), DialError> {
-        let refused = |reason| DialError::Refused { address: address.clone(), reason };
-        if !address.is_dialable() {
-            return Err(refused("a wildcard is for binding only".into()));
-        }
-        if self.links.contains_key(&link) {
-            return Err(refused("the link already exists".into()));
-        }
-        let keys = match (address.key(), &self.keys) {
-            (None, _) => None,
-            (Some(theirs), Some(ours)) => Some((ours.clone(), theirs)),
-            (Some(_), None) => {
-                return Err(refused("the address has a key, but this node has none".into()));
-            }
-        };
-        let waker = self.queue.waker(Key::Link(link));
-        let mut new = Link::new(link, address, keys, routing_id, waker);
-        new.start(&mut self.contexts, &self.options).map_err(refused)?;
-        self.links.insert(link, new);
-        self.schedule(Key::Link(link), true);
-        Ok(())
+        self.open_link(link, address, routing_id, options::RECONNECT_MAX_MS)
+    }
+
+    fn dial_eagerly(
+        &mut self,
+        link: LinkId,
+        address: &Address,
+        routing_id: RoutingId,
+    ) -> Result<(), DialError> {
+        self.open_link(link, address, routing_id, super::EAGER_RECONNECT_MAX_MS.into())
     }
 
     fn hang_up(&mut self, link: LinkId) {

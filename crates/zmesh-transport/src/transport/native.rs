@@ -544,6 +544,19 @@ impl Transport for NativeTransport {
         Ok(())
     }
 
+    fn dial_eagerly(
+        &mut self,
+        link: LinkId,
+        address: &Address,
+        routing_id: RoutingId,
+    ) -> Result<(), DialError> {
+        self.dial(link, address, routing_id)?;
+        if let Some(link) = self.links.get_mut(&link) {
+            link.reconnect_max_ms = super::EAGER_RECONNECT_MAX_MS.into();
+        }
+        Ok(())
+    }
+
     fn hang_up(&mut self, link: LinkId) {
         let connection = self.links.remove(&link).and_then(|link| link.connection);
         connection.and_then(|id| self.connections.remove(&id));

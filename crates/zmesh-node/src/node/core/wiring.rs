@@ -37,7 +37,8 @@ impl<T> Core<T> {
         let entry = Dialed { dialer, address: address.clone(), timeout: None, connected: false };
         self.dialers.insert(link, entry);
         self.queues.open(Route::Upstream(link));
-        self.outputs.push_back(Output::Dial { link, address, routing_id });
+        let is_uplink = self.leads_outside(link);
+        self.outputs.push_back(Output::Dial { link, address, routing_id, is_uplink });
         self.drain_client(now, link);
     }
 

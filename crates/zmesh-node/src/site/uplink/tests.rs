@@ -17,6 +17,10 @@ impl View for World {
     fn has_other_route(&self, _node: &NodeId) -> bool {
         self.has_other_route
     }
+
+    fn is_of_site(&self, address: &Address) -> bool {
+        *address == hub("till").0
+    }
 }
 
 fn hub(name: &str) -> (Address, NodeId) {
@@ -37,6 +41,10 @@ fn no(reason: Reason, hubs: &[&str]) -> Option<Joined> {
     Some(Joined { refusal, hubs: hubs.iter().map(|name| hub(name).0).collect() })
 }
 
+fn lost(name: &str) -> [Action; 3] {
+    [Action::Lost(hub(name).1), Action::HangUp(hub(name).0), Action::Dial(hub(name).0)]
+}
+
 fn secs(seconds: u64) -> Time {
     Time::ZERO + Duration::from_secs(seconds)
 }
@@ -45,7 +53,7 @@ fn secs(seconds: u64) -> Time {
 fn join(uplinks: &mut Uplinks, now: Time, name: &str, answer: Option<Joined>) -> Vec<Action> {
     let world = World { linked: Some(hub(name)), ..World::default() };
     assert_eq!(uplinks.step(now, &world), [Action::Join(hub(name).1)], "{name}");
-    uplinks.answered(now, &hub(name).1, answer)
+    uplinks.answered(now, &hub(name).1, answer, &world)
 }
 
 #[test]
@@ -54,15 +62,46 @@ fn next_hub_is_tried_when_one_is_lost_or_silent() {
     let unlinked = World::default();
     assert_eq!(uplinks.step(secs(0), &unlinked), [Action::Dial(hub("a").0)]);
     assert_eq!(uplinks.step(secs(2), &unlinked), []);
-    let to_b = [Action::HangUp(hub("a").0), Action::Dial(hub("b").0)];
-    assert_eq!(uplinks.step(secs(3), &unlinked), to_b, "a is silent");
-    assert_eq!(join(&mut uplinks, secs(3), "b", yes(&["c"])), []);
+    assert_eq!(uplinks.step(secs(3), &unlinked), [Action::Dial(hub("b").0)], "a is silent");
+    let linked = World { linked: Some(hub("b")), ..World::default() };
+    let to_b = [Action::HangUp(hub("a").0), Action::Join(hub("b").1)];
+    assert_eq!(uplinks.step(secs(3), &linked), to_b);
+    assert_eq!(uplinks.answered(secs(3), &hub("b").1, yes(&["c"]), &linked), []);
     assert_eq!(uplinks.hub(), Some(&hub("b").1));
-    // Failover order: the configured hubs, then the advertised hub, then the first again.
-    let to_c = [Action::HangUp(hub("b").0), Action::Dial(hub("c").0)];
-    assert_eq!(uplinks.step(secs(9), &unlinked), to_c);
+    // Failover order: the lost hub, the advertised hub, then the first again.
+    assert_eq!(uplinks.step(secs(9), &unlinked), lost("b"));
+    assert_eq!(uplinks.step(secs(10), &unlinked), [Action::Dial(hub("c").0)]);
     let to_a = [Action::HangUp(hub("c").0), Action::Dial(hub("a").0)];
-    assert_eq!(uplinks.step(secs(12), &unlinked), to_a);
+    assert_eq!(uplinks.step(secs(13), &unlinked), to_a);
+    assert_eq!(uplinks.step(secs(16), &unlinked), [], "b is still dialed");
+}
+
+#[test]
+fn lost_hub_is_joined_whenever_it_returns() {
+    for outage in 1..30 {
+        let mut uplinks = uplinks(&["a"], None);
+        uplinks.step(secs(0), &World::default());
+        join(&mut uplinks, secs(0), "a", yes(&["x", "y", "z"]));
+        assert_eq!(uplinks.step(secs(0), &World::default()), lost("a"));
+        for second in 1..outage {
+            let actions = uplinks.step(secs(second), &World::default());
+            assert!(!actions.contains(&Action::HangUp(hub("a").0)));
+        }
+        let (now, back) = (secs(outage), World { linked: Some(hub("a")), ..World::default() });
+        assert_eq!(uplinks.step(now, &back).pop(), Some(Action::Join(hub("a").1)));
+        let restored = Action::Restored(hub("a").1, Duration::from_secs(outage));
+        assert_eq!(uplinks.answered(now, &hub("a").1, yes(&[]), &back), [restored]);
+    }
+}
+
+/// A hub of an earlier release advertises such addresses.
+#[test]
+fn private_addresses_of_other_sites_and_nodes_of_this_site_are_never_dialed() {
+    let mut uplinks = uplinks(&["a"], None);
+    uplinks.step(secs(0), &World::default());
+    join(&mut uplinks, secs(0), "a", yes(&["192.168.1.10", "127.0.0.1", "till"]));
+    let actions = (1..60).flat_map(|second| uplinks.step(secs(second), &World::default()));
+    assert_eq!(actions.collect::<Vec<_>>(), lost("a"));
 }
 
 /// A full hub refers the node to others. The node backs off when all of them are full.
@@ -116,9 +155,11 @@ fn node_that_reaches_itself_in_the_list_becomes_the_hub() {
         uplinks.step(secs(0), &World::default());
         join(uplinks, secs(0), "a", yes(&["x", "y"]));
     }
-    assert_eq!(first.step(secs(1), &World::default()), [], "it keeps dialing a");
-    let to_x = [Action::HangUp(hub("a").0), Action::Dial(hub("x").0)];
-    assert_eq!(second.step(secs(1), &World::default()), to_x);
+    for uplinks in [&mut first, &mut second] {
+        assert_eq!(uplinks.step(secs(1), &World::default()), lost("a"));
+    }
+    assert_eq!(first.step(secs(2), &World::default()), [], "it keeps dialing a");
+    assert_eq!(second.step(secs(2), &World::default()), [Action::Dial(hub("x").0)]);
 }
 
 #[test]
@@ -129,6 +170,6 @@ fn join_is_renewed_and_a_slow_response_is_tolerated() {
     let linked = World { linked: Some(hub("a")), ..World::default() };
     assert_eq!(uplinks.step(secs(29), &linked), []);
     assert_eq!(uplinks.step(secs(30), &linked), [Action::Join(hub("a").1)]);
-    assert_eq!(uplinks.answered(secs(35), &hub("a").1, None), []);
+    assert_eq!(uplinks.answered(secs(35), &hub("a").1, None, &linked), []);
     assert_eq!(uplinks.hub(), Some(&hub("a").1));
 }

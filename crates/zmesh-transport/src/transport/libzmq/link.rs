@@ -63,6 +63,7 @@ pub(super) struct Link {
     /// The backoff timer for the next attempt.
     timer: Option<Pin<Box<Sleep>>>,
     failures: u32,
+    pub(super) reconnect_max_ms: i32,
     /// Consecutive connections that were closed during the handshake.
     handshake_closes: u32,
     /// Why the last connection attempt failed, until the transport collects it.
@@ -151,6 +152,7 @@ impl Link {
             connection: None,
             timer: None,
             failures: 0,
+            reconnect_max_ms: RECONNECT_MAX_MS,
             handshake_closes: 0,
             failure: None,
             endpoint: String::new(),
@@ -328,6 +330,7 @@ impl Link {
             None => Mechanism::Null,
         };
         configure(&dealer, Role::Dialer(routing_id), mechanism, options).map_err(text)?;
+        dealer.set_reconnect_ivl_max(self.reconnect_max_ms).map_err(text)?;
         let monitor = match &self.target {
             Target::Inproc(_) => None,
             Target::Fixed(_) | Target::Named { .. } => {
@@ -509,7 +512,7 @@ impl Link {
     /// Exponential backoff with a cap, and with jitter so that links do not reconnect in lockstep.
     fn backoff(&mut self) -> Duration {
         let first = Duration::from_millis(RECONNECT_MS as u64);
-        let longest = Duration::from_millis(RECONNECT_MAX_MS as u64);
+        let longest = Duration::from_millis(self.reconnect_max_ms.unsigned_abs().into());
         let wait = first.saturating_mul(1 << self.failures.min(10)).min(longest);
         self.failures = self.failures.saturating_add(1);
         wait.mul_f64(0.5 + self.jitter.f64() / 2.0)

@@ -47,6 +47,7 @@ pub(super) struct Link {
     candidates: Candidates,
     attempts: u16,
     failures: u32,
+    pub(super) reconnect_max_ms: u64,
     /// Consecutive connections on which the listener sent data but disconnected during the
     /// handshake.
     handshake_closes: u32,
@@ -79,6 +80,7 @@ impl Link {
             candidates: Candidates::new(),
             attempts: 0,
             failures: 0,
+            reconnect_max_ms: RECONNECT_MAX_MS,
             handshake_closes: 0,
             speaks: false,
             jitter: fastrand::Rng::with_seed(seed),
@@ -168,7 +170,8 @@ impl Link {
         // The name may resolve to another host by now.
         self.candidates.clear();
         self.failures = if was_good { 0 } else { self.failures.saturating_add(1) };
-        let longest = RECONNECT_MAX_MS.min(RECONNECT_MS << self.failures.saturating_sub(1).min(16));
+        let longest =
+            self.reconnect_max_ms.min(RECONNECT_MS << self.failures.saturating_sub(1).min(16));
         // Jitter between half and the full delay, so that peers do not reconnect simultaneously.
         let wait = self.jitter.u64(longest / 2..=longest);
         self.dial(Duration::from_millis(wait));
