@@ -54,6 +54,27 @@ def test_queue_groups_share_a_subject(shop: zmesh.Node, office: zmesh.Node) -> N
     assert [next(member).payload for member in members * 2] == [0, 1, 2, 3]
 
 
+def test_queue_group_prefers_the_publishers_zone() -> None:
+    with (
+        zmesh.Node("shop", bind="tcp://127.0.0.1:0", labels={"zone": "a"}, timeout=30) as shop,
+        zmesh.Node("far", connect=shop.address, labels={"zone": "b"}, timeout=30) as far,
+    ):
+        far.wait_for("shop")
+        with far.subscribe("jobs", group="workers"):
+            near = shop.subscribe("jobs", group="workers", echo=True, timeout=30)
+            assert [shop.publish("jobs", job) for job in range(4)] == [1] * 4
+            assert [next(near).payload for _ in range(4)] == [0, 1, 2, 3]
+
+
+def test_subscribing_succeeds_without_a_confirmation(
+    office: zmesh.Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zmesh._publishing.Publishing.deliver", lambda self, message, now: None)
+    with office.subscribe("news", echo=True, timeout=30) as news:
+        office.publish("news", 1)
+        assert next(news).payload == 1
+
+
 def test_slow_subscriber_policies_apply(shop: zmesh.Node, office: zmesh.Node) -> None:
     newest = office.subscribe("n.*", limit=2, timeout=0)
     latest = office.subscribe("n.*", on_slow="keep_latest", timeout=0)

@@ -197,8 +197,13 @@ class Publisher:
             for one in node.served.values():
                 if (one.echo or node.peer.id != offer.sender) and matches(one.pattern, offer.content.subject):
                     groups.setdefault(one.group or one, []).append(one)
-        # Within a queue group, the least recently served subscription is first.
-        return [sorted(members, key=lambda one: one.turn) for members in groups.values()]
+        return [sorted(members, key=self._rank) for members in groups.values()]
+
+    def _rank(self, one: _Served) -> tuple[bool, int]:
+        """Within a queue group, this node's zone is first, and then the least recently served."""
+        own = self._nodes.get(self._incarnation)
+        zone = own.peer.labels.get("zone") if own else None
+        return zone is not None and self._nodes[one.incarnation].peer.labels.get("zone") != zone, one.turn
 
     def _is_there(self, one: _Served) -> bool:
         node = self._nodes.get(one.incarnation)

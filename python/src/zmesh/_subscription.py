@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar
 from ._envelope import unpack
 from ._stream import Stream
 from ._subscriber import Inbox, Waiting
-from .errors import Error, error_of
+from .errors import Error
 
 if TYPE_CHECKING:
     from ._node import Node
 
 T = TypeVar("T")
+_CONFIRM_TIMEOUT = 1.0
 
 
 @dataclass(frozen=True)
@@ -31,7 +32,9 @@ class Publication:
 
 
 class Subscription(Stream[Publication]):
-    """A subscription to a pattern. Once it is entered, every linked publisher has confirmed it.
+    """A subscription to a pattern. Once it is entered, every responsive publisher has confirmed it.
+
+    Entering waits at most one second for the others, which deliver only what they publish after they respond.
 
     >>> async with node.subscribe("orders.*.created") as orders:
     ...     async for order in orders:
@@ -71,10 +74,10 @@ class Subscription(Stream[Publication]):
         try:
             await self._node._started(deadline)
             await self._node._look(lambda mesh: self._subscriber.add(self._inbox))
-            while unaware := await self._wait_if(bool, self._subscriber.unaware, deadline):
+            deadline = time.monotonic() + _CONFIRM_TIMEOUT
+            while await self._wait_if(bool, self._subscriber.unaware, deadline):
                 if time.monotonic() >= deadline:
-                    text = f"{', '.join(unaware)} did not confirm the subscription in time"
-                    raise error_of("REQUEST_TIMEOUT", text, effect="none", next_step="subscribe again")
+                    break
         except BaseException:
             await self.close()
             raise
