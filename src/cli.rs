@@ -51,6 +51,7 @@ mod print;
 mod process;
 mod progress;
 mod publish;
+mod recipients;
 mod recover;
 #[cfg(test)]
 mod reference;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use zmesh::keys::read_key_pair;
 use zmesh::link::dialer::DialerEvent;
 use zmesh::link::trust::{NotDialed, NotDialedReason};
-use zmesh::route::Filter;
+use zmesh::protocol::system::Labels;
+use zmesh::route::{Candidate, Filter};
 use zmesh::status::{AskError, Overview, Status};
 use zmesh::transport::Kind;
 use zmesh::{
@@ -80,24 +81,30 @@ impl Client {
 
     /// Waits until a node has joined; it may have to be discovered through other nodes.
     pub(super) async fn joined(&self, id: &NodeId) -> Result<(), Failure> {
+        let only_dials = async {
+            self.known()
+                .await
+                .iter()
+                .any(|known| known.node == *id && known.place == Place::DialOnly)
+        };
         tokio::select! {
             true = joins(&self.node, id, self.time_left()) => Ok(()),
-            true = self.only_dials(id) => {
-                let message = format!("node {id} does not listen, so this command cannot reach it");
-                let next =
-                    format!("start {id} so that it listens (bind); {} is linked to it", self.peer);
-                Err(Failure::new(Exit::Unreachable, message).next(next))
-            }
+            true = only_dials => Err(self.does_not_listen(id)),
             else => Err(self.absent(&format!("node {id} is not in the mesh"))),
         }
     }
 
-    /// Whether `id` is linked to the first node but does not listen, so that this command cannot
-    /// reach it.
-    async fn only_dials(&self, id: &NodeId) -> bool {
-        let status = status::ask(&self.node, &self.peer, self.time_left()).await;
-        let peers = status.map(|status| status.peers).unwrap_or_default();
-        peers.iter().any(|peer| peer.node == *id && peer.address.is_none())
+    /// Builds the error for a node of this site that only dials, as this command does.
+    fn does_not_listen(&self, id: &NodeId) -> Failure {
+        let message = format!("node {id} does not listen, so this command cannot reach it");
+        let next = format!("start {id} so that it listens (bind); {} is linked to it", self.peer);
+        Failure::new(Exit::Unreachable, message).next(next)
+    }
+
+    /// Returns the nodes that the first node knows; none if it does not report its status.
+    async fn known(&self) -> Vec<Known> {
+        let overview = status::overview(&self.node, &self.peer, self.time_left()).await;
+        overview.map(|overview| Known::all(&overview)).unwrap_or_default()
     }
 
     /// Waits until at least one node matches; returns all that do.
@@ -106,16 +113,14 @@ impl Client {
         wait.await.map_err(|_| self.absent(&format!("no node matches {filter}")))
     }
 
-    /// Waits until every peer of the first node has joined. Stops early if no node joins for a
-    /// while, because a dead node stays listed as a peer until its ghost timeout expires.
+    /// Waits until the nodes that the first node knows have joined. Stops early if none joins for
+    /// a while, because a dead node stays listed as a peer until its ghost timeout expires.
     pub(super) async fn settle(&self) {
         let half = (self.time_left() / 2).min(SETTLE_TIMEOUT);
         let pause = (self.response_time * SETTLE_PAUSE_FACTOR).max(SETTLE_PAUSE_MIN);
         let settled = async {
-            // If the node does not report its status, its peers are discovered by gossip only.
-            let Ok(status) = status::ask(&self.node, &self.peer, half).await else { return };
-            let known = status.peers.into_iter().filter(|peer| peer.address.is_some());
-            let known: BTreeSet<NodeId> = known.map(|peer| peer.node).collect();
+            let known = self.known().await.into_iter().filter(|it| it.place != Place::DialOnly);
+            let known: BTreeSet<NodeId> = known.map(|it| it.node).collect();
             let count = known.len();
             let is_known = Filter::predicate(move |candidate| known.contains(candidate.node));
             for wanted in 1..=count {
@@ -139,6 +144,49 @@ impl Client {
     /// Disconnects gracefully, so that peers do not report the command as a dead node.
     pub(super) async fn close(self) {
         self.node.stop().await;
+    }
+}
+
+/// A node that the first node knows.
+#[derive(Debug)]
+pub(super) struct Known {
+    pub(super) node: NodeId,
+    pub(super) place: Place,
+    labels: Labels,
+}
+
+/// How a command reaches a node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Place {
+    /// It does not: the node is in this site and does not listen.
+    DialOnly,
+    /// By dialing it.
+    Listening,
+    /// Through a hub or a gateway.
+    OtherSite,
+}
+
+impl Known {
+    /// Returns the linked and remote nodes of an overview, except CLI commands.
+    pub(super) fn all(overview: &Overview) -> Vec<Self> {
+        let linked = overview.status.peers.iter().map(|peer| {
+            let place = match (peer.is_in_other_site(), &peer.address) {
+                (true, _) => Place::OtherSite,
+                (false, Some(_)) => Place::Listening,
+                (false, None) => Place::DialOnly,
+            };
+            (&peer.node, place, &peer.labels)
+        });
+        let remote = overview.remote.iter().map(|it| (&it.node, Place::OtherSite, &it.labels));
+        let all = linked.chain(remote).filter(|(node, ..)| !is_command(node.as_str()));
+        all.map(|(node, place, labels)| Self { node: node.clone(), place, labels: labels.clone() })
+            .collect()
+    }
+
+    /// Whether the node would match once this command has reached it.
+    pub(super) fn matches(&self, filter: &Filter) -> bool {
+        let (node, labels, up) = (&self.node, &self.labels, self.place == Place::Listening);
+        filter.accepts(&Candidate { node, labels, up, down: false, in_flight: 0 })
     }
 }
 

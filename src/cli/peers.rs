@@ -1,7 +1,8 @@
-//! `zmesh peers`: lists a node's peers and its missing links.
+//! `zmesh peers`: lists a node's peers, the nodes that it reaches in other sites, and its missing
+//! links.
 
 use serde::Serialize;
-use zmesh::status::{self, Overview, Peer};
+use zmesh::status::{self, Overview, Peer, RemoteNode};
 use zmesh::{Direction, Incarnation, NodeId, Unlinked};
 
 use super::client::Client;
@@ -17,16 +18,17 @@ pub(super) struct Args {
 }
 
 /// Prints one record per peer of the connected node, excluding this command, followed by the
-/// addresses that the node has no link to.
+/// remote nodes and the addresses that the node has no link to.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let own = client.node.id().clone();
     let overview = status::overview(&client.node, &client.peer, client.time_left()).await;
     client.close().await;
-    let Overview { mut status, unlinked, .. } = overview?;
+    let Overview { mut status, unlinked, remote, .. } = overview?;
     status.peers.retain(|peer| peer.node != own);
     let peers = status.peers.iter().cloned();
-    let mut rows: Vec<_> = peers.map(|peer| Row { peer, unlinked: None }).collect();
+    let mut rows: Vec<_> = peers.map(|peer| Row { peer, unlinked: None, route: None }).collect();
+    rows.extend(remote.into_iter().map(Row::remote));
     if context.out.is_json() {
         rows.extend(unlinked.iter().map(Row::missing));
     }
@@ -48,9 +50,25 @@ struct Row {
     /// The reason why there is no link.
     #[serde(skip_serializing_if = "Option::is_none")]
     unlinked: Option<String>,
+    #[serde(flatten)]
+    route: Option<Route>,
+}
+
+/// How a remote node is reached.
+#[derive(Debug, Serialize)]
+struct Route {
+    via: NodeId,
+    hops: u8,
 }
 
 impl Row {
+    fn remote(remote: RemoteNode) -> Self {
+        let RemoteNode { node, incarnation, via, hops, labels, in_flight, .. } = remote;
+        let (address, directions) = (None, Vec::new());
+        let peer = Peer { node, incarnation, address, directions, labels, in_flight, queued: 0 };
+        Self { peer, unlinked: None, route: Some(Route { via, hops }) }
+    }
+
     /// Builds the row for an address without a link. The peer fields get placeholder values,
     /// because programs that parse the output expect them.
     fn missing(unlinked: &Unlinked) -> Self {
@@ -63,7 +81,7 @@ impl Row {
             in_flight: 0,
             queued: 0,
         };
-        Self { peer, unlinked: Some(unlinked.cause.clone()) }
+        Self { peer, unlinked: Some(unlinked.cause.clone()), route: None }
     }
 }
 
@@ -81,7 +99,9 @@ impl Record for Row {
         vec![
             peer.node.to_string(),
             address,
-            directions.join("+"),
+            self.route
+                .as_ref()
+                .map_or_else(|| directions.join("+"), |it| format!("via {}", it.via)),
             peer.queued.to_string(),
             peer.in_flight.to_string(),
             if labels.is_empty() { "-".to_owned() } else { labels.join(",") },

@@ -1,18 +1,19 @@
 //! `zmesh request`: sends a request to one node, to any matching node, or to all matching nodes.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
 use zmesh::protocol::envelope::Format;
 use zmesh::protocol::json::{self, InvalidJson, NoJsonForm, to_base64, to_json, try_to_json};
-use zmesh::route::Filter;
-use zmesh::{ErrorCode, Node, NodeId, RequestError, Undecoded, text};
+use zmesh::{ErrorCode, Node, RequestError, Undecoded, text};
 
 use super::client::Client;
 use super::failure::{Exit, Failure};
 use super::headers::HeaderArgs;
 use super::output::Output;
+use super::recipients::{self, Outcomes, Recipients};
 use super::{Connect, Context};
 
 /// Arguments of `zmesh request`.
@@ -35,16 +36,8 @@ pub(super) struct Message {
     /// Send the payload as raw bytes.
     #[arg(long)]
     raw: bool,
-    /// Send to this node [default: the node reached by --connect].
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["any", "all"])]
-    to: Option<NodeId>,
-    /// Send to one random node that matches a label filter, such as role=math,cores>=4; "" matches
-    /// every node.
-    #[arg(long, value_name = "FILTER", conflicts_with = "all")]
-    any: Option<Filter>,
-    /// Send to every node that matches a label filter.
-    #[arg(long, value_name = "FILTER")]
-    all: Option<Filter>,
+    #[command(flatten)]
+    pub(super) recipients: Recipients,
     #[command(flatten)]
     headers: HeaderArgs,
 }
@@ -105,63 +98,36 @@ impl Message {
     pub(super) fn sender(&self, client: &Client) -> Result<Node, Failure> {
         Ok(client.node.with_headers(self.headers.headers()?))
     }
-
-    /// Returns the recipients; at least one.
-    pub(super) async fn targets(&self, client: &Client) -> Result<Vec<NodeId>, Failure> {
-        if let Some(id) = &self.to {
-            client.joined(id).await?;
-            return Ok(vec![id.clone()]);
-        }
-        let Some(filter) = self.any.as_ref().or(self.all.as_ref()) else {
-            return Ok(vec![client.peer.clone()]);
-        };
-        client.settle().await;
-        let mut nodes = client.matching(filter).await?;
-        if self.any.is_some() {
-            let mut rng = fastrand::Rng::with_seed(client.node.incarnation().0);
-            rng.shuffle(&mut nodes);
-            nodes.truncate(1);
-        }
-        Ok(nodes)
-    }
 }
 
 /// Sends the request and prints the reply. With `--all`, prints one JSON line per node.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let payload = args.message.payload()?;
     let client = Client::connect(&args.connect).await?;
-    let replies = send(&args.message, &payload, &client).await;
+    let replies = send(&args.message, payload, &client).await;
     client.close().await;
     let replies = replies?;
-    if args.message.all.is_some() {
+    if args.message.recipients.all.is_some() {
         return print_all(replies, context.out);
     }
-    replies.into_iter().try_for_each(|(_, reply)| print(&reply?, context.out))
+    replies.into_values().flatten().try_for_each(|reply| print(&reply?, context.out))
 }
 
-type Replies = Vec<(NodeId, Result<Undecoded, RequestError>)>;
+type Replies = Outcomes<Result<Undecoded, RequestError>>;
 
-async fn send(message: &Message, payload: &Payload, client: &Client) -> Result<Replies, Failure> {
-    let nodes = message.targets(client).await?;
-    let (subject, within) = (&message.subject, client.time_left());
-    let sender = message.sender(client)?;
-    let requests = nodes.into_iter().map(|node| {
+async fn send(message: &Message, payload: Payload, client: &Client) -> Result<Replies, Failure> {
+    let shared = Arc::new((message.sender(client)?, message.subject.clone(), payload));
+    let request = move |node, within| {
+        let (sender, subject, payload) = &*shared;
         let request = match payload {
             Payload::MessagePack(value) => {
-                sender.request::<_, ()>(&node, subject, value).undecoded()
+                sender.request::<_, ()>(node, subject, value).undecoded()
             }
-            Payload::Raw(bytes) => sender.request_raw(&node, subject, bytes.clone()).undecoded(),
+            Payload::Raw(bytes) => sender.request_raw(node, subject, bytes.clone()).undecoded(),
         };
-        (node, request.timeout(within))
-    });
-    // Send all requests before awaiting any.
-    let sent: Vec<_> =
-        requests.map(|(node, request)| (node, IntoFuture::into_future(request))).collect();
-    let mut replies = Vec::new();
-    for (node, response) in sent {
-        replies.push((node, response.await));
-    }
-    Ok(replies)
+        request.timeout(within).into_future()
+    };
+    message.recipients.send(client, request).await
 }
 
 /// Prints MessagePack as JSON, and raw bytes verbatim unless `--json` is given.
@@ -188,10 +154,15 @@ fn no_json_form(error: &NoJsonForm) -> Failure {
 
 /// Prints one line per node, and returns the first error.
 fn print_all(replies: Replies, out: Output) -> Result<(), Failure> {
-    let mut first = None;
+    let mut first = recipients::missed(&replies);
     for (node, reply) in replies {
         match reply {
-            Ok(reply) => match try_to_json(reply.format, &reply.payload) {
+            Err(missed) => {
+                let message = format!("the request was not sent: {missed}");
+                let error = json!({ "code": ErrorCode::NodeNotFound, "message": message });
+                out.json(&json!({ "node": node, "error": error }))?;
+            }
+            Ok(Ok(reply)) => match try_to_json(reply.format, &reply.payload) {
                 Ok(reply) => out.json(&json!({ "node": node, "reply": reply }))?,
                 Err(cause) => {
                     let (code, message) = (ErrorCode::InvalidPayload, cause.to_string());
@@ -201,7 +172,7 @@ fn print_all(replies: Replies, out: Output) -> Result<(), Failure> {
                     first.get_or_insert_with(|| no_json_form(&cause));
                 }
             },
-            Err(error) => {
+            Ok(Err(error)) => {
                 let (code, message) = (error.code(), error.to_string());
                 out.json(&json!({ "node": node, "error": { "code": code, "message": message } }))?;
                 first.get_or_insert_with(|| Failure::from(error));

@@ -1,26 +1,32 @@
 //! `zmesh status`: shows the status of one node or all nodes.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::Serialize;
 use zmesh::config::{Period, Size};
 use zmesh::consensus::Role;
 use zmesh::kv::LEASES_MAX;
+use zmesh::publish::Publications;
 use zmesh::replica::{CLOCK_SKEW_MAX, Divergence};
-use zmesh::status::{self, Overview, ReplicaStatus, Running, Status, StoreStatus};
+use zmesh::site::Sites;
+use zmesh::status::{self, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus};
 use zmesh::{NodeId, Unlinked};
 
-use super::client::{self, Client};
+use super::client::{self, Client, Known, Place};
 use super::failure::Failure;
 use super::keyring::PROBLEM_LABEL;
 use super::kv::{WHEN_FULL, WHEN_OUT_OF_LEASES};
 use super::output::{Output, Record};
 use super::{Connect, Context, unlinked};
 
+/// How many remote nodes are named in a remark; `zmesh peers` lists all.
+const REMOTE_NAMES_MAX: usize = 10;
+
 /// Arguments of `zmesh status`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Show every node known to the connected node.
+    /// Show every node known to the connected node, in all sites.
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -34,9 +40,19 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let overviews = fetch(args, &client).await;
     client.close().await;
     let rows = overviews?.into_iter().map(|overview| {
-        let Overview { mut status, unlinked, store, clock_skew_ms, .. } = overview;
+        let Overview {
+            mut status,
+            unlinked,
+            store,
+            clock_skew_ms,
+            sites,
+            remote,
+            publications,
+            ..
+        } = overview;
         status.peers.retain(|peer| peer.node != own);
-        Row { feature_level: status.agreed_level(), status, unlinked, store, clock_skew_ms }
+        let feature_level = status.agreed_level();
+        Row { status, feature_level, unlinked, store, clock_skew_ms, sites, remote, publications }
     });
     print(&rows.collect::<Vec<_>>(), context.out)
 }
@@ -46,9 +62,8 @@ async fn fetch(args: &Args, client: &Client) -> Result<Vec<Overview>, Failure> {
     if !args.all {
         return Ok(vec![first]);
     }
-    // Nodes without an address are CLI commands such as this one.
-    let others = first.status.peers.iter().filter(|peer| peer.address.is_some());
-    let others: Vec<_> = others.map(|peer| peer.node.clone()).collect();
+    let others = Known::all(&first).into_iter().filter(|known| known.place != Place::DialOnly);
+    let others: Vec<_> = others.map(|known| known.node).collect();
     let mut statuses = client::overviews(&client.node, others.clone(), client.time_left()).await;
     for silent in others.iter().filter(|id| !statuses.contains_key(*id)) {
         tracing::warn!(node = %silent, "did not respond");
@@ -69,13 +84,37 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
         unlinked.iter().map(|unlinked| (&status.node, unlinked))
     };
     unlinked::print(rows.iter().flat_map(missing), out)?;
-    // All members hold the same store, so only the most advanced one reports on it.
-    let stores = rows.iter().filter_map(|row| Some((row.status.running()?.applied, row.store?)));
-    let store = stores.max_by_key(|(applied, _)| *applied);
-    let store = store.iter().flat_map(|(_, store)| capacity_remarks(store));
+    // All members of a site hold the same store, so only the most advanced one reports on it.
+    let mut stores: Vec<_> =
+        rows.iter().filter_map(|row| Some((row.status.running()?, row.store?))).collect();
+    stores.sort_by_key(|(running, _)| (&running.voters, Reverse(running.applied)));
+    stores.dedup_by(|(one, _), (other, _)| one.voters.iter().any(|it| other.voters.contains(it)));
+    let store = stores.iter().flat_map(|(_, store)| capacity_remarks(store));
     let clocks = rows.iter().filter_map(|row| clock_remark(&row.status.node, row.clock_skew_ms?));
-    let nodes = rows.iter().flat_map(|row| remarks(&row.status));
+    let nodes = rows.iter().flat_map(|row| [remarks(&row.status), messaging_remarks(row)].concat());
     store.chain(clocks).chain(nodes).try_for_each(|remark| out.text(&remark))
+}
+
+/// Returns a node's links to other sites and its publish/subscribe totals, if it has any.
+fn messaging_remarks(row: &Row) -> Vec<String> {
+    let (node, mut remarks) = (&row.status.node, Vec::new());
+    remarks.extend(row.sites.uplink.iter().map(|uplink| format!("{node} uplink: {uplink}")));
+    let linked = row.status.peers.iter().filter(|peer| peer.is_in_other_site()).map(|it| &it.node);
+    let remote: Vec<_> = linked.chain(row.remote.iter().map(|it| &it.node)).cloned().collect();
+    if !remote.is_empty() {
+        let (first, rest) = remote.split_at(remote.len().min(REMOTE_NAMES_MAX));
+        let more =
+            if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        remarks.push(format!("{node} reaches in other sites: {}{more}", names(first)));
+    }
+    let Publications { published, dropped, received, missed, gaps, .. } = row.publications;
+    if row.publications != Publications::default() {
+        remarks.push(format!(
+            "{node} pub/sub: published {published}, dropped {dropped}; received {received}, lost \
+             {missed}, possible gaps {gaps}"
+        ));
+    }
+    remarks
 }
 
 /// Returns the limits that the store has reached.
@@ -218,6 +257,11 @@ struct Row {
     store: Option<StoreStatus>,
     /// How far the node's clock is ahead of the cluster's time.
     clock_skew_ms: Option<i64>,
+    #[serde(flatten)]
+    sites: Sites,
+    /// The nodes of other sites that it reaches through a peer.
+    remote: Vec<RemoteNode>,
+    publications: Publications,
 }
 
 impl Record for Row {

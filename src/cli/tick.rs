@@ -1,11 +1,14 @@
 //! `zmesh tick`: sends a one-way message to one node, to any matching node, or to all matching
 //! nodes.
 
+use std::sync::Arc;
+
 use serde_json::json;
-use zmesh::{NodeId, TickError};
+use zmesh::TickError;
 
 use super::client::Client;
 use super::failure::Failure;
+use super::recipients::{self, Outcomes};
 use super::request::{Message, Payload};
 use super::{Connect, Context};
 
@@ -22,33 +25,35 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let payload = args.message.payload()?;
     let client = Client::connect(&args.connect).await?;
-    let sent = send(&args.message, &payload, &client).await;
+    let outcomes = send(&args.message, payload, &client).await;
     // Stopping the node flushes its queues.
     client.close().await;
-    let sent = sent?;
-    if context.out.is_json() {
-        return context.out.json(&json!({ "sent": sent }));
+    let outcomes = outcomes?;
+    if let Some(error) = outcomes.values().flatten().find_map(|sent| sent.as_ref().err()) {
+        return Err(Failure::from_code(error.code(), error.code().effect(), error));
     }
-    let names: Vec<_> = sent.iter().map(ToString::to_string).collect();
-    context.out.text(&format!("sent to {}", names.join(", ")))
+    if let Some(missed) = recipients::missed(&outcomes) {
+        return Err(missed);
+    }
+    let sent: Vec<&str> = outcomes.keys().map(|node| node.as_str()).collect();
+    match context.out.is_json() {
+        true => context.out.json(&json!({ "sent": sent })),
+        false => context.out.text(&format!("sent to {}", sent.join(", "))),
+    }
 }
 
-/// Sends to each target and returns the targets; fails if any send fails.
 async fn send(
     message: &Message,
-    payload: &Payload,
+    payload: Payload,
     client: &Client,
-) -> Result<Vec<NodeId>, Failure> {
-    let nodes = message.targets(client).await?;
-    let sender = message.sender(client)?;
-    for node in &nodes {
-        let sent = match payload {
-            Payload::MessagePack(value) => sender.tick(node, &message.subject, value),
-            Payload::Raw(bytes) => sender.tick_raw(node, &message.subject, bytes.clone()),
-        };
-        sent.map_err(|error: TickError| {
-            Failure::from_code(error.code(), error.code().effect(), &error)
-        })?;
-    }
-    Ok(nodes)
+) -> Result<Outcomes<Result<(), TickError>>, Failure> {
+    let shared = Arc::new((message.sender(client)?, message.subject.clone(), payload));
+    let tick = move |node, _within| {
+        let (sender, subject, payload) = &*shared;
+        std::future::ready(match payload {
+            Payload::MessagePack(value) => sender.tick(node, subject, value),
+            Payload::Raw(bytes) => sender.tick_raw(node, subject, bytes.clone()),
+        })
+    };
+    message.recipients.send(client, tick).await
 }

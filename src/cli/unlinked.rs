@@ -40,7 +40,8 @@ pub(super) fn print<'a>(
 
 /// Returns a remark if several of a node's peers do not listen and so cannot reach each other.
 pub(super) fn dial_only_remark(status: &Status) -> Option<String> {
-    let only_dial = status.peers.iter().filter(|peer| peer.address.is_none());
+    let only_dial =
+        status.peers.iter().filter(|peer| peer.address.is_none() && !peer.is_in_other_site());
     let names: Vec<&str> = only_dial.map(|peer| peer.node.as_str()).collect();
     let names: Vec<&str> = names.into_iter().filter(|name| !client::is_command(name)).collect();
     let (last, others) = names.split_last().filter(|(_, others)| !others.is_empty())?;

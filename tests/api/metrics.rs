@@ -70,6 +70,7 @@ async fn exchange(address: SocketAddr, request: &str) -> String {
 fn declared() -> impl Iterator<Item = &'static str> {
     let sources = [
         include_str!("../../crates/zmesh-ports/src/gateway/metrics.rs"),
+        include_str!("../../crates/zmesh-ports/src/gateway/metrics/messaging.rs"),
         include_str!("../../crates/zmesh-ports/src/gateway/metrics/mirrors.rs"),
     ];
     let strings = sources.into_iter().flat_map(|source| source.split('"'));

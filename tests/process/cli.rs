@@ -22,6 +22,7 @@ mod members;
 mod nodes;
 mod permissions;
 mod publish;
+mod sites;
 mod store;
 #[cfg(feature = "tcp")]
 mod tcp;

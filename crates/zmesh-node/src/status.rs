@@ -14,10 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 use crate::kv::{Eviction, Usage};
-use crate::node::{Direction, Node, RequestError, Unlinked};
+use crate::node::{Direction, Node, RequestError, UPLINK_LABEL, Unlinked};
 use crate::protocol::system::Labels;
+use crate::publish::Publications;
 use crate::replica::{self, FollowerState, Role, Stopped};
 use crate::service::Service;
+use crate::site::Sites;
 use crate::transport::{Address, Kind};
 
 mod answer;
@@ -114,6 +116,33 @@ pub struct Overview {
     /// is behind. `None` if that is not known. See [`CLOCK_SKEW_MAX`](replica::CLOCK_SKEW_MAX).
     #[serde(default)]
     pub clock_skew_ms: Option<i64>,
+    /// The node's links to other sites.
+    #[serde(flatten)]
+    pub sites: Sites,
+    /// The nodes of other sites that it reaches without a direct link, in the order of their names.
+    #[serde(default)]
+    pub remote: Vec<RemoteNode>,
+    /// The node's totals of published, received and lost messages.
+    #[serde(default)]
+    pub publications: Publications,
+}
+
+/// A node of another site that is reached through a peer.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RemoteNode {
+    /// The node's name.
+    pub node: NodeId,
+    /// The node's incarnation.
+    pub incarnation: String,
+    /// The peer through which it is reached.
+    pub via: NodeId,
+    /// The number of relays, including `via`.
+    pub hops: u8,
+    /// The node's labels.
+    pub labels: Labels,
+    /// The number of requests in flight to the node.
+    pub in_flight: usize,
 }
 
 /// How much of its capacity the store uses. See [`Usage`].
@@ -354,6 +383,15 @@ impl Status {
     /// The total of everything that was dropped, refused or lost.
     pub fn drops_total(&self) -> u64 {
         self.drops.values().sum()
+    }
+}
+
+impl Peer {
+    /// Whether the peer is at the other end of an uplink, as the hub or as the gateway.
+    pub fn is_in_other_site(&self) -> bool {
+        // A hub is the only peer that is dialed although its address is withheld.
+        let is_hub = self.address.is_none() && self.directions.contains(&Direction::Upstream);
+        is_hub || self.labels.contains_key(UPLINK_LABEL)
     }
 }
 

@@ -18,7 +18,7 @@ pub struct Publications {
     pub dropped: u64,
     /// Messages that arrived for this node's subscriptions.
     pub received: u64,
-    /// Messages that this node's subscriptions lost: at the publisher, in transit or in their queue.
+    /// Messages that its subscriptions lost: at the publisher, in transit or in their queue.
     pub missed: u64,
     /// [Possible gaps](super::Loss::is_possible_gap) reported to this node's subscriptions.
     pub gaps: u64,

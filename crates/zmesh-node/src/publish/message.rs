@@ -29,7 +29,7 @@ pub struct Message {
     pub replaced: u64,
     /// The message's offset in its topic, for subscribers with a [`History`](super::History).
     pub offset: Option<u64>,
-    /// Which pattern of the subscription matched: see [`Subscription::add`](super::Subscription::add).
+    /// Which pattern of the subscription matched, if it has [several](super::Subscription::add).
     pub pattern: PatternId,
     pub(super) subject: Subject,
 }

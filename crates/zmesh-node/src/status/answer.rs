@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Build, Latency, Overview, Peer, ReplicaStatus, SUBJECT, Status};
+use super::{Build, Latency, Overview, Peer, RemoteNode, ReplicaStatus, SUBJECT, Status};
 use crate::error::ErrorCode;
 use crate::keys;
-use crate::node::{HandlerError, Node, NodeStatus, PeerView, RegisterError};
+use crate::node::{FarView, HandlerError, Node, NodeStatus, PeerView, RegisterError};
 use crate::time::histogram::Durations;
 use crate::transport::Kind;
 
@@ -41,8 +41,16 @@ pub(crate) fn serve_default(node: &Node, transport: Kind) -> Result<(), Register
 
 impl Overview {
     pub(super) fn new(node: &Node, status: Status) -> Self {
-        let (unlinked, latencies) = (node.unlinked(), BTreeMap::new());
-        let mut overview = Self { status, unlinked, latencies, store: None, clock_skew_ms: None };
+        let mut overview = Self {
+            status,
+            unlinked: node.unlinked(),
+            latencies: BTreeMap::new(),
+            store: None,
+            clock_skew_ms: None,
+            sites: node.sites(),
+            remote: node.reachable().into_iter().map(remote_node).collect(),
+            publications: node.publications(),
+        };
         overview.count("handler", &node.handled());
         overview
     }
@@ -132,6 +140,11 @@ fn collect(drops: &mut BTreeMap<String, u64>, name: &str, value: &serde_json::Va
     for (reason, count) in value.as_object().into_iter().flatten() {
         collect(drops, &format!("{name}.{reason}"), count);
     }
+}
+
+fn remote_node(view: FarView) -> RemoteNode {
+    let FarView { node, incarnation, via, hops, labels, in_flight } = view;
+    RemoteNode { node, incarnation: incarnation.to_string(), via, hops, labels, in_flight }
 }
 
 impl From<PeerView> for Peer {

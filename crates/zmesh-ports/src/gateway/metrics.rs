@@ -5,6 +5,7 @@
 //! reported.
 
 mod consumers;
+mod messaging;
 mod mirrors;
 mod text;
 
@@ -58,6 +59,8 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     let numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
     let mut text = Text::new(format);
     numbers.node(&mut text);
+    messaging::publications(&mesh.node, &mut text);
+    messaging::sites(&mesh.node, &mut text);
     numbers.replicas(&mut text);
     numbers.store(&mut text);
     numbers.consumers(&mut text);

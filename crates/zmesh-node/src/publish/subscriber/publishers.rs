@@ -25,7 +25,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How long a publisher may take to reconnect before a possible gap is reported.
 const RETURN_GRACE: Duration = Duration::from_secs(2);
 /// How long a disconnected publisher is remembered at least. This is longer than a publisher
-/// remembers a subscriber, so that the publisher's counts never refer to state that we have dropped.
+/// remembers a subscriber, so that its counts never refer to state that we have dropped.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(900);
 /// How many disconnected publishers are remembered beyond that time.
 const DEPARTED_KEPT: usize = 256;

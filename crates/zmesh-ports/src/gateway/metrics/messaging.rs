@@ -1,0 +1,48 @@
+//! Metrics of publish/subscribe and of the links between sites.
+
+use super::text::Text;
+use crate::node::Node;
+
+/// Writes the node's totals of published, received and lost messages.
+pub(super) fn publications(node: &Node, text: &mut Text) {
+    let totals = node.publications();
+    for (name, help, value) in [
+        ("zmesh_published_total", "Messages published or relayed by this node.", totals.published),
+        ("zmesh_published_sent_total", "Copies sent to subscriptions.", totals.sent),
+        (
+            "zmesh_published_dropped_total",
+            "Copies not sent, because the subscriber was disconnected or a queue was full.",
+            totals.dropped,
+        ),
+        (
+            "zmesh_subscription_received_total",
+            "Messages that arrived for this node's subscriptions.",
+            totals.received,
+        ),
+        (
+            "zmesh_subscription_lost_total",
+            "Messages that this node's subscriptions lost.",
+            totals.missed,
+        ),
+        (
+            "zmesh_subscription_gaps_total",
+            "Possible gaps of unknown size reported to this node's subscriptions.",
+            totals.gaps,
+        ),
+    ] {
+        text.counter(name, help).value(value);
+    }
+}
+
+/// Writes the state of the uplink, and how many nodes of other sites are reached.
+pub(super) fn sites(node: &Node, text: &mut Text) {
+    let sites = node.sites();
+    text.gauge("zmesh_site_remote_nodes", "Nodes of other sites that are reached through a peer.")
+        .value(node.reachable().len());
+    text.gauge("zmesh_site_gateways", "Nodes that use this node as their hub.")
+        .value(sites.gateways);
+    text.gauge("zmesh_site_uplink_down", "Whether the node has an uplink but reaches no hub.")
+        .value(sites.uplink.is_some_and(|uplink| !uplink.reaches_hub()));
+    text.counter("zmesh_site_uplink_outages_total", "Times that the node has lost its hub.")
+        .value(sites.uplink_outages);
+}
