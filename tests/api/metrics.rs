@@ -70,6 +70,8 @@ async fn exchange(address: SocketAddr, request: &str) -> String {
 fn declared() -> impl Iterator<Item = &'static str> {
     let sources = [
         include_str!("../../crates/zmesh-ports/src/http/metrics.rs"),
+        include_str!("../../crates/zmesh-ports/src/http/metrics/memory.rs"),
+        include_str!("../../crates/zmesh-ports/src/http/metrics/messaging.rs"),
         include_str!("../../crates/zmesh-ports/src/http/metrics/mirrors.rs"),
     ];
     let strings = sources.into_iter().flat_map(|source| source.split('"'));

@@ -26,6 +26,7 @@ mod memory;
 mod nodes;
 mod permissions;
 mod publish;
+mod sites;
 mod store;
 #[cfg(feature = "tcp")]
 mod tcp;

@@ -6,6 +6,7 @@
 
 mod consumers;
 mod memory;
+mod messaging;
 mod mirrors;
 mod text;
 
@@ -60,6 +61,8 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     let mut text = Text::new(format);
     numbers.node(&mut text);
     memory::memory(mesh.node.budget(), &mut text);
+    messaging::publications(&mesh.node, &mut text);
+    messaging::sites(&mesh.node, &mut text);
     numbers.replicas(&mut text);
     numbers.store(&mut text);
     numbers.consumers(&mut text);
