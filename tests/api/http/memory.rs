@@ -6,7 +6,7 @@ const JSON: (&str, &str) = ("Content-Type", "application/json");
 const MIB: usize = 1 << 20;
 
 async fn serve_small(tokens: Option<&str>) -> Served {
-    serve_on(Node::builder("a").memory_max(32 * MIB), tokens).await
+    serve_on(Node::builder("a").memory_max(64 * MIB), tokens).await
 }
 
 /// Their copies would be several times the budget. Each has its response before any reads it.

@@ -23,12 +23,10 @@ use crate::protocol::json::{self, Coding, NoJsonForm, to_base64};
 
 /// The size from which a value is shared instead of copied.
 const SHARED_BYTES_MIN: usize = SMALL_BYTES_MAX + 1;
-/// The size of a chunk that needs no encoding.
-const CHUNK_BYTES: usize = 64 << 10;
 /// The bytes of a value that are encoded at a time. A multiple of 3, so that base64 has no padding.
-const PIECE_BYTES: usize = 3 << 10;
-/// The memory of encoded pieces that wait in a connection's write buffer.
-const PIECES_BYTES_MAX: usize = 48 << 10;
+const PIECE_BYTES: usize = 6 << 10;
+/// The memory of an encoded piece: up to six bytes for each, in a buffer that has doubled.
+const ENCODED_BYTES_MAX: usize = 8 * PIECE_BYTES;
 
 /// The reply budget, and the large values that responses currently refer to.
 #[derive(Clone, Debug)]
@@ -266,7 +264,7 @@ impl Writer<'_> {
     fn refer(&mut self, part: Part) {
         let is_first_encoded = self.values.iter().all(|(_, it)| it.coding.is_none());
         if part.coding.is_some() && is_first_encoded {
-            self.reserve(PIECES_BYTES_MAX);
+            self.reserve(ENCODED_BYTES_MAX);
         }
         self.values.push((self.text.len(), part));
     }
@@ -307,7 +305,7 @@ impl io::Write for Writer<'_> {
     }
 }
 
-/// Text that is ready to send. It iterates over its chunks.
+/// Text that is ready to send. It iterates over its pieces, none of which is empty.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     /// Most outputs have one part, which then needs no allocation.
@@ -325,7 +323,7 @@ struct Part {
 }
 
 impl Output {
-    /// Returns the length of the remaining chunks.
+    /// Returns the length of the remaining pieces.
     pub(super) fn bytes(&self) -> usize {
         self.first.bytes + self.rest.iter().map(|part| part.bytes).sum::<usize>()
     }
@@ -346,12 +344,12 @@ impl Iterator for Output {
             self.first = self.rest.pop_front()?;
         }
         let Part { source, coding, bytes } = &mut self.first;
-        let chunk = match coding {
-            None => source.split_to(source.len().min(CHUNK_BYTES)),
+        let piece = match coding {
+            None => std::mem::take(source),
             Some(coding) => encode(*coding, &source.split_to(source.len().min(PIECE_BYTES))).into(),
         };
-        *bytes -= chunk.len();
-        Some(chunk)
+        *bytes -= piece.len();
+        Some(piece)
     }
 }
 

@@ -1,10 +1,12 @@
 //! Shell: HTTP responses, with a body that is either buffered or streamed through a channel.
 
 use std::convert::Infallible;
+use std::io::IoSlice;
+use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use hyper::body::{Frame, SizeHint};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
@@ -26,34 +28,28 @@ pub(super) const EVENTS: &str = "text/event-stream";
 pub(super) enum Body {
     /// Bytes that were not reserved by the handler; see [`Body::hold`].
     Buffered(Bytes),
-    /// The rest of the current event, and a stream that ends when the sender is dropped.
+    /// The first event, and a stream that ends when the sender is dropped.
     Streaming(Output, Receiver<Output>),
     /// Reserved text.
     Written(Output),
 }
 
 impl hyper::body::Body for Body {
-    type Data = Bytes;
+    type Data = Chunk;
     type Error = Infallible;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let next = match &mut *self {
-            Self::Buffered(bytes) => Some(std::mem::take(bytes)).filter(|it| !it.is_empty()),
-            Self::Streaming(event, receiver) => loop {
-                if let Some(chunk) = event.next() {
-                    break Some(chunk);
-                }
-                // Release the memory of the event before waiting for the next one.
-                *event = Output::default();
-                let Some(next) = ready!(receiver.poll_recv(cx)) else { break None };
-                *event = next;
-            },
-            Self::Written(output) => output.next(),
+    ) -> Poll<Option<Result<Frame<Chunk>, Infallible>>> {
+        let output = match &mut *self {
+            Self::Buffered(bytes) => take(bytes).into(),
+            Self::Streaming(first, receiver) if first.bytes() == 0 => {
+                ready!(receiver.poll_recv(cx)).unwrap_or_default()
+            }
+            Self::Streaming(output, _) | Self::Written(output) => take(output),
         };
-        Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
+        Poll::Ready(Chunk::of(output).map(|chunk| Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -76,9 +72,53 @@ impl Body {
         if let Self::Buffered(bytes) = self
             && bytes.len() > FREE_BYTES
         {
-            *self = Self::Written(replies.hold(std::mem::take(bytes))?.into());
+            *self = Self::Written(replies.hold(take(bytes))?.into());
         }
         Ok(())
+    }
+}
+
+/// An [`Output`] that is encoded while hyper writes it. As one chunk of the transfer coding, an
+/// event reaches even a client that only splits the stream into lines.
+#[derive(Debug)]
+pub(super) struct Chunk {
+    /// Empty only at the end.
+    piece: Bytes,
+    rest: Output,
+}
+
+impl Chunk {
+    fn of(mut output: Output) -> Option<Self> {
+        Some(Self { piece: output.next()?, rest: output })
+    }
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        self.piece.len() + self.rest.bytes()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.piece
+    }
+
+    fn advance(&mut self, mut bytes: usize) {
+        while bytes >= self.piece.len() && !self.piece.is_empty() {
+            bytes -= self.piece.len();
+            self.piece = self.rest.next().unwrap_or_default();
+        }
+        self.piece.advance(bytes);
+    }
+
+    fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        let Some((first, others)) = slices.split_first_mut() else { return 0 };
+        *first = IoSlice::new(&self.piece);
+        if self.rest.bytes() == 0 {
+            return 1;
+        }
+        // hyper would fill free slots with what follows this chunk, ahead of its later pieces.
+        others.fill(IoSlice::new(&[]));
+        slices.len()
     }
 }
 

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::access;
-use super::api::{self, events};
+use super::api::{self, events::EventSource};
 use super::half_close::HalfClose;
 use super::mesh::{Mesh, Traffic};
 use super::problem::Problem;
@@ -137,7 +137,7 @@ impl Server {
         let route = Route::of(&path);
         let method = name(request.method());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        let is_event_source = events::is_event_source(request.method(), request.headers());
+        let source = EventSource::of(request.method(), request.headers());
         let pattern = route.as_ref().map_or("other", |route| route.pattern());
         let span = Span::http(method, pattern, || request::trace_headers(request.headers()));
         let response = match route {
@@ -148,7 +148,7 @@ impl Server {
         let status = response.as_ref().map_or_else(|problem| problem.status, Response::status);
         let took = caller.clock().now().saturating_since(started);
         self.traffic.count((method, pattern, status.as_u16()), took);
-        let mut response = response.unwrap_or_else(|problem| self.report(problem, is_event_source));
+        let mut response = response.unwrap_or_else(|problem| self.report(problem, source));
         match response.body() {
             Body::Streaming(..) => half_close.rule_out(),
             Body::Buffered(_) | Body::Written(_) => half_close.expect_briefly(),
@@ -196,9 +196,9 @@ impl Server {
     }
 
     /// Converts an error to a response. A long message, as from a handler, needs memory too.
-    fn report(&self, problem: Problem, is_event_source: bool) -> Response<Body> {
-        if is_event_source && (problem.status.is_server_error() || problem.code.is_retryable()) {
-            return events::interrupted(&problem);
+    fn report(&self, problem: Problem, source: Option<EventSource>) -> Response<Body> {
+        if let Some(stream) = source.and_then(|source| source.interrupt(&problem)) {
+            return stream;
         }
         let mut response = problem.to_response();
         match response.body_mut().hold(&self.mesh.replies) {

@@ -18,6 +18,7 @@ use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 
+use crate::error::ErrorCode;
 use crate::http::mesh::Mesh;
 use crate::http::output::{Dropped, Output, Replies, Writer};
 use crate::http::problem::Problem;
@@ -49,19 +50,34 @@ pub(super) fn last_event_id(request: &Request) -> Option<&str> {
     request.text(LAST_EVENT_ID).filter(|id| !id.is_empty())
 }
 
-/// Returns whether a request comes from an `EventSource`: it reconnects with the last id, and
-/// bypasses caches from its first request on.
-pub(in crate::http) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
-    let is_uncached = headers.get(CACHE_CONTROL).is_some_and(|value| value == "no-cache");
-    (is_uncached || headers.contains_key(LAST_EVENT_ID))
-        && *method == Method::GET
-        && preferred(headers, &[EVENTS]).is_some()
+/// Why a request seems to come from an `EventSource`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::http) enum EventSource {
+    /// It bypasses caches, as browsers do from their first request on.
+    Browser,
+    /// It has the id of an earlier event.
+    Reconnecting,
 }
 
-/// Responds with a stream that reports `problem` and ends, so that an `EventSource` reconnects.
-pub(in crate::http) fn interrupted(problem: &Problem) -> Response<Body> {
-    let text = RETRY.to_owned() + &named("problem", &problem.to_json());
-    response::events(Bytes::from(text).into(), mpsc::channel(1).1)
+impl EventSource {
+    pub(in crate::http) fn of(method: &Method, headers: &HeaderMap) -> Option<Self> {
+        let source = match headers.get(CACHE_CONTROL) {
+            Some(value) if value == "no-cache" => Self::Browser,
+            Some(_) | None => headers.contains_key(LAST_EVENT_ID).then_some(Self::Reconnecting)?,
+        };
+        (*method == Method::GET && preferred(headers, &[EVENTS]).is_some()).then_some(source)
+    }
+
+    /// If `problem` is temporary, responds with a stream that reports it and ends.
+    pub(in crate::http) fn interrupt(self, problem: &Problem) -> Option<Response<Body>> {
+        let is_temporary = problem.status.is_server_error() || problem.code.is_retryable();
+        // Only a browser is sure to have its id from the store. Another client may have made it up.
+        let is_doubtful = self == Self::Reconnecting && problem.code == ErrorCode::Behind;
+        (is_temporary && !is_doubtful).then(|| {
+            let text = RETRY.to_owned() + &named("problem", &problem.to_json());
+            response::events(Bytes::from(text).into(), mpsc::channel(1).1)
+        })
+    }
 }
 
 /// Writes an event. The JSON that `data` writes has no line breaks, which would end the event.
