@@ -67,11 +67,11 @@ def test_queue_group_prefers_the_publishers_zone() -> None:
 
 
 def test_subscribing_succeeds_without_a_confirmation(
-    office: zmesh.Node, monkeypatch: pytest.MonkeyPatch
+    shop: zmesh.Node, office: zmesh.Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("zmesh._publishing.Publishing.deliver", lambda self, message, now: None)
-    with office.subscribe("news", echo=True, timeout=30) as news:
-        office.publish("news", 1)
+    with shop.subscribe("news", echo=True, timeout=30) as news:
+        shop.publish("news", 1)
         assert next(news).payload == 1
 
 
