@@ -52,7 +52,8 @@ def kill(*nodes: Node) -> None:
 
 
 def restart(mesh: Mesh, name: str, *peers: Node) -> Node:
-    flags = [f"--data-dir={mesh.folder / name}", *(f"--peer={peer.address}" for peer in peers)]
+    flags = [f"--data-dir={mesh.folder / name}", f"--members={','.join(mesh.nodes)}"]
+    flags += [f"--peer={peer.address}" for peer in peers]
     return mesh.start(name, *flags, http=mesh.nodes[name].url.removeprefix("http://"))
 
 
