@@ -86,7 +86,8 @@ impl Upload<'_> {
         self.length()?;
         let frame = poll_fn(|cx| match Pin::new(&mut self.body).poll_frame(cx) {
             Poll::Pending if self.half_close.has_happened() => Poll::Ready(Some(None)),
-            polled => polled.map(|frame| frame.map(Result::ok)),
+            Poll::Pending => Poll::Pending,
+            Poll::Ready(frame) => Poll::Ready(frame.map(Result::ok)),
         });
         let Some(frame) = frame.await else { return Ok(None) };
         let frame = frame.ok_or_else(|| Problem::invalid("the body is truncated"))?;
