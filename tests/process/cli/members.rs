@@ -163,7 +163,7 @@ fn online_check_calls_only_the_stopped_member_silent() {
         assert_eq!(served.run(write).exit, 0);
     }
     drop(third);
-    let compared = served.run(&["check", "--online", "--timeout", "6s"]);
+    let compared = served.run_within("6s", &["check", "--online"]);
     let silent = "no response from c of kv, c of log0 in time";
     assert!(compared.stderr.contains(silent), "{}", compared.stderr);
 }
@@ -174,8 +174,8 @@ fn node_to_add_may_start_within_the_given_timeout() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(served.run(&["log", "append", "orders", "tea"]).exit, 0);
     std::thread::scope(|scope| {
-        let patient = scope.spawn(|| served.run(&["member", "add", "b", "--timeout", "1m"]));
-        assert_eq!(served.run(&["member", "add", "b", "--timeout", "7s"]).exit, 1);
+        let patient = scope.spawn(|| served.run_within("30s", &["member", "add", "b"]));
+        assert_eq!(served.run_within("7s", &["member", "add", "b"]).exit, 1);
         let _second = Joined::start(&served, "b", &[]);
         let added = patient.join().unwrap();
         assert_eq!(added.exit, 0, "{}", added.stderr);
@@ -192,7 +192,8 @@ fn wrong_names_are_refused_before_anything_is_changed() {
         "error: MEMBER_UNKNOWN: b is not in the mesh, or has no replica of kv, log0\n  \
          next: start it: zmesh serve --id b --join --data-dir DIR --peer ADDRESS (DIR must be empty)\n",
     );
-    assert_eq!(served.run(&["member", "add", "b"]), absent);
+    let without_timeout = ["member", "add", "b", "--connect", "ipc://socket"];
+    assert_eq!(finish(zmesh(served.dir()).args(without_timeout)), absent);
     let gone =
         failed(1, "error: MEMBER_UNKNOWN: x is not a member\n  next: see `zmesh member list`\n");
     assert_eq!(served.run(&["member", "replace", "x", "b"]), gone);
