@@ -529,7 +529,8 @@ async fn requester_that_does_not_read_loses_only_its_own_replies() {
     // A few thousand replies fit into the socket buffers; the rest are dropped.
     assert!(target.node.status().counters.replies_dropped_full > 1_000);
     let waiting = target.node.peers().iter().map(|peer| peer.queued).max();
-    assert!(waiting <= Some(100), "{waiting:?}");
+    // Heartbeats have 64 places of their own. One is sent while received data awaits processing.
+    assert!(waiting <= Some(100 + 64), "{waiting:?}");
 }
 
 /// A subset of the garbage from the transport's test: the node on top is unaffected too.
