@@ -44,7 +44,7 @@ async fn concurrent_large_bodies_get_an_answer_or_a_clear_refusal() {
     for (path, body, status) in [
         ("/v1/transactions", format!(r#"{{"then":{}}}"#, list(r#"{"get":"a"}"#, 100_000)), 400),
         ("/v1/topics/t/records", list(r#"{"value":""}"#, 20_000), 413),
-        ("/v1/publications/a", list("0", 500_000), 413),
+        ("/v1/publications/a", list("0", 1_000_000), 413),
         ("/v1/requests/a?any=", " ".repeat(12 * MIB), 413),
         ("/v1/publications/a", list(r#"{"x":1}"#, 10_000), 200),
     ] {
