@@ -162,9 +162,16 @@ async fn stalled_subscriber_blocks_the_publisher_once() {
         (nodes[0].publish("n", &1_000_u64).await == Ok(2)).then_some(())
     })
     .await;
-    let Err(Loss::Missed { count, .. }) = next(&mut sleeper).await else { panic!("no loss") };
-    assert!(count >= 996, "{count}");
-    assert_eq!(number(&mut sleeper).await, 1_000);
+    // If the second link between the nodes joined meanwhile, part of the loss was reported then.
+    let mut missed = 0;
+    let message = loop {
+        match next(&mut sleeper).await {
+            Err(Loss::Missed { count, .. }) => missed += count,
+            other => break other.unwrap().unwrap(),
+        }
+    };
+    assert!(missed >= 996, "{missed}");
+    assert_eq!(message.decode(), Ok(1_000_u64));
 }
 
 /// The publisher also counts the messages that the subscriber drops.
