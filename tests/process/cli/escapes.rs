@@ -12,14 +12,13 @@ const HOSTILE: &str = "a\x1b]0;title\x07\x1b[2J\u{9b}2J\u{202e}z";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_command_passes_escape_sequences_to_a_terminal() {
-    let label = format!("note={HOSTILE}");
-    let served = Served::start(&["--data-dir", "data", "--log-groups", "1", "--label", &label]);
+    let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(served.run(&["kv", "set", HOSTILE, HOSTILE]).exit, 0);
     assert_eq!(served.run(&["kv", "set", "k", HOSTILE]).exit, 0);
     assert_eq!(served.run(&["log", "append", "t", HOSTILE, "--key", HOSTILE]).exit, 0);
     let socket = |name: &str| format!("ipc://{}", served.dir().join(name).display());
     let rust = Node::builder("rust").bind(socket("rust")).connect(socket("socket"));
-    let rust = rust.start().unwrap();
+    let rust = rust.label("note", HOSTILE).start().unwrap();
     rust.on_request("fail", async |_: Peer, _: u8| Err::<(), _>(HandlerError::refused(HOSTILE)))
         .unwrap();
     rust.on_request("say", async |_: Peer, _: u8| Ok::<_, HandlerError>(HOSTILE)).unwrap();
