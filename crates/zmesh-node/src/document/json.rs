@@ -25,12 +25,6 @@ pub(super) const PATCH_NESTING_MAX: usize = NESTING_MAX + 2;
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unfit {
-    /// A number is NaN, infinite or out of range, or an object has a key twice.
-    #[error("inexact: {reason}")]
-    Inexact {
-        /// The cause.
-        reason: String,
-    },
     /// The value is not valid JSON, or cannot be serialized as JSON.
     #[error("not JSON: {reason}")]
     NotJson {
@@ -45,6 +39,12 @@ pub enum Unfit {
     TooLarge {
         /// The limit.
         bytes_max: usize,
+    },
+    /// A number is NaN, infinite or out of range, or an object has a key twice.
+    #[error("inexact: {reason}")]
+    Inexact {
+        /// The cause.
+        reason: String,
     },
 }
 

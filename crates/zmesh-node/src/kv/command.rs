@@ -139,12 +139,6 @@ pub enum InvalidCommand {
     /// The key is empty or too long.
     #[error("a key must be 1 to {KEY_BYTES_MAX} bytes")]
     Key,
-    /// The key starts with the bytes `\xffredis/`, which the store uses itself.
-    #[error("keys that start with \\xffredis/ are reserved")]
-    Reserved,
-    /// The TTL is zero.
-    #[error("a TTL must be greater than zero")]
-    Ttl,
     /// The transaction has too many conditions and operations.
     #[error("a transaction is limited to {OPERATIONS_MAX} conditions and operations")]
     TooMany,
@@ -157,6 +151,12 @@ pub enum InvalidCommand {
     /// The value is too long.
     #[error("a value is limited to {VALUE_BYTES_MAX} bytes")]
     Value,
+    /// The key starts with the bytes `\xffredis/`, which the store uses itself.
+    #[error("keys that start with \\xffredis/ are reserved")]
+    Reserved,
+    /// The TTL is zero.
+    #[error("a TTL must be greater than zero")]
+    Ttl,
 }
 
 impl From<Malformed> for InvalidCommand {

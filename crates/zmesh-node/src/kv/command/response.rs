@@ -221,19 +221,9 @@ pub enum Failure {
     /// The key is mirrored from another cluster and can only be changed in that cluster.
     #[error("the key is a mirror of a key in another cluster, and only `zmesh mirror` changes it")]
     Mirrored,
-    /// The collection that a step of a restore or mirror continues has expired or was deleted.
-    #[doc(hidden)]
-    #[error("step {step} refers to a collection that does not exist")]
-    NoCollection {
-        /// The zero-based index of the step.
-        step: u64,
-    },
     /// The value is not an integer, or the sum overflows 64 bits.
     #[error("the value is not a counter, or the sum would overflow")]
     NotNumber,
-    /// The operation needs a feature level that the members have not agreed on.
-    #[error("a member runs an earlier release or has never started: upgrade or start it")]
-    Outdated,
     /// The store would exceed its size limit. Deleting keys still works.
     #[error("the store is limited to {bytes_max} bytes: clear keys, or raise the limit")]
     Quota {
@@ -243,6 +233,16 @@ pub enum Failure {
     /// The transaction's results are too large for one response.
     #[error("the results of the transaction are too large")]
     ResultsTooLarge,
+    /// The collection that a step of a restore or mirror continues has expired or was deleted.
+    #[doc(hidden)]
+    #[error("step {step} refers to a collection that does not exist")]
+    NoCollection {
+        /// The zero-based index of the step.
+        step: u64,
+    },
+    /// The operation needs a feature level that the members have not agreed on.
+    #[error("a member runs an earlier release or has never started: upgrade or start it")]
+    Outdated,
     /// The key holds a collection, which has no single value.
     #[error("the key holds a {kind}: read it through the Redis port")]
     WrongType {
