@@ -93,9 +93,6 @@ pub enum SubscribeError {
         /// The length of the name in bytes.
         bytes: usize,
     },
-    /// A pattern cannot be added to a subscription that reads a topic.
-    #[error("a subscription with a history has one pattern: use wildcards, or subscribe again")]
-    HasHistory,
     /// The topic could not be read.
     #[error(transparent)]
     Log(#[from] log::Error),
@@ -142,6 +139,9 @@ pub enum SubscribeError {
         /// The number of subjects found so far.
         subjects: usize,
     },
+    /// A pattern cannot be added to a subscription that reads a topic.
+    #[error("a subscription with a history has one pattern: use wildcards, or subscribe again")]
+    HasHistory,
 }
 
 impl From<SubscribeError> for HandlerError {

@@ -93,9 +93,6 @@ pub enum ReplicaError {
         /// The name that was given.
         node: NodeId,
     },
-    /// The response to a read does not fit into the node's memory budget. Nothing was changed.
-    #[error(transparent)]
-    Memory(Exhausted),
     /// No leader is known, or no quorum confirmed the leader within the deadline. A write was not
     /// proposed; a read was not answered.
     #[error("no quorum")]
@@ -162,6 +159,9 @@ pub enum ReplicaError {
     /// The replica stopped before processing the operation. Nothing was proposed.
     #[error("the replica has stopped")]
     Stopped,
+    /// The response to a read does not fit into the node's memory budget. Nothing was changed.
+    #[error(transparent)]
+    Memory(Exhausted),
 }
 
 impl ReplicaError {
@@ -246,15 +246,6 @@ pub enum ClientError {
         /// The replica's message.
         message: String,
     },
-    /// The client's own node has stopped, so no operation of this client can succeed any more.
-    #[error("this node has stopped: {}", match effect {
-        Effect::None => "nothing was done",
-        Effect::Unknown => "the outcome is unknown",
-    })]
-    Stopped {
-        /// Whether a command that was in flight may have been applied.
-        effect: Effect,
-    },
     /// Replicas of two clusters are connected, and neither supersedes the other. A client already
     /// bound to one of them keeps using it; this client is unbound and cannot choose. The operation
     /// had no effect.
@@ -275,6 +266,15 @@ pub enum ClientError {
         /// The id with which [`Client::inquire`](super::Client::inquire) can look up the outcome
         /// later; `None` for a command without a session.
         command: Option<CommandId>,
+    },
+    /// The client's own node has stopped, so no operation of this client can succeed any more.
+    #[error("this node has stopped: {}", match effect {
+        Effect::None => "nothing was done",
+        Effect::Unknown => "the outcome is unknown",
+    })]
+    Stopped {
+        /// Whether a command that was in flight may have been applied.
+        effect: Effect,
     },
 }
 
