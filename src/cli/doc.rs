@@ -84,8 +84,9 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
     let store = Store::connect(&args.connect).await?;
     let document = open(&store, &store.kv(), &args.document).await;
+    let view = document.and_then(|document| document.view().map_err(failed));
     store.close().await;
-    let view = document?.view().map_err(failed)?;
+    let view = view?;
     let name = &args.document;
     if view.version == 0 {
         return Err(not_found(name));
