@@ -83,7 +83,7 @@ impl View {
         let mut snapshot = kv.snapshot().await?;
         let view = Self::of_history(kv, snapshot.revision, snapshot.time);
         let (stop, mut stopped) = oneshot::channel();
-        let task = tokio::spawn(async move {
+        let task = kv.client().node().spawn(async move {
             while tokio::time::timeout(PIN_INTERVAL, &mut stopped).await.is_err() {
                 snapshot.keep_alive().await;
             }
