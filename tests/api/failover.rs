@@ -56,7 +56,7 @@ impl World {
         let (number, transport) = (self.nodes.len(), self.network.transport(Options::default()));
         let station = transport.station();
         let builder = Node::builder(format!("n{number}")).gossip(false).bind(address(number));
-        let builder = peers.into_iter().fold(builder, |it, peer| it.connect(&address(peer)));
+        let builder = peers.into_iter().fold(builder, |it, peer| it.connect(address(peer)));
         let node = builder.transport(transport).start().unwrap();
         self.nodes.push((node.clone(), station));
         node

@@ -28,7 +28,10 @@ async fn handler_can_wait_for_its_node_in_synchronous_code() {
 async fn handler_that_holds_its_thread_stalls_no_other() {
     let (client, server) = pair().await;
     let (begin, mut begun) = mpsc::unbounded_channel();
-    let tell = move |_: Peer, (): ()| std::future::ready(begin.send(()).unwrap());
+    let tell = move |_: Peer, (): ()| {
+        begin.send(()).unwrap();
+        std::future::ready(())
+    };
     client.on_tick("begun", tell).unwrap();
     let (resume, resumed) = std::sync::mpsc::channel::<()>();
     let resumed = Arc::new(Mutex::new(resumed));

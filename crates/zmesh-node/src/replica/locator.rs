@@ -36,10 +36,13 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The longest timeout of one request, which is about what an envelope can carry.
 const TIMEOUT_MAX: Duration = Duration::from_secs(49 * 24 * 3_600);
 
-/// The locators of one node, by service and cluster.
+/// A service and its cluster.
+type Group = (&'static str, Option<Uuid>);
+
+/// The locators of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Locators {
-    all: Mutex<BTreeMap<(&'static str, Option<Uuid>), Arc<Locator>>>,
+    all: Mutex<BTreeMap<Group, Arc<Locator>>>,
     created: AtomicU32,
 }
 
