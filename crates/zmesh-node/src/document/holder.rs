@@ -98,6 +98,9 @@ pub(super) struct Holder {
     /// The document's incarnation, which distinguishes it from earlier and later documents of the
     /// same name.
     incarnation: String,
+    /// The origin of the last change. A mirror's undo can replace that change with another one of the
+    /// same version and incarnation.
+    last_origin: String,
     /// Why the stored data is invalid, if it is. The view is then out of date.
     damage: Option<String>,
     /// Every change up to this store revision has been applied.
@@ -133,6 +136,7 @@ impl Holder {
             origin: format!("{origin:016x}"),
             view: View { version: 0, value: Arc::default() },
             incarnation: String::new(),
+            last_origin: String::new(),
             damage: None,
             seen: 0,
             recent: VecDeque::new(),
@@ -193,8 +197,7 @@ impl Holder {
         let mut changes: Vec<_> = entries.iter().filter_map(numbered).collect();
         let known = changes.iter().position(|(version, value)| {
             *version == self.view.version
-                && serde_json::from_slice(value)
-                    .is_ok_and(|record: Record| record.life == self.incarnation)
+                && serde_json::from_slice(value).is_ok_and(|record| self.is_last(*version, &record))
         });
         if let Some(known) = known.filter(|_| self.damage.is_none()) {
             changes.drain(..=known);
@@ -380,16 +383,22 @@ impl Holder {
         }
     }
 
+    /// Whether this is the last change that the copy has applied.
+    fn is_last(&self, version: u64, record: &Record) -> bool {
+        (version, &record.life, &record.origin)
+            == (self.view.version, &self.incarnation, &self.last_origin)
+    }
+
     fn add(&mut self, version: u64, record: Record) -> Result<(), Gap> {
-        let Record { from, origin, life, patch, document } = record;
-        let present = self.view.version;
-        if version == present && life == self.incarnation {
+        if self.is_last(version, &record) {
             // A restarted watch may deliver the last change again.
             return Ok(());
         }
+        let Record { from, origin, life, patch, document } = record;
+        let present = self.view.version;
         let is_next = version == present + 1 && life == self.incarnation && self.damage.is_none();
         if document.is_none() && self.damage.is_some() {
-            (self.view.version, self.incarnation) = (version, life);
+            (self.view.version, self.incarnation, self.last_origin) = (version, life, origin);
             return Ok(());
         }
         if document.is_none() && !is_next {
@@ -401,7 +410,7 @@ impl Holder {
             Some((patch, made.0))
         });
         let is_own = origin == self.origin;
-        self.incarnation = life;
+        (self.incarnation, self.last_origin) = (life, origin);
         let is_snapshot = document.is_some();
         let (patch, document) = match (made, document) {
             // Prefer the snapshot to the patch's result, so that all copies converge.

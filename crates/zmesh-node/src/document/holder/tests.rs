@@ -118,6 +118,23 @@ fn change_is_delivered_to_others_but_not_to_its_author() {
     assert_eq!(ada.next_after(&mut 1, true), made(2, set("/a", 1)));
 }
 
+/// Undoing a mirror's replacement brings back a change that another cluster made at this version.
+#[test]
+fn change_that_is_replaced_at_the_same_version_is_noticed() {
+    let (mut east, mut west, [mut ada, mut bob]) = (Store::default(), Store::default(), holders());
+    let create = ada.draft(&read(&set("", json!({}))).unwrap(), None).unwrap().unwrap();
+    west.apply(create.transaction.clone());
+    assert!(east.write(&mut ada, create));
+    west.load(&mut bob);
+    east.change(&mut ada, set("/east", 1), None).unwrap();
+    west.change(&mut bob, set("/west", 1), None).unwrap();
+    let Entry { key, value: change, .. } = west.entries().entries.pop().unwrap();
+    east.apply(Transaction { then: vec![Operation::set(key, change)], ..Transaction::default() });
+    assert_eq!(east.deliver(&mut ada, usize::MAX), Err(Gap));
+    east.load(&mut ada);
+    assert_eq!(value(&ada), json!({ "west": 1 }));
+}
+
 /// The second writer gets a conflict, unless it touches a different part.
 #[test]
 fn second_write_to_the_same_part_conflicts() {
