@@ -290,6 +290,7 @@ async fn undo_after_a_promotion_needs_force_and_reuses_no_offset() {
     east.kv.set("users/1", "old").await.unwrap();
     append(&west.orders(), 0..2).await;
     west.kv.set("users/1", "new").await.unwrap();
+    west.kv.set("users/2", "copied").await.unwrap();
     for what in [orders(), users()] {
         let running = run(east.mirror_of(&west, &what).replace());
         east.wait_for(&what, State::Following).await;
@@ -300,11 +301,13 @@ async fn undo_after_a_promotion_needs_force_and_reuses_no_offset() {
     }
     append(&east.orders(), 2..3).await;
     assert_eq!(keys(&east.kv).await[0].1, "new");
+    assert!(east.kv.expire("users/2", Duration::from_secs(3_600)).await.unwrap());
     for what in [orders(), users()] {
         mirror::force_undo(east.cluster.client(), &what).await.unwrap();
     }
     append(&east.orders(), 3..4).await;
     assert_eq!(offsets(&east.orders()).await, [0, 3]);
+    assert!(east.kv.get("users/2").await.unwrap().is_some(), "its TTL was written");
     assert_eq!(keys(&east.kv).await[0].1, "old");
 }
 

@@ -108,7 +108,8 @@ impl Replacement {
         let mut present = view.keys(&KeyRange::prefix(prefix.to_owned())).without_elements();
         let (until, mut added) = (self.until.unwrap_or(u64::MAX), 0);
         while let Some(key) = next_mirrored(&mut present).await? {
-            added += u64::from(key.revision <= until && key.created > self.since);
+            added +=
+                u64::from(key.created > self.since && !view.is_written_after(&key, until).await?);
         }
         pin.release().await;
         Ok(format!(
@@ -213,7 +214,7 @@ impl Replacement {
         let (mut present, until) = (view.keys(range).without_elements(), self.until.unwrap_or(0));
         let mut newer = BTreeSet::new();
         while let Some(key) = next_mirrored(&mut present).await? {
-            if key.revision > until {
+            if view.is_written_after(&key, until).await? {
                 newer.insert(Bytes::copy_from_slice(&key.name));
             } else if key.created > self.since {
                 writer.push(vec![Step::Operation(Operation::clear(key.name))]).await?;

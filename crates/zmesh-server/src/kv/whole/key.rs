@@ -25,6 +25,8 @@ pub(crate) struct Key {
     /// In milliseconds since the Unix epoch.
     pub(crate) expires_at: Option<u64>,
     pub(crate) revision: u64,
+    /// Like `revision`, but also counts a new expiry time of a string.
+    pub(super) written: u64,
     pub(crate) created: u64,
     pub(crate) lease: Option<u64>,
 }
@@ -67,6 +69,7 @@ impl KeyRows {
         if expiry.is_some_and(|expiry| time.is_past(expiry)) {
             return None;
         }
+        let of_header = self.header.as_ref().and_then(Option::as_ref).map_or(0, |row| row.revision);
         let (row, value) = match header.filter(Header::is_collection) {
             Some(header) => (self.header.flatten()?, Value::Collection { header, first: None }),
             None => {
@@ -80,6 +83,7 @@ impl KeyRows {
             value,
             expires_at: expiry.map(|expiry| time.to_wall(expiry)),
             revision: row.revision,
+            written: row.revision.max(of_header),
             created: row.created,
             lease: row.lease,
         })

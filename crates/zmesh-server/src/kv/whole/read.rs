@@ -17,7 +17,8 @@ use crate::kv::layout::{
     ELEMENTS, HEADERS, Header, Row, TRIMS, element_row, header_row, header_rows, string_rows,
 };
 use crate::kv::{
-    Entry, Error, InvalidCommand, KEY_BYTES_MAX, KeyRange, Kv, List, PAGE_BYTES_MAX, Page, Revision,
+    Entry, Error, InvalidCommand, KEY_BYTES_MAX, KeyRange, Kind, Kv, List, PAGE_BYTES_MAX, Page,
+    Revision,
 };
 
 /// The maximum number of operations in flight.
@@ -173,6 +174,23 @@ impl View {
         let pages = concurrently(reads).await?;
         places.into_iter().zip(pages).for_each(|(place, page)| *place = Some(page));
         Ok(())
+    }
+
+    /// Whether the content of a key, its expiry time or its stream consumers were written after a
+    /// revision.
+    pub(crate) async fn is_written_after(&self, key: &Key, revision: u64) -> Result<bool, Error> {
+        let mut is_written = key.written > revision;
+        if let Value::Collection { header, .. } = &key.value
+            && header.kind == Kind::Stream
+        {
+            let of_groups =
+                [b"c", b"g", b"p"].map(|it| KeyRange::prefix(element_row(header.id, it)));
+            let mut rows = self.rows(of_groups);
+            while !is_written && let Some(row) = rows.next().await? {
+                is_written = row.revision > revision;
+            }
+        }
+        Ok(is_written)
     }
 
     /// The bytes that a key counts against the store's limit.
