@@ -8,12 +8,18 @@ use serde_json::json;
 use zmesh::ErrorCode;
 use zmesh::kv::{KeyRange, Operation, StepResult};
 use zmesh::replica::Acks;
+use zmesh_server::kv::layout::{Header, header_rows};
 use zmesh_server::kv::mirror::{MARKS, is_of_system};
 
 use super::super::Context;
 use super::super::failure::{Exit, Failure};
 use super::review::{Review, preview};
 use super::{Fenced, Store, print};
+
+const BEYOND_HISTORY: &str =
+    ", more than the history holds: it cannot be undone, and watches may fail with COMPACTED";
+/// The prefixes of the keys that record mirrors and what they replaced.
+const MIRROR_STATE: [&[u8]; 3] = [MARKS, b"_mirror/topics/", b"_mirror/undo/"];
 
 /// Deletes all keys with a prefix, and prints how many.
 pub(super) async fn clear(
@@ -23,18 +29,24 @@ pub(super) async fn clear(
     review: &Review,
     context: &Context,
 ) -> Result<(), Failure> {
+    refuse_mirror_state(store, prefix).await?;
     refuse_mirrored(store, prefix).await?;
     let range = KeyRange::prefix(prefix.clone());
+    let usage = store.read(store.kv().usage()).await?;
+    let count = store.read(store.kv().count(range.clone())).await?;
+    let is_final = count > usage.state.limits.history_changes_max;
+    let effect = format!("deletes {count} keys{}", if is_final { BEYOND_HISTORY } else { "" });
     if review.dry_run {
-        let keys = store.read(store.kv().count(range)).await?;
-        return preview(&format!("deletes {keys} keys"), json!({ "keys": keys }), context);
+        return preview(&effect, json!({ "keys": count }), context);
     }
-    if prefix.is_empty()
+    if is_final {
+        store.confirm(review, &effect)?;
+    } else if prefix.is_empty()
         && let Some(loss) = loss_of_everything(store).await?
     {
         store.confirm(review, &loss)?;
     }
-    let is_atomic = store.read(store.kv().usage()).await?.unix_ms().is_some();
+    let is_atomic = usage.unix_ms().is_some();
     let (mut keys, mut first) = (0, None);
     let revision = loop {
         let kv = store.fenced_kv(fenced).with_acks(acks);
@@ -58,6 +70,9 @@ pub(super) async fn clear(
             break settled.revision;
         }
     };
+    if !is_atomic {
+        refuse_collections(store, &range).await?;
+    }
     let line = json!({ "revision": revision, "cleared": keys, "first_revision": first });
     match context.out.is_json() {
         true => context.out.json(&line),
@@ -78,14 +93,45 @@ pub(super) async fn loss_of_everything(store: &Store) -> Result<Option<String>, 
     }))
 }
 
-/// Fails if a mirror protects a key with the prefix, unless the prefix also covers the mirror's mark.
+/// Fails if the prefix covers the state of a mirror without naming it.
+async fn refuse_mirror_state(store: &Store, prefix: &Bytes) -> Result<(), Failure> {
+    for state in MIRROR_STATE.into_iter().filter(|it| it.starts_with(prefix) && it != prefix) {
+        if store.read(store.kv().count(KeyRange::prefix(state))).await? > 0 {
+            let message = "the prefix covers the state of a mirror, or the keys that one has \
+                           replaced; nothing was written";
+            return Err(Failure::coded(Exit::Refused, ErrorCode::Refused, message).next(format!(
+                "use a longer prefix, or see `zmesh mirror status`; to discard that state, clear \
+                 the prefix {} first",
+                state.escape_ascii()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if Redis collections remain, which only the Redis port deletes below feature level 4.
+async fn refuse_collections(store: &Store, range: &KeyRange) -> Result<(), Failure> {
+    let mut pages = store.kv().rows().list(header_rows(range)).pages();
+    while let Some(page) = store.read(pages.next()).await? {
+        let mut headers = page.entries.iter().filter_map(|row| Header::decode(&row.value).ok());
+        if headers.any(|header| header.is_collection()) {
+            let message = "strings were deleted, but Redis collections were not, because a member \
+                           runs an earlier release";
+            return Err(Failure::coded(Exit::Refused, ErrorCode::Outdated, message)
+                .next("delete them through the Redis port, or finish the upgrade first"));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a mirror protects a key with the prefix.
 async fn refuse_mirrored(store: &Store, prefix: &Bytes) -> Result<(), Failure> {
     if is_of_system(prefix) {
         return Ok(());
     }
     let mut marks = store.kv().list(KeyRange::prefix(MARKS)).keys_only().pages();
     while let Some(page) = store.read(marks.next()).await? {
-        for mark in page.entries.iter().filter(|mark| !mark.key.starts_with(prefix)) {
+        for mark in &page.entries {
             let mirrored = mark.key.slice(MARKS.len()..);
             let Some(shared) = overlap(prefix, &mirrored) else { continue };
             let list = store.kv().list(KeyRange::prefix(shared.clone())).keys_only();

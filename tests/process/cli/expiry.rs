@@ -159,7 +159,24 @@ fn prefix_with_mirrored_keys_is_refused_before_anything_is_deleted() {
     assert_eq!(txn(&served, &script).exit, 0);
     let refused = served.run(&["kv", "clear", "p/", "--prefix"]);
     assert!(refused.exit == 1 && refused.stderr.contains("\"p/m/\" is a mirror"), "{refused:?}");
+    for prefix in ["", "_", "_mirror/"] {
+        let refused = served.run(&["kv", "clear", prefix, "--prefix", "--yes"]);
+        assert!(refused.exit == 1 && refused.stderr.contains("state of a mirror"), "{refused:?}");
+    }
     assert_eq!(served.json(&["kv", "clear", "p/a", "--prefix"])["cleared"], 1);
+}
+
+#[test]
+fn delete_beyond_the_history_says_that_it_cannot_be_undone() {
+    let served = start();
+    let sets: Vec<_> =
+        (0..20).map(|key| json!({ "set": format!("p/{key}"), "value": "" })).collect();
+    assert_eq!(txn(&served, &json!({ "then": sets })).exit, 0);
+    assert_eq!(served.run(&["kv", "limits", "--history-changes-max", "10"]).exit, 0);
+    let preview = served.run(&["kv", "clear", "p/", "--prefix", "--dry-run"]);
+    assert!(preview.stdout.contains("cannot be undone"), "{preview:?}");
+    let cleared = served.run(&["kv", "clear", "p/", "--prefix"]);
+    assert!(cleared.exit == 0 && cleared.stderr.contains("cannot be undone"), "{cleared:?}");
 }
 
 #[cfg(target_os = "linux")]

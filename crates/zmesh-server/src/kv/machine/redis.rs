@@ -31,6 +31,8 @@ const REPLIES_BYTES: usize = 128 << 10;
 /// Maximum reply bytes per batch: one maximum-size value plus overhead.
 const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
+const FLUSH_TOO_LARGE: Error =
+    Error::new("ERR too many keys to flush in a transaction: send FLUSHALL outside MULTI");
 
 /// Runs a batch. Unless `may_write` is set, stops before the first command that writes.
 pub(super) fn run(keyspace: Keyspace<'_>, batch: &Batch, may_write: bool) -> (Drafted, Outcome) {
@@ -103,7 +105,11 @@ fn transaction(
     let all = db.check(0).and_then(|()| {
         commands.iter().filter(|_| !has_changed).try_for_each(|words| {
             replies.push(&call(db, words)?)?;
-            if db.end == End::Again { Err(Limit::Work.error()) } else { Ok(()) }
+            match (db.end == End::Again, db.draft.has_clock) {
+                (false, _) => Ok(()),
+                (true, false) => Err(Limit::Work.error()),
+                (true, true) => Err(FLUSH_TOO_LARGE),
+            }
         })
     });
     match all {
