@@ -19,7 +19,7 @@ use crate::publish::{History, Loss, Message, Subscribe, SubscribeError, Subscrip
 
 /// The queue limit per client, in messages and in bytes. Beyond it, the oldest messages are
 /// dropped.
-const QUEUED_MAX: (usize, usize) = (1_000, 256 << 10);
+const QUEUED_MAX: (usize, usize) = (1_000, 4 << 20);
 /// The event id of messages that are not stored in a topic. A client that reconnects with this id
 /// may have missed messages.
 const LIVE: &str = "live";
