@@ -227,7 +227,8 @@ pub enum ClientError {
         node: NodeId,
     },
     /// No peer running a replica connected within the timeout. Nothing was sent.
-    #[error("no peer runs a replica: is the address right, and the node up?")]
+    /// [`Node::unlinked`](crate::node::Node::unlinked) has the cause for each address.
+    #[error("no peer runs a replica: is the address right, the node up, and this key allowed?")]
     NoReplica,
     /// The operation is bound to a different cluster than the connected replicas: the cluster was
     /// replaced, or the address is wrong. The operation had no effect.
