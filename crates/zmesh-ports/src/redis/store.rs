@@ -23,6 +23,8 @@ const CURSORS_MAX: usize = 4_096;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry delays while the members of a new cluster agree on their feature level.
 const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
+/// The timeout of a batch that flushes the store, which takes seconds for millions of keys.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
 #[doc(hidden)]
@@ -57,8 +59,9 @@ impl Store {
         cluster: Option<Uuid>,
     ) -> Answer<Outcome> {
         let pinned = cluster.map(|cluster| self.kv.of_cluster(cluster));
-        let (client, mut pauses) =
-            (pinned.as_ref().unwrap_or(&self.kv).client(), AGREEMENT_PAUSES.iter());
+        let client = pinned.as_ref().unwrap_or(&self.kv).client();
+        let patient = flushes(batch).then(|| client.clone().with_timeout(FLUSH_TIMEOUT));
+        let (client, mut pauses) = (patient.as_ref().unwrap_or(client), AGREEMENT_PAUSES.iter());
         let (only_reads, mut has_started) = (!is_write, false);
         loop {
             let now = client.node().wall().unix_ms();
@@ -135,4 +138,10 @@ impl Store {
             }
         }
     }
+}
+
+fn flushes(batch: &Batch) -> bool {
+    let mut names = batch.commands.iter().filter_map(|words| words.first());
+    names
+        .any(|name| name.eq_ignore_ascii_case(b"flushall") || name.eq_ignore_ascii_case(b"flushdb"))
 }
