@@ -11,6 +11,7 @@ pub(super) struct Comparison {
 }
 
 /// What the two clusters have under one name.
+#[expect(clippy::large_enum_variant, reason = "only one pair exists at a time")]
 pub(super) enum Pair {
     /// Both have the same content and expiry. This is the source's key.
     Same(Key),
