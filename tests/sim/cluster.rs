@@ -107,7 +107,7 @@ fn same_seed_sends_the_same_bytes() {
     again
         .args(["cluster::seeds_satisfy_all_invariants", "--exact", "--nocapture"])
         .env("ZMESH_SEED", "3");
-    let printed = String::from_utf8(again.output().unwrap().stdout).unwrap();
+    let printed = String::from_utf8(again.output().unwrap().stderr).unwrap();
     assert!(printed.contains(&format!("seed 3: {:?}", run(3))), "{printed}");
 }
 
