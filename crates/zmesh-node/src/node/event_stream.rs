@@ -7,7 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::sync::broadcast;
 
-use super::{Event, PeerInfo};
+use super::Event;
+use crate::link::greeting::PeerInfo;
 use crate::pending::Pending;
 
 /// A stream of events with a bounded buffer.

@@ -1,0 +1,354 @@
+//! Shell: The methods with which a node sends requests and ticks.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Node;
+use super::any::Any;
+use super::body::{Body, Encoded};
+use super::burst::Burst;
+use super::calls::{self, Request, RequestAll, Target};
+use super::core::{Message, Reply};
+use super::error::{RequestError, TickError};
+use super::peers::RequiredLabel;
+use super::route::{Choice, Filter};
+use crate::id::NodeId;
+use crate::protocol::handlers::Verb;
+use crate::protocol::headers::Headers;
+
+impl Node {
+    /// Sends a request to one peer; await the result to get the reply.
+    ///
+    /// A request is sent at most once and never retried: only the caller knows whether the handler
+    /// is idempotent. The deadline is the node's request timeout (5 s by default) unless
+    /// [`Request::timeout`] is called.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError`] describes the failure; [`RequestError::effect`] reports whether the handler
+    /// may have run. The request fails immediately if the peer has not joined, the queue is full or
+    /// the payload is invalid.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the reply. The handler [is notified](super::Peer::cancelled)
+    /// but not stopped.
+    pub fn request<P, R>(&self, to: impl AsRef<str>, subject: &str, payload: &P) -> Request<R>
+    where
+        P: Serialize + ?Sized,
+        R: DeserializeOwned,
+    {
+        let target = Target::Node(to.as_ref().into());
+        self.new_request(target, subject, self.message_pack(payload), calls::typed)
+    }
+
+    /// Like [`request`](Self::request), with a payload of raw bytes.
+    pub fn request_raw(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: impl Into<Bytes>,
+    ) -> Request<Bytes> {
+        let target = Target::Node(to.as_ref().into());
+        self.new_request(target, subject, self.raw(payload), calls::bytes)
+    }
+
+    /// Returns a handle that sends each request or tick to one matching peer. [`Any::choose`] sets
+    /// how the peer is picked.
+    pub fn any(&self, filter: Filter) -> Any {
+        Any::new(self.clone(), filter)
+    }
+
+    /// Sends a request to one matching peer. [`Request::choose`] sets how the peer is picked.
+    ///
+    /// The request fails over to the next matching peer, until the deadline, whenever it had no
+    /// effect: the peer is busy, has no handler, is draining, or left before the request was sent.
+    /// This node is a candidate if the filter [includes it](Filter::with_self), or if the choice is
+    /// [sticky](Choice::Sticky).
+    ///
+    /// # Errors
+    ///
+    /// The error from the last peer that was tried, as for [`request`](Self::request), or
+    /// [`RequestError::NoNodesMatchFilter`].
+    pub fn request_any<P, R>(&self, filter: &Filter, subject: &str, payload: &P) -> Request<R>
+    where
+        P: Serialize + ?Sized,
+        R: DeserializeOwned,
+    {
+        let target = Target::Any(filter.clone(), Choice::default());
+        self.new_request(target, subject, self.message_pack(payload), calls::typed)
+    }
+
+    /// Sends a request to every matching peer, and waits for all of them. This node is excluded,
+    /// unless the filter [includes it](Filter::with_self).
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError::NoNodesMatchFilter`] if no peer matches. Otherwise there is one result for
+    /// each peer, in the order of their ids.
+    pub fn request_all<P, R>(&self, filter: &Filter, subject: &str, payload: &P) -> RequestAll<R>
+    where
+        P: Serialize + ?Sized,
+        R: DeserializeOwned,
+    {
+        let nodes = self.all(filter, Verb::Request, subject);
+        let to_request = |node: NodeId| {
+            let request = self.request(node.as_str(), subject, payload);
+            (node, request)
+        };
+        RequestAll { requests: nodes.into_iter().map(to_request).collect() }
+    }
+
+    /// Sends a request to a system subject, which application handlers never see.
+    pub(crate) fn system_request(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: Bytes,
+    ) -> Request<Bytes> {
+        self.system_request_with(to, subject, payload, Headers::new())
+    }
+
+    /// Like [`system_request`](Self::system_request), with headers.
+    pub(crate) fn system_request_with(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: Bytes,
+        headers: Headers,
+    ) -> Request<Bytes> {
+        let target = Target::Node(to.as_ref().into());
+        let body = Ok(Body::raw(payload, headers));
+        Request { system: true, ..self.new_request(target, subject, body, calls::bytes) }
+    }
+
+    /// Encodes a payload as MessagePack and adds this handle's headers.
+    pub(crate) fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
+        Body::message_pack(payload, self.headers.clone())
+    }
+
+    /// Builds a body from raw bytes and this handle's headers.
+    pub(crate) fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
+        Ok(Body::raw(payload.into(), self.headers.clone()))
+    }
+
+    pub(super) fn new_request<R>(
+        &self,
+        target: Target,
+        subject: &str,
+        body: Encoded,
+        decode: fn(Reply) -> Result<R, RequestError>,
+    ) -> Request<R> {
+        Request {
+            shared: Arc::clone(&self.handle.shared),
+            target,
+            subject: subject.into(),
+            body,
+            timeout: self.handle.request_timeout,
+            system: false,
+            provided: None,
+            mark: None,
+            decode,
+        }
+    }
+
+    // ---- ticks -----------------------------------------------------------------------------
+
+    /// Sends a one-way message to one peer: at most once, in order with other messages to it.
+    ///
+    /// # Errors
+    ///
+    /// [`TickError`]: nothing was sent. `Ok` means that the message is in the queue of a live
+    /// link, not that it arrived.
+    pub fn tick<P>(&self, to: impl AsRef<str>, subject: &str, payload: &P) -> Result<(), TickError>
+    where
+        P: Serialize + ?Sized,
+    {
+        self.send_tick(to.as_ref(), subject, &self.message_pack(payload), false)
+    }
+
+    /// Like [`tick`](Self::tick), with a payload of raw bytes.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`tick`](Self::tick).
+    pub fn tick_raw(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: impl Into<Bytes>,
+    ) -> Result<(), TickError> {
+        self.send_tick(to.as_ref(), subject, &self.raw(payload), false)
+    }
+
+    /// Sends a one-way message to one matching peer, and returns its id. If a peer's queue is full,
+    /// the next peer is tried.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`tick`](Self::tick), and [`TickError::NoNodesMatchFilter`].
+    pub fn tick_any<P>(
+        &self,
+        filter: &Filter,
+        choice: &Choice,
+        subject: &str,
+        payload: &P,
+    ) -> Result<NodeId, TickError>
+    where
+        P: Serialize + ?Sized,
+    {
+        self.send_tick_any(filter, choice, subject, &self.message_pack(payload))
+    }
+
+    pub(super) fn send_tick_any(
+        &self,
+        filter: &Filter,
+        choice: &Choice,
+        subject: &str,
+        payload: &Encoded,
+    ) -> Result<NodeId, TickError> {
+        let shared = &self.handle.shared;
+        let with_self = shared.counts(filter, Some(choice), Verb::Tick, subject);
+        let (mut tried, mut refused) = (Vec::new(), TickError::NoNodesMatchFilter);
+        let choose = |tried: &[NodeId]| {
+            shared.with(|core, now| core.choose(now, filter, choice, tried, with_self))
+        };
+        while let Some(node) = choose(&tried) {
+            match self.send_tick(node.as_str(), subject, payload, false) {
+                Ok(()) => return Ok(node),
+                Err(error @ (TickError::Full { .. } | TickError::NoPeer { .. })) => refused = error,
+                Err(error) => return Err(error),
+            }
+            tried.push(node);
+        }
+        Err(refused)
+    }
+
+    /// Sends a one-way message to every matching peer, and returns the number of peers for which it
+    /// was queued.
+    ///
+    /// # Errors
+    ///
+    /// [`TickError::NoNodesMatchFilter`] if no peer matches. If the message could not be queued for
+    /// any peer, the first peer's error. If only some queues are full, the call succeeds with a
+    /// lower count.
+    pub fn tick_all<P>(
+        &self,
+        filter: &Filter,
+        subject: &str,
+        payload: &P,
+    ) -> Result<usize, TickError>
+    where
+        P: Serialize + ?Sized,
+    {
+        self.send_tick_all(filter, subject, &self.message_pack(payload))
+    }
+
+    /// Like [`tick_all`](Self::tick_all), with a payload of raw bytes.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`tick_all`](Self::tick_all).
+    pub fn tick_all_raw(
+        &self,
+        filter: &Filter,
+        subject: &str,
+        payload: impl Into<Bytes>,
+    ) -> Result<usize, TickError> {
+        self.send_tick_all(filter, subject, &self.raw(payload))
+    }
+
+    fn send_tick_all(
+        &self,
+        filter: &Filter,
+        subject: &str,
+        payload: &Encoded,
+    ) -> Result<usize, TickError> {
+        let nodes = self.all(filter, Verb::Tick, subject);
+        let mut first_error = TickError::NoNodesMatchFilter;
+        let mut taken = 0;
+        for (position, node) in nodes.iter().enumerate() {
+            match self.send_tick(node.as_str(), subject, payload, false) {
+                Ok(()) => taken += 1,
+                Err(error) if position == 0 => first_error = error,
+                Err(_counted) => {}
+            }
+        }
+        if taken == 0 { Err(first_error) } else { Ok(taken) }
+    }
+
+    fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
+        let with_self = self.handle.shared.counts(filter, None, verb, subject);
+        self.handle.shared.with(|core, now| core.choose_all(now, filter, with_self))
+    }
+
+    /// Sends a tick to a system subject.
+    pub(crate) fn system_tick(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: Bytes,
+    ) -> Result<(), TickError> {
+        self.send_tick(to.as_ref(), subject, &Ok(Body::raw(payload, Headers::new())), true)
+    }
+
+    /// Like [`system_tick`](Self::system_tick), but only if the peer currently has this label;
+    /// otherwise the error is [`TickError::NoNodesMatchFilter`].
+    pub(crate) fn system_tick_if_announced(
+        &self,
+        to: &NodeId,
+        subject: &str,
+        payload: &Bytes,
+        announced: Option<&RequiredLabel>,
+    ) -> Result<(), TickError> {
+        self.system_tick_with(to, subject, payload, &Headers::new(), announced)
+    }
+
+    /// Like [`system_tick_if_announced`](Self::system_tick_if_announced), with headers.
+    pub(crate) fn system_tick_with(
+        &self,
+        to: &NodeId,
+        subject: &str,
+        payload: &Bytes,
+        headers: &Headers,
+        announced: Option<&RequiredLabel>,
+    ) -> Result<(), TickError> {
+        let message = Message { headers, ..Message::of_system(subject, payload) };
+        self.handle.shared.with(|core, now| {
+            let announces = |announced| core.peers().announces(to.as_str(), announced);
+            match announced.and_then(announces) {
+                Some(false) => Err(TickError::NoNodesMatchFilter),
+                Some(true) | None => core.tick(now, to.as_str(), message),
+            }
+        })
+    }
+
+    /// Starts a [`Burst`]. Returns false, and sends nothing, unless all its peers have queue
+    /// capacity.
+    pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
+        self.handle.shared.begin_burst(burst)
+    }
+
+    /// Lets `write` append `bytes` bytes to the last burst. Returns false if the burst is full or
+    /// already queued.
+    pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
+        self.handle.shared.extend_burst(bytes, write)
+    }
+
+    fn send_tick(
+        &self,
+        to: &str,
+        subject: &str,
+        body: &Encoded,
+        system: bool,
+    ) -> Result<(), TickError> {
+        let body = body.as_ref().map_err(|invalid| TickError::Invalid(invalid.clone()))?;
+        let message = body.message(subject, system);
+        self.handle.shared.with(|core, now| core.tick(now, to, message))
+    }
+
+    // ---- peers -----------------------------------------------------------------------------
+}
