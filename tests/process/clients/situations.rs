@@ -157,7 +157,7 @@ fn stops_reading(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
 fn denied(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     let mut members = runtime.block_on(Processes::start_with_keys(1));
     let [secrets, key_file] =
-        ["secrets", "stranger.key"].map(|it| members.log(0).with_file_name(it));
+        ["secrets", "unlisted.key"].map(|it| members.log(0).with_file_name(it));
     // Any text will do as a secret, and a key file has the right permissions.
     write_key_pair(&secrets, &KeyPair::generate().unwrap()).unwrap();
     std::fs::write(&secrets, "a-secret-that-no-client-has\n").unwrap();
