@@ -17,6 +17,7 @@ pub(crate) mod charge;
 mod input;
 pub(crate) mod listen;
 mod output;
+pub(crate) mod payload;
 pub(crate) mod problem;
 mod slots;
 pub(crate) mod socket;

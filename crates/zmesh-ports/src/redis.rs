@@ -8,7 +8,6 @@ mod channels;
 mod clients;
 mod decoder;
 mod introspection;
-mod json;
 mod plain_reads;
 mod port;
 mod request;

@@ -6,7 +6,6 @@ pub mod envelope;
 pub mod frame;
 pub mod handlers;
 pub mod headers;
-#[cfg(feature = "json")]
 pub mod json;
 #[doc(hidden)]
 pub mod part;

@@ -22,7 +22,7 @@ use super::shared::{InFlight, Shared, Ticket};
 use super::trace::Span;
 use crate::id::NodeId;
 use crate::protocol::envelope::Format;
-use crate::protocol::payload::{self, PayloadError};
+use crate::protocol::payload;
 
 /// The recipient of a request.
 pub(crate) enum Target {
@@ -238,12 +238,9 @@ fn undecoded(reply: Reply) -> Result<Undecoded, RequestError> {
     Ok(Undecoded { peer: reply.peer, format: reply.format, payload: reply.payload })
 }
 
-/// Decodes a MessagePack reply.
+/// Decodes a reply as a value.
 pub(crate) fn typed<R: DeserializeOwned>(reply: Reply) -> Result<R, RequestError> {
-    let decoded = match reply.format {
-        Format::MessagePack => payload::decode(&reply.payload),
-        Format::Raw => Err(PayloadError::NotMessagePack),
-    };
+    let decoded = payload::decode_as(reply.format, &reply.payload);
     decoded.map_err(|error| RequestError::InvalidReply { peer: reply.peer, error })
 }
 

@@ -271,13 +271,8 @@ where
 }
 
 fn decode<P: DeserializeOwned>(call: &Call) -> Result<P, HandlerError> {
-    let invalid = |error: String| HandlerError::new(ErrorCode::InvalidPayload, error);
-    match call.format {
-        Format::MessagePack => {
-            payload::decode(&call.payload).map_err(|error| invalid(error.to_string()))
-        }
-        Format::Raw => Err(invalid("the handler expects MessagePack, not raw bytes".to_owned())),
-    }
+    payload::decode_as(call.format, &call.payload)
+        .map_err(|error| HandlerError::new(ErrorCode::InvalidPayload, error.to_string()))
 }
 
 fn encode<R: Serialize>(reply: &R) -> Outcome {

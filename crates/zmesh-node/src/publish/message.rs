@@ -79,16 +79,13 @@ impl Message {
         self.subject.as_str()
     }
 
-    /// The value that was published.
+    /// The value that was published. Raw bytes are read as JSON.
     ///
     /// # Errors
     ///
-    /// [`PayloadError`]: the payload has a different type, or was published as raw bytes.
+    /// [`PayloadError`]: the payload has a different type, or is raw bytes that are not JSON.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
-        match self.format {
-            Format::MessagePack => payload::decode(&self.payload),
-            Format::Raw => Err(PayloadError::NotMessagePack),
-        }
+        payload::decode_as(self.format, &self.payload)
     }
 }
 

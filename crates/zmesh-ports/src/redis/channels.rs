@@ -9,7 +9,6 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 
-use super::json;
 use crate::error::Effect;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::glob::Glob;
@@ -18,8 +17,8 @@ use crate::memory::Priority;
 use crate::node::Node;
 use crate::port::caller::Caller;
 use crate::port::charge::Charge;
+use crate::port::payload;
 use crate::port::problem::Problem;
-use crate::protocol::envelope::Format;
 use crate::publish::{Message, OnSlow, PatternId, SubscribeError, Subscription};
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
@@ -139,10 +138,7 @@ impl Channels {
                 vec![Bytes::from_static(b"pmessage").into(), name.into(), channel?.into()]
             }
         };
-        let payload = match message.format {
-            Format::Raw => Ok(message.payload),
-            Format::MessagePack => json::text(caller, &message.payload),
-        };
+        let payload = payload::for_client(caller, message.format, message.payload);
         Some(payload.map_err(Into::into).map(|payload| {
             reply.push(payload.into());
             Reply::Push(reply)

@@ -10,12 +10,14 @@
 //! Pure. Invariant: [`check`] accepts everything that [`encode`] returns.
 
 mod encoder;
+mod formats;
 
 use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
 use encoder::Encoder;
+pub use formats::decode_as;
 
 /// Maximum nesting depth of arrays, maps and enum variants.
 pub const DEPTH_MAX: usize = 128;
@@ -116,7 +118,7 @@ pub enum PayloadError {
     #[error("the payload has an invalid MessagePack marker")]
     Marker,
     /// The payload is raw bytes, which only the application can interpret.
-    #[error("the payload is raw bytes, not MessagePack")]
+    #[error("the payload is raw bytes, not MessagePack or JSON")]
     NotMessagePack,
     /// There are bytes after the value.
     #[error("{bytes} bytes follow the payload's value")]

@@ -1,4 +1,4 @@
-//! Converts a MessagePack payload to JSON text for a subscriber, within the memory budget.
+//! A payload as a port's client receives it: raw bytes unchanged, and MessagePack as JSON text.
 //!
 //! Pure, except that it reserves memory.
 
@@ -13,9 +13,21 @@ use crate::port::problem::Problem;
 use crate::protocol::envelope::Format;
 use crate::protocol::json::{self, to_base64};
 
-/// Returns the text of [`json::to_json`], without building its tree. The reservation ends here, so
-/// the caller must buffer the text before it waits.
-pub(super) fn text(caller: &Caller, payload: &[u8]) -> Result<Bytes, Problem> {
+/// Returns the bytes to send to a client. A conversion stays within the memory budget, but its
+/// reservation ends here, so the port must buffer the result before it waits.
+pub(crate) fn for_client(
+    caller: &Caller,
+    format: Format,
+    payload: Bytes,
+) -> Result<Bytes, Problem> {
+    match format {
+        Format::MessagePack => text(caller, &payload),
+        Format::Raw => Ok(payload),
+    }
+}
+
+/// Returns the text of [`json::to_json`], without building its tree.
+fn text(caller: &Caller, payload: &[u8]) -> Result<Bytes, Problem> {
     let (bytes, charge, failure) = Default::default();
     let mut text =
         Text { caller, bytes, scratch: json::writing_bytes(payload.len()), charge, failure };

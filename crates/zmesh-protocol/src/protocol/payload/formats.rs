@@ -1,0 +1,83 @@
+//! Decodes a payload of either format as a value: raw bytes are read as JSON.
+//!
+//! The clients of ports send bytes, which travel unchanged. Only a receiver that expects a value
+//! interprets them, within the same limits as MessagePack.
+//!
+//! Pure.
+
+use serde::de::DeserializeOwned;
+
+use super::{ELEMENTS_MAX, PayloadError, decode};
+use crate::protocol::envelope::Format;
+use crate::protocol::json::{self, Shape};
+
+/// Decodes MessagePack, or raw bytes that are JSON. An empty raw payload is `null`.
+///
+/// # Errors
+///
+/// As [`decode`], and [`PayloadError::NotMessagePack`] if raw bytes do not resemble JSON.
+///
+/// # Examples
+///
+/// ```
+/// # use zmesh_protocol as zmesh;
+/// use zmesh::protocol::{envelope::Format, payload};
+///
+/// assert_eq!(payload::decode_as::<Vec<u8>>(Format::Raw, b"[1, 2]"), Ok(vec![1, 2]));
+/// ```
+pub fn decode_as<T: DeserializeOwned>(format: Format, bytes: &[u8]) -> Result<T, PayloadError> {
+    match format {
+        Format::MessagePack => decode(bytes),
+        Format::Raw if bytes.is_empty() => decode_json(b"null"),
+        Format::Raw => decode_json(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)),
+    }
+}
+
+fn decode_json<T: DeserializeOwned>(text: &[u8]) -> Result<T, PayloadError> {
+    let elements_max = usize::try_from(ELEMENTS_MAX).unwrap_or(usize::MAX);
+    Shape::of(text, elements_max).ok_or(PayloadError::Elements)?;
+    json::parse(text).map_err(|error| {
+        let resembles_json = matches!(text.trim_ascii_start(), [b'{' | b'[' | b'"', ..])
+            || error.is_inexact()
+            || json::Checked::new(text).is_ok();
+        match resembles_json {
+            true => PayloadError::Decode(error.to_string()),
+            false => PayloadError::NotMessagePack,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn raw<T: DeserializeOwned>(text: &str) -> Result<T, PayloadError> {
+        decode_as(Format::Raw, text.as_bytes())
+    }
+
+    #[test]
+    fn raw_json_is_a_value() {
+        assert_eq!(raw("\u{feff} {\"id\": 7}\r\n"), Ok(json!({ "id": 7 })));
+        assert_eq!(raw(""), Ok(()));
+    }
+
+    #[test]
+    fn errors_tell_wrong_json_from_other_bytes() {
+        assert_eq!(raw::<String>("hello"), Err(PayloadError::NotMessagePack));
+        assert_eq!(raw::<String>(""), raw("null"));
+        for text in ["7", "{\"id\": ", "1e999"] {
+            assert!(matches!(raw::<String>(text), Err(PayloadError::Decode(_))), "{text}");
+        }
+    }
+
+    #[test]
+    fn raw_json_has_the_limits_of_message_pack() {
+        assert_eq!(
+            raw::<Value>(&format!("[{}0]", "0,".repeat(1 << 20))),
+            Err(PayloadError::Elements)
+        );
+        assert!(raw::<Value>(&"[".repeat(100_000)).is_err());
+    }
+}
