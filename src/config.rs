@@ -23,30 +23,28 @@ use crate::{Address, NodeId};
 
 mod declare;
 mod file;
-mod peer;
-mod period;
 mod print;
 mod resolve;
 mod rules;
 mod settings;
-mod size;
 #[cfg(test)]
 mod tests;
 mod values;
 
 pub use file::FILE_BYTES_MAX;
-pub use peer::PeerAddress;
-pub use period::{InvalidPeriod, Period};
 pub use settings::{
     GatewaySettings, HeartbeatSettings, LimitsSettings, LogSettings, MemorySettings, NodeSettings,
     ReplicaSettings, Settings, TcpSettings,
 };
-pub use size::{InvalidSize, Size};
-pub use values::{InvalidLabel, InvalidSync, Label, LogFormat, Preset, Sync};
+pub use values::{InvalidSync, LogFormat, Sync};
+
+pub use crate::values::{
+    InvalidLabel, InvalidPeriod, InvalidSize, Label, PeerAddress, Period, Preset, Size,
+};
 
 /// The default names of the key file and the allow-list in a data directory.
 #[doc(hidden)]
-pub const KEY_FILES: [&str; 2] = [resolve::node::KEY_FILE, resolve::node::ALLOW_LIST];
+pub const KEY_FILES: [&str; 2] = [resolve::node::KEY_FILE, crate::env::ALLOW_LIST];
 
 /// The validated configuration of one node.
 ///

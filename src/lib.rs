@@ -45,7 +45,7 @@
 //!
 //! | to | use |
 //! |---|---|
-//! | start, configure and stop a node | [`Builder`], [`Node::drain`], [`Node::stop`] |
+//! | start, configure and stop a node | [`Builder`], [`env::builder`], [`Node::drain`], [`Node::stop`] |
 //! | send a request to one, any or all | [`Node::request`], [`Node::request_any`], [`Node::request_all`] |
 //! | send a tick to one, any or all | [`Node::tick`], [`Node::tick_any`], [`Node::tick_all`]; with backpressure: [`Node::tick_wait`] |
 //! | publish and subscribe | [`Node::publish`], [`Node::subscribe`]: see [`publish`] |
@@ -87,6 +87,7 @@
 
 #[cfg(feature = "cli")]
 pub mod config;
+pub mod env;
 mod former_names;
 #[cfg(doctest)]
 mod guide;
@@ -95,6 +96,7 @@ pub mod log;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod report;
+mod values;
 
 pub use zmesh_base::memory;
 pub use zmesh_base::{

@@ -15,8 +15,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use zmesh::Node;
 use zmesh::config::{KeysConfig, PeerAddress};
 use zmesh::keys::{
-    AllowList, Allowed, InvalidAllowList, KeyFileError, KeyPair, Role, read_key_pair,
-    read_sound_allow_list, write_key_pair,
+    AllowList, InvalidAllowList, KeyFileError, KeyPair, read_key_pair, read_sound_allow_list,
+    write_key_pair,
 };
 
 use super::failure::{Exit, Failure};
@@ -80,13 +80,7 @@ struct FileVersion {
 impl Keyring {
     /// Loads the allow-list, if it exists.
     pub(super) fn open(config: &KeysConfig, peers: &[PeerAddress]) -> Result<Self, Failure> {
-        let mut given = AllowList::default();
-        for peer in peers {
-            if let (Some(node), Some(key)) = (&peer.node, peer.address.key()) {
-                let node = node.clone();
-                given.insert(key, Allowed { node, role: Role::Peer, until: None });
-            }
-        }
+        let given = PeerAddress::allow_list(peers);
         let version = file_version(&config.allow_list);
         let (listed, invalid) = match read_sound_allow_list(&config.allow_list) {
             Err(error) if error.is_missing() => Default::default(),

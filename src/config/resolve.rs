@@ -9,9 +9,8 @@ use std::num::NonZeroU32;
 
 use super::{
     Config, ConfigError, HeartbeatConfig, HeartbeatSettings, LimitsConfig, LimitsSettings,
-    LogConfig, Origin, Origins, Period, Preset, Size, Written,
+    LogConfig, Origin, Origins, Period, Size, Written,
 };
-use crate::link::greeting::Heartbeat;
 
 mod gateway;
 pub(super) mod node;
@@ -60,11 +59,7 @@ impl Resolver {
         let named = given.preset;
         given.complete(&self.origins)?;
         let preset = given.preset();
-        let default = match preset {
-            Preset::Balanced => Heartbeat::balanced(),
-            Preset::Efficient => Heartbeat::efficient(),
-            Preset::LowLatency => Heartbeat::low_latency(),
-        };
+        let default = preset.heartbeat();
         let [ping_interval, health_check_interval, ghost_timeout] = [
             ("ping_interval", &mut given.ping_interval, default.ping_interval),
             (

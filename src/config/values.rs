@@ -5,28 +5,7 @@ use std::str::FromStr;
 
 use serde::de::{Deserialize, Deserializer, Error};
 
-/// A preset for the ping interval, health check interval and ghost timeout.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum, serde::Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Preset {
-    /// Ping 1s, health check 1s, ghost timeout 3s: detects failures within 4 seconds.
-    LowLatency,
-    /// Ping 2s, health check 2s, ghost timeout 10s.
-    Balanced,
-    /// Ping 10s, health check 30s, ghost timeout 60s: low traffic for a large, stable mesh.
-    Efficient,
-}
-
-impl Preset {
-    /// The name in files and flags.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Balanced => "balanced",
-            Self::Efficient => "efficient",
-            Self::LowLatency => "low-latency",
-        }
-    }
-}
+use crate::values::Label;
 
 /// When writes are synced to disk.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -87,33 +66,6 @@ impl LogFormat {
         }
     }
 }
-
-/// A name-value pair that a node announces to its peers.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Label {
-    /// The name, such as `role`.
-    pub name: String,
-    /// The value, such as `math`.
-    pub value: String,
-}
-
-impl FromStr for Label {
-    type Err = InvalidLabel;
-
-    fn from_str(text: &str) -> Result<Self, InvalidLabel> {
-        match text.split_once('=') {
-            Some((name, value)) if !name.is_empty() => {
-                Ok(Self { name: name.to_owned(), value: value.to_owned() })
-            }
-            Some(_) | None => Err(InvalidLabel),
-        }
-    }
-}
-
-/// The text is not a valid label.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("expected a label such as `role=math`")]
-pub struct InvalidLabel;
 
 /// Deserializes labels from a TOML table of strings.
 pub(super) fn labels_of_table<'de, D: Deserializer<'de>>(

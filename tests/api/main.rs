@@ -12,6 +12,7 @@ mod consumers;
 mod damaged_replicas;
 mod document;
 mod dump;
+mod env;
 mod failover;
 mod fuzz;
 mod hostile_mesh;

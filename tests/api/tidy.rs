@@ -31,7 +31,8 @@ const LAYERS: &[&[&str]] = &[
     &["dump", "mirror", "port"],
     &["redis", "simple"],
     &["tcp"],
-    &["testing", "config", "http", "report"],
+    &["values"],
+    &["testing", "config", "env", "http", "report"],
     &["former_names"],
     &["cli", "main"],
 ];

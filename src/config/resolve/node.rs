@@ -8,12 +8,12 @@ use std::path::Path;
 use super::{Resolver, Result};
 use crate::Address;
 use crate::config::{KeysConfig, Label, NodeConfig, NodeSettings, PeerAddress, Period};
+use crate::env::ALLOW_LIST;
 use crate::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX};
 use crate::transport::Kind;
 
-/// Default file names: the key file in the data directory, and the allow-list next to the key file.
+/// The key file's default name in the data directory.
 pub(in crate::config) const KEY_FILE: &str = "node.key";
-pub(in crate::config) const ALLOW_LIST: &str = "node.allow";
 
 impl Resolver {
     pub(super) fn node(

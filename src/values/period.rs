@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+#[cfg(feature = "cli")]
 use clap::builder::{ValueParser, ValueParserFactory};
 use serde::de::{Deserialize, Deserializer, Visitor};
 
@@ -62,6 +63,7 @@ impl FromStr for Period {
 }
 
 /// Uses [`Period::read`], whose error messages are more specific than [`InvalidPeriod`].
+#[cfg(feature = "cli")]
 impl ValueParserFactory for Period {
     type Parser = ValueParser;
 

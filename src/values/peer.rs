@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::de::{Deserialize, Deserializer};
 
+use crate::keys::{AllowList, Allowed, Role};
 use crate::{Address, NodeId};
 
 /// The address of a node to join, optionally with its name: `[NAME@]ADDRESS`.
@@ -26,6 +27,20 @@ pub struct PeerAddress {
     pub node: Option<NodeId>,
     /// The node's address.
     pub address: Address,
+}
+
+impl PeerAddress {
+    /// Returns the keys that these addresses allow without an entry in the allow-list file.
+    #[doc(hidden)]
+    pub fn allow_list(peers: &[Self]) -> AllowList {
+        let mut list = AllowList::default();
+        for peer in peers {
+            if let (Some(node), Some(key)) = (&peer.node, peer.address.key()) {
+                list.insert(key, Allowed { node: node.clone(), role: Role::Peer, until: None });
+            }
+        }
+        list
+    }
 }
 
 impl FromStr for PeerAddress {
