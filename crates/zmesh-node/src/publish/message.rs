@@ -36,11 +36,21 @@ pub struct Message {
 
 /// Identifies one pattern of a [`Subscription`](super::Subscription), which never reuses an id.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct PatternId(pub(super) u64);
+// Six bytes fit in the padding of a `Message`, which is moved without `memcpy` up to 128 bytes.
+pub struct PatternId([u8; 6]);
 
 impl PatternId {
     /// The pattern with which the subscription was created.
-    pub const FIRST: Self = Self(0);
+    pub const FIRST: Self = Self([0; 6]);
+
+    pub(super) const fn new(number: u64) -> Self {
+        let [_, _, low @ ..] = number.to_be_bytes();
+        Self(low)
+    }
+
+    pub(super) fn number(self) -> u64 {
+        self.0.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    }
 }
 
 impl Message {

@@ -249,13 +249,15 @@ impl Subscriber {
             let Some(Subscription { inbox, .. }) = self.subscriptions.get_mut(&owner) else {
                 continue;
             };
+            let Some((last, others)) = targets.split_last() else { continue };
             for (before, content) in (0..).zip(contents) {
-                for (&(id, first), content) in targets.iter().zip(repeat_n(content, targets.len()))
-                {
+                let mut deliver = |&(id, first): &(u64, Counts), content| {
                     let counts = Counts { sent: first.sent.saturating_add(before), ..first };
-                    let message = message(from, PatternId(id - owner), content);
+                    let message = message(from, PatternId::new(id - owner), content);
                     inbox.receive(now, sender, Feed { publisher: origin, id }, counts, message);
-                }
+                };
+                others.iter().for_each(|target| deliver(target, content.clone()));
+                deliver(last, content);
             }
             for &(id, _) in targets {
                 self.soonest = earliest(self.soonest, inbox.due(Feed { publisher: origin, id }));

@@ -223,7 +223,7 @@ impl Subscription {
         let mut adding = Adding { live, id: Some(id) };
         live.service.establish(&live.node, id, live.timeout).await?;
         adding.id = None;
-        Ok(PatternId(id - live.id))
+        Ok(PatternId::new(id - live.id))
     }
 
     /// Removes a pattern, which may be [the first](PatternId::FIRST). Its messages that are already
@@ -231,7 +231,7 @@ impl Subscription {
     /// effect on a subscription with a [history](Subscribe::history).
     pub fn remove(&mut self, pattern: PatternId) {
         if let Source::Live(live) = &self.0 {
-            live.service.remove(live.id, live.id + pattern.0);
+            live.service.remove(live.id, live.id + pattern.number());
         }
     }
 

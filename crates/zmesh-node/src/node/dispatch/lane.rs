@@ -6,6 +6,9 @@
 //! do. If a handler blocks, a new task takes over the lane. While the lane's handlers are slow on
 //! average, each gets a task of its own, so that they run in parallel.
 //!
+//! The replies of a burst reach the driver together. One by one, each would cost a wake-up and a
+//! write to the socket.
+//!
 //! Invariant: only the task of the current generation takes messages from a lane.
 
 use std::collections::VecDeque;
@@ -16,11 +19,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Backlog, Queued, Started, finish, run_queue, start_next};
+use super::{Backlog, Hold, Outcome, Queued, ReplyTo, Started, reply, run_queue, start_next};
 use crate::id::RequestId;
 use crate::node::handler_queue::HandlerQueue;
 use crate::node::registry::{Order, SHARED_QUEUE};
 use crate::node::worker;
+use crate::time::Time;
 
 /// The longest time that a handler blocks its lane before another task takes over.
 const TAKEOVER_AFTER: Duration = Duration::from_millis(10);
@@ -29,6 +33,8 @@ const SLOW: Duration = Duration::from_micros(500);
 /// The weight of the past in that average. One start counts as at most this many times [`SLOW`], so
 /// a single preempted handler does not make a lane slow.
 const AVERAGE_OF: u32 = 8;
+/// A reply that has waited this long is sent without waiting for the next handler.
+const LINGER: Duration = Duration::from_micros(100);
 /// The driver stops reading while the messages in all lanes weigh more than this many bytes.
 const WEIGHT_MAX: usize = 1 << 20;
 /// The weight of a message in addition to its payload.
@@ -57,6 +63,17 @@ struct State {
     in_handler: bool,
     /// The moving average of the time until a handler's first await.
     average: Duration,
+    /// The replies that wait for the rest of their burst, oldest first.
+    replies: Vec<Reply>,
+}
+
+struct Reply {
+    /// When its handler started.
+    began: Time,
+    to: ReplyTo,
+    outcome: Outcome,
+    /// Keeps a drain waiting until the reply is sent.
+    hold: Hold,
 }
 
 impl Lane {
@@ -97,6 +114,7 @@ impl Lane {
         let mut has_woken = true;
         while let Some(message) = self.take() {
             if has_woken {
+                self.flush();
                 worker::requeue().await;
             }
             self.arrivals.remove(weight(&message));
@@ -112,10 +130,11 @@ impl Lane {
             }
             has_woken = self.start(message);
             if !self.end(generation) {
-                return;
+                break;
             }
             tokio::task::consume_budget().await;
         }
+        self.flush();
     }
 
     /// Takes the next message. If there is none, the task must end.
@@ -146,11 +165,12 @@ impl Lane {
         tokio::spawn(async move {
             worker::requeue().await;
             lane.start(message);
+            lane.flush();
         });
     }
 
     /// Runs the handler of a message that holds a slot until its first await. Returns whether that
-    /// may have woken another task.
+    /// may have woken another task, or replies are due. The caller flushes them.
     fn start(self: &Arc<Self>, message: Queued) -> bool {
         let (shared, queue) = (&self.backlog.shared, &self.queue);
         if self.order.queue == SHARED_QUEUE {
@@ -162,27 +182,44 @@ impl Lane {
             let poll = started.future.poll(shared, &mut Context::from_waker(Waker::noop()));
             Some((started, poll))
         });
-        self.state.lock().record(shared.clock.now() - began);
+        let now = shared.clock.now();
         match polled {
             Some((Started { future, reply_to, held, hold }, Poll::Ready((outcome, _)))) => {
                 drop((future, held));
                 // Free the slot before the caller gets its reply and can send the next request.
                 let waiting = queue.pop();
                 let is_answered = reply_to.request != RequestId::NONE || outcome.is_err();
-                let has_woken = is_answered || waiting.is_some();
-                if is_answered {
-                    finish(shared, reply_to, outcome);
-                }
-                drop(hold);
-                waiting.into_iter().for_each(|next| self.start_in_task(next));
-                has_woken
+                let reply = is_answered.then(|| Reply { began, to: reply_to, outcome, hold });
+                let mut state = self.state.lock();
+                state.record(now - began);
+                state.replies.extend(reply);
+                let is_due = state.replies.first().is_some_and(|first| now - first.began > LINGER);
+                drop(state);
+                let Some(next) = waiting else { return is_due };
+                self.flush();
+                self.start_in_task(next);
             }
             Some((started, Poll::Pending)) => {
+                self.state.lock().record(now - began);
+                self.flush();
                 tokio::spawn(run_queue(Arc::clone(shared), Arc::clone(queue), started, true));
-                true
             }
-            None => true,
+            None => {}
         }
+        true
+    }
+
+    /// Passes the waiting replies to the driver.
+    fn flush(&self) {
+        let replies = std::mem::take(&mut self.state.lock().replies);
+        let (replies, holds): (Vec<_>, Vec<_>) =
+            replies.into_iter().map(|it| ((it.to, it.outcome), it.hold)).unzip();
+        if !replies.is_empty() {
+            self.backlog.shared.with(|core, now| {
+                replies.into_iter().for_each(|(to, outcome)| reply(core, now, to, outcome));
+            });
+        }
+        drop(holds);
     }
 
     /// Replaces the lane's task whenever it stays in one handler for too long.
