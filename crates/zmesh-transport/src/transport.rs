@@ -48,11 +48,14 @@ pub mod libzmq;
 mod listening;
 pub mod memory;
 pub mod native;
-mod refusal_log;
+#[doc(hidden)]
+pub mod refusal_log;
 mod report;
 mod resolving;
 mod run_queue;
 mod wakers;
+#[doc(hidden)]
+pub mod zmtp;
 
 pub use address::{Address, InvalidAddress};
 /// The name of this module in earlier releases.

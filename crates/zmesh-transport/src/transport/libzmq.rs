@@ -25,6 +25,7 @@ use bytes::Bytes;
 use tokio::time::Sleep;
 
 mod contexts;
+mod handshakes;
 mod inproc;
 mod limits;
 mod link;

@@ -31,22 +31,22 @@ use bytes::Bytes;
 use tokio::time::Sleep;
 
 mod connection;
-mod curve;
 mod failures;
 mod link;
 mod socket;
 mod wire;
 
 use connection::{Connection, Loss, Owner};
-use curve::Curve;
 use failures::Failures;
 use link::Link;
 use socket::{Acceptor, NO_INPROC, Stream};
-use wire::{Item, Role, WireError};
+use wire::{Item, Role};
 
 use super::refusal_log::RefusalLog;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
+use super::zmtp::WireError;
+use super::zmtp::curve::Curve;
 use super::{
     Address, BindError, Counters, DialError, Event, HANDSHAKE_CLOSES_MAX, Linger, LinkId, Options,
     Report, Route, RoutingId, SendError, Transport,
@@ -325,6 +325,7 @@ impl NativeTransport {
                 if !established && let Some(from) = connection.ip {
                     listener.failures.note(now(), from);
                 }
+                connection.log_refusal(loss, &mut self.refusals);
             }
             (Owner::Listener, None) => {}
             (Owner::Link(link), _) => return self.lose_link(link, &connection, loss),

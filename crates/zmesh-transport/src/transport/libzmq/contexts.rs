@@ -123,10 +123,12 @@ pub(super) fn stop_monitor(socket: &::zmq::Socket) {
 /// The events of a monitor.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum MonitorEvent {
-    Accepted,
+    /// With the descriptor of the connection.
+    Accepted(u32),
     AuthenticationFailed,
     ConnectRetried,
-    Disconnected,
+    /// With the descriptor of the connection.
+    Disconnected(u32),
     HandshakeFailed,
     HandshakeSucceeded,
     Other,
@@ -142,18 +144,20 @@ pub(super) fn monitor_event(
     if !monitor.receive(frame) {
         return None;
     }
-    let number = match **frame {
+    let (number, value) = match **frame {
         #[expect(clippy::host_endian_bytes, reason = "libzmq uses host byte order here")]
-        [low, high, ..] => u16::from_ne_bytes([low, high]),
-        _ => 0,
+        [low, high, a, b, c, d] => {
+            (u16::from_ne_bytes([low, high]), u32::from_ne_bytes([a, b, c, d]))
+        }
+        _ => (0, 0),
     };
     // The second frame is an address.
     while frame.get_more() && monitor.receive(frame) {}
     let is = |event: Raw| number == event.to_raw();
     Some(match number {
-        _ if is(Raw::ACCEPTED) => MonitorEvent::Accepted,
+        _ if is(Raw::ACCEPTED) => MonitorEvent::Accepted(value),
         _ if is(Raw::CONNECT_RETRIED) => MonitorEvent::ConnectRetried,
-        _ if is(Raw::DISCONNECTED) => MonitorEvent::Disconnected,
+        _ if is(Raw::DISCONNECTED) => MonitorEvent::Disconnected(value),
         _ if is(Raw::HANDSHAKE_FAILED_AUTH) => MonitorEvent::AuthenticationFailed,
         _ if is(Raw::HANDSHAKE_FAILED_NO_DETAIL) => MonitorEvent::HandshakeFailed,
         _ if is(Raw::HANDSHAKE_FAILED_PROTOCOL) => MonitorEvent::ProtocolFailed,

@@ -258,7 +258,7 @@ impl Link {
             monitor.dirty = true;
             connection.monitor_seen = now();
             while let Some(event) = monitor_event(monitor, &mut receiver.frame) {
-                lost |= event == MonitorEvent::Disconnected;
+                lost |= matches!(event, MonitorEvent::Disconnected(_));
             }
         }
         if lost && self.phase == Phase::Ready {
@@ -400,14 +400,14 @@ impl Link {
                     Target::Fixed(_) | Target::Inproc(_) => Step::Again,
                 }
             }
-            Some(MonitorEvent::Disconnected) => self.handshake_closed(),
+            Some(MonitorEvent::Disconnected(_)) => self.handshake_closed(),
             Some(MonitorEvent::HandshakeSucceeded) => {
                 self.phase = Phase::Connecting { handshaken: true };
                 Step::Again
             }
-            Some(MonitorEvent::Accepted | MonitorEvent::HandshakeFailed | MonitorEvent::Other) => {
-                Step::Again
-            }
+            Some(
+                MonitorEvent::Accepted(_) | MonitorEvent::HandshakeFailed | MonitorEvent::Other,
+            ) => Step::Again,
         }
     }
 

@@ -6,6 +6,7 @@ use std::task::Waker;
 use bytes::Bytes;
 
 use super::contexts::{Contexts, Lease, MonitorEvent, monitor_event, stop_monitor};
+use super::handshakes::{Failure, Handshakes};
 use super::options::{Mechanism, Role, configure};
 use super::readiness::{Watched, retry_on_intr};
 use super::receive::{Received, Receiver};
@@ -19,6 +20,7 @@ pub(super) struct Listener {
     address: Address,
     router: Watched,
     monitor: Option<Watched>,
+    handshakes: Handshakes,
     /// Decides which peers may connect; closed after the ROUTER.
     zap: Option<Zap>,
     waker: Waker,
@@ -63,6 +65,7 @@ impl Listener {
             address: address.clone(),
             router: watch(router)?,
             monitor,
+            handshakes: Handshakes::default(),
             zap,
             waker,
             scheduled: false,
@@ -124,13 +127,18 @@ impl Listener {
             && let Some(event) = monitor_event(monitor, &mut receiver.frame)
         {
             let counters = &mut receiver.counters;
-            counters.accepted += u64::from(event == MonitorEvent::Accepted);
+            counters.accepted += u64::from(matches!(event, MonitorEvent::Accepted(_)));
             counters.handshakes_failed += u64::from(matches!(
                 event,
                 MonitorEvent::AuthenticationFailed
                     | MonitorEvent::HandshakeFailed
                     | MonitorEvent::ProtocolFailed
             ));
+            match self.handshakes.follow(event) {
+                Some(Failure::SocketType) => receiver.refusals.of_plain_socket(None),
+                Some(Failure::Unexplained) => receiver.refusals.of_handshake(),
+                None => {}
+            }
         }
         match receiver.router_message(&mut self.router, self.zap.is_some()) {
             Received::Dropped => Step::Again,

@@ -5,13 +5,13 @@
 //! that parse as frames, including random data and old protocol versions. Such a message is dropped
 //! frame by frame, which bounds the time per step and needs no memory.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::now;
 use super::readiness::{Watched, retry_on_intr};
 use crate::keys::PublicKey;
+use crate::transport::refusal_log::{LogLimit, RefusalLog};
 use crate::transport::{Counters, RoutingId};
 
 /// Bodies of at least this size are passed on without copying. A smaller one would keep libzmq's
@@ -36,9 +36,9 @@ pub(super) struct Receiver {
     /// A reusable buffer for frames that are inspected but not passed on.
     pub(super) frame: ::zmq::Message,
     pub(super) counters: Counters,
+    pub(super) refusals: RefusalLog,
     body_bytes_max: usize,
-    warned: Option<Instant>,
-    unreported: u64,
+    drops: LogLimit,
 }
 
 impl Receiver {
@@ -48,8 +48,8 @@ impl Receiver {
             frame: ::zmq::Message::new(),
             counters: Counters::default(),
             body_bytes_max,
-            warned: None,
-            unreported: 0,
+            refusals: RefusalLog::default(),
+            drops: LogLimit::default(),
         }
     }
 
@@ -100,7 +100,7 @@ impl Receiver {
     fn check<T>(
         &mut self,
         socket: &mut Watched,
-        body: ::zmq::Message,
+        mut body: ::zmq::Message,
         sender: Option<T>,
     ) -> Option<(Bytes, T)> {
         socket.skipping = body.get_more();
@@ -111,7 +111,11 @@ impl Receiver {
             }
             Some(_) if socket.skipping => "more than one frame",
             Some(_) => "too large",
-            None => "foreign routing id",
+            None => {
+                self.counters.dropped_malformed += 1;
+                self.refusals.of_plain_socket(body.gets("Peer-Address"));
+                return None;
+            }
         };
         self.record_drop(reason);
         None
@@ -129,12 +133,8 @@ impl Receiver {
     /// Counts a dropped message and logs it, rate-limited.
     fn record_drop(&mut self, reason: &'static str) {
         self.counters.dropped_malformed += 1;
-        self.unreported += 1;
-        let now = now();
-        if self.warned.is_none_or(|warned| now.duration_since(warned) >= WARN_INTERVAL) {
-            tracing::warn!(reason, messages = self.unreported, "dropped malformed messages");
-            self.warned = Some(now);
-            self.unreported = 0;
+        if let Some(messages) = self.drops.count(WARN_INTERVAL) {
+            tracing::warn!(reason, messages, "dropped malformed messages");
         }
     }
 }

@@ -16,10 +16,12 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::curve::Curve;
 use super::socket::Stream;
-use super::wire::{self, Codec, Item, Role, WireError};
+use super::wire::{Codec, Item, Role};
 use crate::keys::PublicKey;
+use crate::transport::refusal_log::RefusalLog;
+use crate::transport::zmtp::curve::Curve;
+use crate::transport::zmtp::{self, WireError};
 use crate::transport::{Linger, LinkId, Options, RoutingId, SendError};
 
 /// Handshake timeout, so that idle connections do not pile up.
@@ -126,7 +128,7 @@ impl Connection {
     ) -> Self {
         let mut tail = BytesMut::new();
         let mut codec = Codec::new(role, curve, options.message_bytes_max);
-        let broken = codec.put_hello(&mut tail).err().map(Loss::Wire);
+        let broken = codec.zmtp.put_hello(&mut tail).err().map(Loss::Wire);
         Self {
             owner,
             peer: None,
@@ -179,11 +181,11 @@ impl Connection {
     }
 
     fn put(&mut self, message: &Bytes) {
-        if self.codec.is_encrypted() {
-            return self.control(|codec, output| codec.put_boxed(message, output));
+        if self.is_encrypted() {
+            return self.control(|codec, output| codec.zmtp.put_frame(message, false, output));
         }
         self.control(|_, output| {
-            wire::put_message_head(message.len(), output);
+            zmtp::put_frame_head(message.len(), false, output);
             Ok(())
         });
         if message.len() <= COPIED_BYTES_MAX {
@@ -197,7 +199,7 @@ impl Connection {
 
     /// Whether the connection is encrypted.
     pub(super) fn is_encrypted(&self) -> bool {
-        self.codec.is_encrypted()
+        self.codec.zmtp.is_encrypted()
     }
 
     /// The peer's address, for log output.
@@ -213,23 +215,19 @@ impl Connection {
         });
     }
 
-    /// Queues the READY reply to a dialer's unencrypted READY.
+    /// Queues the READY that admits a dialer.
     pub(super) fn answer(&mut self) {
-        self.control(|codec, output| {
-            codec.put_ready(output);
-            Ok(())
-        });
+        self.control(Codec::put_ready);
     }
 
     /// Accepts or rejects a peer that has proved this key.
     pub(super) fn authorize(&mut self, key: PublicKey, allowed: bool) -> Result<(), Loss> {
         if !allowed {
-            self.put_handshake(&wire::refusal());
+            self.put_handshake(&zmtp::refusal());
             self.flush();
             return Err(Loss::Key);
         }
-        let ready = self.codec.admit()?;
-        self.put_handshake(&ready);
+        self.answer();
         self.key = Some(key);
         Ok(())
     }
@@ -276,8 +274,18 @@ impl Connection {
         if let Loss::Wire(error) = loss
             && let Some(rejection_reason) = error.rejection_reason()
         {
-            self.put_handshake(&wire::error(rejection_reason));
+            self.put_handshake(&zmtp::error(rejection_reason));
             self.flush();
+        }
+    }
+
+    /// Logs the loss of an inbound connection that may be from a plain ZeroMQ socket.
+    pub(super) fn log_refusal(&self, loss: &Loss, refusals: &mut RefusalLog) {
+        if matches!(loss, Loss::Wire(WireError::RoutingId | WireError::SocketType)) {
+            refusals.of_plain_socket(Some(&self.socket_addr()));
+        } else if self.has_received && !self.established && !matches!(loss, Loss::Key | Loss::Taken)
+        {
+            refusals.of_handshake();
         }
     }
 
@@ -382,7 +390,7 @@ impl Connection {
     /// most doubles the buffer, so that a declared length alone cannot force a large allocation.
     fn reserve_input(&mut self) {
         let least = if self.established { self.read_bytes } else { READ_BYTES_EARLY };
-        let missing = self.codec.wanted().saturating_sub(self.input.len());
+        let missing = self.codec.zmtp.wanted().saturating_sub(self.input.len());
         let wanted = missing.min(self.input.len()).max(least / 4);
         if self.input.capacity() - self.input.len() < wanted {
             self.input.reserve(wanted.max(least));
@@ -394,7 +402,7 @@ impl Connection {
     pub(super) fn pong(&mut self, ttl: Duration, context: &[u8]) {
         self.idle_timeout = if ttl.is_zero() { IDLE_TIMEOUT } else { ttl.min(IDLE_TIMEOUT) };
         if self.output.is_empty() {
-            self.control(|codec, output| codec.put_pong(context, output));
+            self.control(|codec, output| codec.zmtp.put_pong(context, output));
         }
     }
 
@@ -428,7 +436,7 @@ impl Connection {
         if is_due && self.output.is_empty() {
             self.pinged = now;
             let tenths = u16::try_from(IDLE_TIMEOUT.as_millis() / 100).expect("a few seconds");
-            self.control(|codec, output| codec.put_ping(tenths, output));
+            self.control(|codec, output| codec.zmtp.put_ping(tenths, output));
         }
         Ok(is_due || self.suspect)
     }

@@ -11,9 +11,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::curve::{Broken, Curve};
 use super::socket::{NO_INPROC, Stream};
 use crate::keys::{KeyPair, PublicKey};
+use crate::transport::zmtp::curve::{Broken, Curve};
 use crate::transport::{Address, RoutingId, resolving};
 
 /// The initial reconnect delay.

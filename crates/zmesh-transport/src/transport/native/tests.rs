@@ -162,7 +162,7 @@ async fn inproc_is_refused_with_the_reason() {
 fn falls_silent(to: &Address, last_bytes: &[u8]) -> std::net::TcpStream {
     let Address::Tcp { port, .. } = to else { unreachable!() };
     let mut hello = bytes::BytesMut::new();
-    wire::Codec::new(Role::Dialer(name()), None, 100).put_hello(&mut hello).unwrap();
+    wire::Codec::new(Role::Dialer(name()), None, 100).zmtp.put_hello(&mut hello).unwrap();
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", *port)).unwrap();
     stream.write_all(&[&hello, last_bytes].concat()).unwrap();
     stream
@@ -246,7 +246,7 @@ async fn part_of_a_message_is_reported() {
     let mut listener = NativeTransport::new(Options::default());
     let address = listener.bind(&any_port()).unwrap();
     let mut part = bytes::BytesMut::new();
-    wire::put_message_head(1 << 20, &mut part);
+    crate::transport::zmtp::put_frame_head(1 << 20, false, &mut part);
     let _stream = falls_silent(&address, &[&part[..], &[7; 1_000]].concat());
     let reported = poll_fn(|cx| {
         assert!(listener.poll_event(cx).is_pending());

@@ -1,10 +1,15 @@
 //! Tests of valid and invalid peer input.
 
+use bytes::BufMut;
 use proptest::prelude::*;
 
 use super::*;
 use crate::id::Incarnation;
 use crate::keys::KeyPair;
+use crate::transport::zmtp::{
+    Broken, COMMAND, COMMAND_BYTES_MAX, GREETING_BYTES, LONG, MORE, put_command, put_frame_head,
+    put_short,
+};
 
 const MAX: usize = 10_000;
 /// The largest buffer that a peer can require: a command with its header. In these tests, that
@@ -18,9 +23,9 @@ fn name() -> RoutingId {
 /// The bytes that a dialer sends: its greeting and READY, then these messages.
 fn stream(messages: &[Vec<u8>]) -> BytesMut {
     let mut bytes = BytesMut::new();
-    Codec::new(Role::Dialer(name()), None, MAX).put_hello(&mut bytes).unwrap();
+    Codec::new(Role::Dialer(name()), None, MAX).zmtp.put_hello(&mut bytes).unwrap();
     for message in messages {
-        put_message_head(message.len(), &mut bytes);
+        put_frame_head(message.len(), false, &mut bytes);
         bytes.put_slice(message);
     }
     bytes
@@ -46,7 +51,7 @@ fn keyed() -> [(Codec, BytesMut); 2] {
     let server = Curve::server(pair(2)).unwrap();
     [(Role::Dialer(name()), client), (Role::Listener, server)].map(|(role, curve)| {
         let (mut codec, mut output) = (Codec::new(role, Some(curve), MAX), BytesMut::new());
-        codec.put_hello(&mut output).unwrap();
+        codec.zmtp.put_hello(&mut output).unwrap();
         (codec, output)
     })
 }
@@ -62,7 +67,7 @@ fn shake_hands(ends: &mut [(Codec, BytesMut); 2]) -> [Vec<Item>; 2] {
                 if let Item::Handshake(step) = &item {
                     output.extend_from_slice(step);
                 } else if let Item::Proved(..) = item {
-                    output.extend_from_slice(&codec.admit().unwrap());
+                    codec.put_ready(output).unwrap();
                 }
                 items[at].push(item);
             }
@@ -79,8 +84,8 @@ fn curve_handshake_authenticates_both_ends() {
     assert!(listener.contains(&Item::Proved(key, name())));
     assert_eq!(dialer.last(), Some(&Item::Established(None)));
     let mut output = BytesMut::new();
-    ends[0].0.put_boxed(b"hello", &mut output).unwrap();
-    ends[0].0.put_ping(30, &mut output).unwrap();
+    ends[0].0.zmtp.put_frame(b"hello", false, &mut output).unwrap();
+    ends[0].0.zmtp.put_ping(30, &mut output).unwrap();
     let expected = [
         Item::Message(Bytes::from_static(b"hello")),
         Item::Ping(Duration::from_secs(3), Bytes::new()),
@@ -132,7 +137,7 @@ proptest! {
                     output.extend_from_slice(&step);
                 }
             }
-            prop_assert!(codec.wanted() <= WANTED_MAX);
+            prop_assert!(codec.zmtp.wanted() <= WANTED_MAX);
         }
     }
 
@@ -144,7 +149,7 @@ proptest! {
         for role in [Role::Listener, Role::Dialer(name())] {
             let mut decoder = Codec::new(role, None, MAX);
             let _ = all(&mut decoder, &mut bytes.as_slice().into());
-            prop_assert!(decoder.wanted() <= WANTED_MAX);
+            prop_assert!(decoder.zmtp.wanted() <= WANTED_MAX);
         }
     }
 
@@ -187,8 +192,8 @@ fn incompatible_peers_are_rejected() {
     assert_eq!(refused(&[&stream(&[])[..64], &[0, 0][..]].concat()), WireError::Early);
     let mut router = BytesMut::new();
     let mut listener = Codec::new(Role::Listener, None, MAX);
-    listener.put_hello(&mut router).unwrap();
-    listener.put_ready(&mut router);
+    listener.zmtp.put_hello(&mut router).unwrap();
+    listener.put_ready(&mut router).unwrap();
     assert_eq!(refused(&router), WireError::SocketType);
     let mut foreign = stream(&[]);
     let last = foreign.len() - RoutingId::BYTES;
@@ -209,7 +214,7 @@ fn messages_of_several_frames_are_dropped_whole() {
 /// Applications may add arbitrary properties besides the socket type and routing id.
 #[test]
 fn handshake_may_have_unknown_properties() {
-    let mut metadata = Codec::new(Role::Dialer(name()), None, MAX).metadata();
+    let mut metadata = BytesMut::from(zmtp::properties("DEALER", &name().0));
     put_short(b"X-Remark", &mut metadata);
     metadata.put_u32(60_000);
     metadata.put_bytes(b'x', 60_000);

@@ -13,7 +13,7 @@
 //! XSalsa20, Poly1305). In its terms, the `client` dials and the `server` listens.
 //!
 //! The specification uses the cookie to keep the listener stateless. This listener keeps state for
-//! each incomplete handshake instead, so its cookie is just random bytes. The transport limits the
+//! each incomplete handshake instead, so its cookie is just random bytes. Its users limit the
 //! number of incomplete handshakes.
 //!
 //! Pure, except for generating random keys and nonces. Invariant: each nonce is used once per
@@ -51,7 +51,7 @@ const VOUCH_BYTES: usize = TAG_BYTES + 2 * KEY_BYTES;
 /// A CURVE failure, after which nothing from the peer can be trusted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("CURVE protocol violation, or unexpected key")]
-pub(super) struct Broken;
+pub struct Broken;
 
 type Result<T> = std::result::Result<T, Broken>;
 
@@ -64,7 +64,7 @@ enum Side {
 }
 
 /// The CURVE handshake and session state of one end of a connection.
-pub(super) struct Curve {
+pub(crate) struct Curve {
     side: Side,
     ours: KeyPair,
     /// The local transient key for this connection.
@@ -86,12 +86,12 @@ impl std::fmt::Debug for Curve {
 
 impl Curve {
     /// The dialing end, which expects the listener to own `server`.
-    pub(super) fn client(ours: KeyPair, server: PublicKey) -> Result<Self> {
+    pub(crate) fn client(ours: KeyPair, server: PublicKey) -> Result<Self> {
         Self::new(Side::Client(server), ours)
     }
 
     /// The listening end.
-    pub(super) fn server(ours: KeyPair) -> Result<Self> {
+    pub(crate) fn server(ours: KeyPair) -> Result<Self> {
         Self::new(Side::Server, ours)
     }
 
