@@ -34,7 +34,7 @@ mod values;
 pub use file::FILE_BYTES_MAX;
 pub use settings::{
     GatewaySettings, HeartbeatSettings, LimitsSettings, LogSettings, MemorySettings, NodeSettings,
-    ReplicaSettings, Settings, TcpSettings,
+    PortsSettings, ReplicaSettings, Settings, TcpSettings,
 };
 pub use values::{InvalidSync, LogFormat, Sync};
 
@@ -68,6 +68,7 @@ pub struct Config {
     pub warnings: Vec<String>,
     settings: Settings,
     memory: MemorySettings,
+    ports: PortsSettings,
     origins: Origins,
 }
 
@@ -223,6 +224,7 @@ pub struct LogConfig {
 pub struct Written {
     settings: Settings,
     memory: MemorySettings,
+    ports: PortsSettings,
     origins: Origins,
 }
 
@@ -235,6 +237,7 @@ impl Written {
         let command = <Settings as clap::Args>::augment_args(command);
         let command = <LogSettings as clap::Args>::augment_args(command);
         let command = <MemorySettings as clap::Args>::augment_args(command);
+        let command = <PortsSettings as clap::Args>::augment_args(command);
         for (group, keys) in Settings::KEYS {
             for key in *keys {
                 let arg = command.get_arguments().find(|arg| arg.get_id() == key);
@@ -260,6 +263,12 @@ impl Written {
     #[must_use]
     pub fn with_memory(self, memory: MemorySettings) -> Self {
         Self { memory, ..self }
+    }
+
+    /// Replaces the settings of the messaging ports.
+    #[must_use]
+    pub fn with_ports(self, ports: PortsSettings) -> Self {
+        Self { ports, ..self }
     }
 
     /// Reads a configuration file.
@@ -288,6 +297,7 @@ impl Written {
         Self {
             settings: self.settings.or(other.settings),
             memory: self.memory.or(other.memory),
+            ports: self.ports.or(other.ports),
             origins,
         }
     }
@@ -324,6 +334,11 @@ impl Config {
     /// Returns the memory settings. Without a maximum, the node uses what the system reports.
     pub fn memory(&self) -> &MemorySettings {
         &self.memory
+    }
+
+    /// Returns the settings of the messaging ports.
+    pub fn ports(&self) -> &PortsSettings {
+        &self.ports
     }
 
     /// Checks that the data directory is a directory or does not exist yet.

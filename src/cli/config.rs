@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use zmesh::config::{Config, MemorySettings, Settings, Size, Written};
+use zmesh::config::{Config, MemorySettings, PortsSettings, Settings, Size, Written};
 
 use super::failure::Failure;
 use super::{Context, logging};
@@ -18,6 +18,8 @@ pub(super) struct ConfigArgs {
     settings: Settings,
     #[command(flatten)]
     memory: MemorySettings,
+    #[command(flatten)]
+    ports: PortsSettings,
 }
 
 impl ConfigArgs {
@@ -27,7 +29,7 @@ impl ConfigArgs {
         let mut settings = self.settings.clone();
         settings.log = context.log.clone();
         let written = Written::from_args(settings, context.command_matches());
-        let written = written.with_memory(self.memory.clone());
+        let written = written.with_memory(self.memory.clone()).with_ports(self.ports.clone());
         let config = match &self.config {
             Some(path) => written.or(Written::read(path)?).resolve()?,
             None => written.resolve()?,

@@ -23,7 +23,7 @@ const PINGS_PER_GHOST_TIMEOUT_MIN: u32 = 2;
 type Result<T> = std::result::Result<T, ConfigError>;
 
 pub(super) fn resolve(written: Written) -> Result<Config> {
-    let Written { mut settings, mut memory, origins } = written;
+    let Written { mut settings, mut memory, mut ports, origins } = written;
     let mut resolver = Resolver { origins, warnings: Vec::new() };
     let node = resolver.node(&mut settings.node, settings.replica.data_dir.as_deref())?;
     let heartbeat = resolver.heartbeat(&mut settings.heartbeat)?;
@@ -32,6 +32,7 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
     let replica = resolver.replica(&mut settings.replica, &node)?;
     let gateway = resolver.gateway(&mut settings.gateway, &node)?;
     resolver.tcp(&mut settings.tcp, &node)?;
+    resolver.ports(&mut ports, &node)?;
     settings.log.complete(&resolver.origins)?;
     let log = LogConfig { level: settings.log.level(), format: settings.log.format() };
     let Resolver { origins, warnings } = resolver;
@@ -45,6 +46,7 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
         warnings,
         settings,
         memory,
+        ports,
         origins,
     })
 }

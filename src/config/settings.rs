@@ -13,6 +13,7 @@ mod limits;
 mod log;
 mod memory;
 mod node;
+mod ports;
 mod replica;
 mod tcp;
 
@@ -22,10 +23,12 @@ pub use limits::LimitsSettings;
 pub use log::LogSettings;
 pub use memory::MemorySettings;
 pub use node::NodeSettings;
+pub use ports::PortsSettings;
 pub use replica::ReplicaSettings;
 pub use tcp::TcpSettings;
 
-/// All settings except [`MemorySettings`], from one source or merged from several.
+/// All settings except [`MemorySettings`] and [`PortsSettings`], from one source or merged from
+/// several.
 ///
 /// # Examples
 ///
@@ -74,6 +77,7 @@ impl Settings {
         ReplicaSettings::KEYS,
         GatewaySettings::KEYS,
         TcpSettings::KEYS,
+        PortsSettings::KEYS,
         LogSettings::KEYS,
     ];
 
@@ -94,6 +98,7 @@ impl Settings {
     pub(super) fn values(
         &self,
         memory: &MemorySettings,
+        ports: &PortsSettings,
     ) -> Vec<(&'static str, Vec<PrintedSetting>)> {
         vec![
             self.node.values(),
@@ -103,6 +108,7 @@ impl Settings {
             self.replica.values(),
             self.gateway.values(),
             self.tcp.values(),
+            ports.values(),
             self.log.values(),
         ]
     }
@@ -119,12 +125,13 @@ pub(super) struct Tables {
     replica: ReplicaSettings,
     gateway: GatewaySettings,
     tcp: TcpSettings,
+    ports: PortsSettings,
     log: LogSettings,
 }
 
 impl Tables {
-    pub(super) fn split(self) -> (Settings, MemorySettings) {
-        let Self { node, heartbeat, limits, memory, replica, gateway, tcp, log } = self;
-        (Settings { node, heartbeat, limits, replica, gateway, tcp, log }, memory)
+    pub(super) fn split(self) -> (Settings, MemorySettings, PortsSettings) {
+        let Self { node, heartbeat, limits, memory, replica, gateway, tcp, ports, log } = self;
+        (Settings { node, heartbeat, limits, replica, gateway, tcp, log }, memory, ports)
     }
 }

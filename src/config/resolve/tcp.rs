@@ -1,15 +1,16 @@
-//! Resolves the addresses at which the store and a topic are served over plain TCP.
+//! Resolves the addresses of the ports other than HTTP.
 //!
 //! Pure.
 
 use super::{Resolver, Result};
 use crate::Address;
-use crate::config::{NodeConfig, TcpSettings};
+use crate::config::{NodeConfig, PortsSettings, TcpSettings};
 
-/// The default ports of the key-value, log and Redis protocols.
+/// The default ports of the key-value, log, Redis and ZeroMQ protocols.
 const KV_PORT: u16 = 6555;
 const LOG_PORT: u16 = 9000;
 const REDIS_PORT: u16 = 6379;
+const ZMQ_PORT: u16 = 5555;
 
 impl Resolver {
     /// Resolves the TCP server settings. Without authentication, any client that reaches a server
@@ -66,6 +67,27 @@ impl Resolver {
             }
             *value = Some(address.to_string().trim_start_matches("tcp://").to_owned());
         }
+        Ok(())
+    }
+
+    /// Resolves the settings of the messaging ports.
+    pub(super) fn ports(&self, given: &mut PortsSettings, node: &NodeConfig) -> Result<()> {
+        given.complete(&self.origins)?;
+        self.zmq(given, node)
+    }
+
+    fn zmq(&self, given: &mut PortsSettings, node: &NodeConfig) -> Result<()> {
+        let Some(text) = &mut given.zmq else { return Ok(()) };
+        let Some(address) = address(text, ZMQ_PORT) else {
+            let reason = format!("{text:?} is not a valid address (example: 127.0.0.1:{ZMQ_PORT})");
+            return Err(self.origins.refuse("ports.zmq", reason));
+        };
+        if !address.is_local() && node.keys.is_none() {
+            let reason = "other machines can reach it, which requires CURVE: set node.key_file \
+                          (--key-file) and node.allow_list (--allow-list)";
+            return Err(self.origins.refuse("ports.zmq", reason));
+        }
+        *text = address.to_string().trim_start_matches("tcp://").to_owned();
         Ok(())
     }
 
