@@ -21,6 +21,8 @@ const PORTS: &[(&str, Start)] = &[
     ("tcp_kv", tcp::kv),
     #[cfg(feature = "tcp")]
     ("tcp_log", tcp::log),
+    #[cfg(feature = "tcp")]
+    ("zmq", tcp::zeromq),
     #[cfg(feature = "http")]
     ("http", http),
 ];
@@ -84,6 +86,10 @@ fn check_features(config: &Config) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, "this zmesh was built without plain TCP")
             .next("build it with the feature `tcp`, or remove --redis, --tcp-kv and --tcp-log"));
     }
+    if !cfg!(feature = "tcp") && config.ports().zmq.is_some() {
+        return Err(Failure::new(Exit::Usage, "this zmesh was built without the ZeroMQ port")
+            .next("build it with the feature `tcp`, or remove ports.zmq (--zmq)"));
+    }
     Ok(())
 }
 
@@ -135,6 +141,10 @@ mod tcp {
         let settings = &config.settings().tcp;
         let passwords = settings.redis_password_file.as_deref();
         start("--redis", settings.redis.as_deref(), |at| Server::redis(node, host, at, passwords))
+    }
+
+    pub(super) fn zeromq(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
+        start("--zmq", config.ports().zmq.as_deref(), |at| Server::zeromq(node, host, at))
     }
 
     /// Starts a server at the address that `flag` has set, if any.

@@ -85,7 +85,7 @@ use self::memory::Memory;
 use self::route::Filter;
 use self::shared::Shared;
 use crate::id::{Incarnation, NodeId};
-use crate::keys::AllowList;
+use crate::keys::{AllowList, KeyPair};
 use crate::link::greeting::labels_within_limits;
 use crate::link::send_queue::SendQueue;
 use crate::link::trust::NotDialed;
@@ -142,7 +142,7 @@ struct Handle {
     request_timeout: Duration,
     wall: Wall,
     memory: Arc<Memory>,
-    encrypted: bool,
+    keys: Option<KeyPair>,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `site`, `publish` and `replica` modules.
     attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 3]>,
@@ -271,6 +271,18 @@ impl Node {
     /// without keys or without an allow-list.
     pub fn allow(&self, allowed: AllowList) {
         self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
+    }
+
+    /// The current allow-list, which is empty if the node has none.
+    #[doc(hidden)]
+    pub fn allow_list(&self) -> Arc<AllowList> {
+        self.handle.shared.read(|core| core.allow_list())
+    }
+
+    /// The node's keys, with which its ports authenticate, too.
+    #[doc(hidden)]
+    pub fn keys(&self) -> Option<&KeyPair> {
+        self.handle.keys.as_ref()
     }
 
     /// Closes the link to an address and stops dialing it. The peer at that address leaves with the
@@ -479,7 +491,7 @@ impl Node {
             peers,
             in_flight: core.in_flight(),
             uptime_seconds: now.since_start().as_secs_f64(),
-            encrypted: handle.encrypted,
+            encrypted: handle.keys.is_some(),
             counters: core.counters(),
             transport,
         })

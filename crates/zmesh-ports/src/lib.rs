@@ -17,6 +17,8 @@ mod redis;
 mod simple;
 #[cfg(feature = "tcp")]
 pub mod tcp;
+#[cfg(feature = "tcp")]
+mod zeromq;
 
 pub use port::listen::Listening;
 
@@ -30,3 +32,5 @@ use {
     zmesh_base::id, zmesh_node::service, zmesh_node::status, zmesh_server::mirror,
     zmesh_storage::wal,
 };
+#[cfg(feature = "tcp")]
+use {zmesh_node::call, zmesh_transport::keys};

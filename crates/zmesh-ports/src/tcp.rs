@@ -23,12 +23,15 @@ use crate::port::tokens::Tokens;
 use crate::redis::Redis;
 use crate::simple::connection::Simple;
 use crate::transport::Address;
+use crate::zeromq::ZeroMq;
 
 pub use crate::port::traffic::Traffic;
 #[doc(hidden)]
 pub use crate::redis::{Decoder as RedisDecoder, Scanned, Store as RedisStore};
 pub use crate::simple::wire::{Decode, Decoded, Malformed};
 pub use crate::simple::{kv, log};
+#[doc(hidden)]
+pub use crate::zeromq::fuzz as fuzz_zeromq;
 
 /// A running server for one of the protocols. Dropping it stops the server.
 pub struct Server(Listening);
@@ -87,6 +90,26 @@ impl Server {
     ) -> Result<Self, ServerError> {
         let (_, log) = Host::clients(host, node);
         Self::start(Simple(log::Service::new(node, host, &log, options)), node, address, None)
+    }
+
+    /// Serves plain ZeroMQ sockets on a TCP address; see docs/guide/zeromq.md. If `node` has keys,
+    /// a socket must use CURVE with a key on the node's allow-list.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ServerError`] if the server could not start, or if other machines can reach
+    /// `address` and `node` has no keys.
+    pub fn zeromq(
+        node: &Node,
+        host: Option<&Host>,
+        address: &Address,
+    ) -> Result<Self, ServerError> {
+        if !address.is_local() && node.keys().is_none() {
+            let reason = "other machines can reach it, which requires a node with keys";
+            let source = io::Error::new(io::ErrorKind::PermissionDenied, reason);
+            return Err(ServerError::Bind { address: host_and_port(address), source });
+        }
+        Self::start(ZeroMq::new(node, Host::clients(host, node)), node, address, None)
     }
 
     /// Serves Redis clients on a TCP address. If `password_file` is given, clients must

@@ -46,6 +46,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("snapshot", snapshot),
     ("system", system),
     ("tcp", tcp),
+    ("zeromq", zeromq),
 ];
 
 /// Fuzzes the decoding of a frame of one or more envelopes, as received from a socket.
@@ -416,6 +417,11 @@ fn commands(data: &[u8], chunk: usize) -> Vec<Vec<Bytes>> {
         }
     }
     found
+}
+
+/// Fuzzes the ZeroMQ port with the bytes of a connection.
+pub fn zeromq(data: &[u8]) {
+    tcp::fuzz_zeromq(data);
 }
 
 /// Runs a sequence of writes, reads and snapshots on the store, and compares it with a plain map.

@@ -399,7 +399,7 @@ impl Builder {
             request_timeout: self.request_timeout,
             wall: self.wall.clone(),
             memory: Arc::clone(&memory),
-            encrypted: self.keys.is_some(),
+            keys: self.keys.clone(),
             finished: finished.clone(),
             attached: Arc::clone(&attached),
             weak,

@@ -43,6 +43,13 @@ impl<T> Core<T> {
         }
     }
 
+    pub(crate) fn allow_list(&self) -> Arc<AllowList> {
+        match &self.settings.trust {
+            Trust::Listed(list) => Arc::clone(list),
+            Trust::Open { .. } | Trust::Told => Arc::default(),
+        }
+    }
+
     /// Joined peers that the current allow-list would refuse.
     fn misnamed(&self) -> Vec<(Route, NodeId)> {
         let down = self.keys.keys().map(|route| Route::Downstream(*route));

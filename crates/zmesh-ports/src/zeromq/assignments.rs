@@ -1,0 +1,226 @@
+//! What the port has sent to one worker, and what the worker's replies mean.
+//!
+//! A REP socket cannot speak first and sends no routing id, so the port asks every worker for its
+//! subjects. The same question is the heartbeat: it is repeated when the worker is idle or has
+//! missed a deadline. Only the program can answer it, whereas libzmq answers ZMTP pings even if
+//! the program hangs.
+//!
+//! Pure: time enters as `now`. Invariant: a worker is assigned nothing while it owes that answer,
+//! and never more than its concurrency.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::request::{ERROR, OK, quoted};
+use crate::error::ErrorCode;
+use crate::port::problem::Problem;
+use crate::time::Time;
+
+/// The subject of the question.
+pub(super) const QUESTION: Bytes = Bytes::from_static(b"zmesh.subjects");
+/// How long a worker may be idle before it is asked again, and how long it has to answer.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
+const CONCURRENCY_MAX: usize = 1_024;
+const PATTERNS_MAX: usize = 64;
+/// The part of a worker's error message that the caller gets.
+const MESSAGE_BYTES_MAX: usize = 1 << 10;
+
+/// The requests that one worker has not answered. `T` receives a reply.
+#[derive(Debug)]
+pub(super) struct Assignments<T> {
+    /// How many requests the worker accepts at a time.
+    pub(super) concurrency: usize,
+    in_flight: BTreeMap<u64, (Time, T)>,
+    question: Question,
+    last_id: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Question {
+    /// An idle worker is asked at this time.
+    Due(Time),
+    Open {
+        id: u64,
+        until: Time,
+    },
+    Overdue {
+        id: u64,
+    },
+}
+
+/// What to do when the [deadline](Assignments::deadline) has passed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Expiry {
+    /// Send the question with this id.
+    Ask(u64),
+    /// Stop offering the worker's subjects, until it answers.
+    Withdraw,
+}
+
+/// What a reply answers.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum Answered<T> {
+    Question,
+    Request(T),
+}
+
+impl<T> Assignments<T> {
+    /// `last_id` should be random: after a reconnect, a socket still sends the replies to the
+    /// requests of its previous connection.
+    pub(super) fn new(now: Time, last_id: u64) -> Self {
+        Self { concurrency: 0, in_flight: BTreeMap::new(), question: Question::Due(now), last_id }
+    }
+
+    /// Records a request, and returns its id.
+    pub(super) fn assign(&mut self, deadline: Time, ticket: T) -> u64 {
+        debug_assert!(self.has_capacity());
+        let id = self.next_id();
+        self.in_flight.insert(id, (deadline, ticket));
+        id
+    }
+
+    /// Records a reply. Returns `None` if nobody waits for it.
+    pub(super) fn answer(&mut self, now: Time, id: u64) -> Option<Answered<T>> {
+        match self.question {
+            Question::Open { id: asked, .. } | Question::Overdue { id: asked } if asked == id => {
+                self.question = Question::Due(now + HEARTBEAT);
+                return Some(Answered::Question);
+            }
+            Question::Due(_) if self.in_flight.contains_key(&id) => {
+                self.question = Question::Due(now + HEARTBEAT);
+            }
+            Question::Due(_) | Question::Open { .. } | Question::Overdue { .. } => {}
+        }
+        self.in_flight.remove(&id).map(|(_, ticket)| Answered::Request(ticket))
+    }
+
+    /// Handles the passing of the deadline, and drops the tickets of expired requests.
+    pub(super) fn expire(&mut self, now: Time) -> Expiry {
+        self.in_flight.retain(|_, (deadline, _)| *deadline > now);
+        match self.question {
+            Question::Due(_) => {
+                let id = self.next_id();
+                self.question = Question::Open { id, until: now + HEARTBEAT };
+                Expiry::Ask(id)
+            }
+            Question::Open { id, .. } | Question::Overdue { id } => {
+                self.question = Question::Overdue { id };
+                Expiry::Withdraw
+            }
+        }
+    }
+
+    /// Returns when to call [`expire`](Self::expire).
+    pub(super) fn deadline(&self) -> Option<Time> {
+        match self.question {
+            Question::Due(at) => self.in_flight.values().map(|it| it.0).min().or(Some(at)),
+            Question::Open { until, .. } => Some(until),
+            Question::Overdue { .. } => None,
+        }
+    }
+
+    pub(super) fn has_capacity(&self) -> bool {
+        matches!(self.question, Question::Due(_)) && self.in_flight.len() < self.concurrency
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id = self.last_id.wrapping_add(1);
+        self.last_id
+    }
+}
+
+/// Returns the frames of a request. A REP socket removes the first two, and adds them to the reply.
+pub(super) fn request_frames(id: u64, subject: Bytes, payload: Bytes) -> [Bytes; 4] {
+    [Bytes::copy_from_slice(&id.to_be_bytes()), Bytes::new(), subject, payload]
+}
+
+/// Splits a worker's message into the id of the request and the reply.
+pub(super) fn split_reply(frames: &[Bytes]) -> Result<(u64, &[Bytes]), Problem> {
+    match frames {
+        [id, delimiter, reply @ ..] if delimiter.is_empty() => {
+            id[..].try_into().ok().map(|id| (u64::from_be_bytes(id), reply))
+        }
+        _ => None,
+    }
+    .ok_or_else(|| Problem::invalid("a reply must start with the first two frames of its request"))
+}
+
+/// Returns the payload of a reply to `subject`, or the worker's error.
+pub(super) fn parse_reply(subject: &[u8], reply: &[Bytes]) -> Result<Bytes, Problem> {
+    let (code, message) = match reply {
+        [payload] => return Ok(payload.clone()),
+        [status, payload] if *status == OK || status == subject => return Ok(payload.clone()),
+        [status, message] => {
+            let message = String::from_utf8_lossy(&message[..message.len().min(MESSAGE_BYTES_MAX)]);
+            match ErrorCode::ALL.iter().find(|code| status == code.name()) {
+                Some(code) => (*code, message.into_owned()),
+                None if *status == ERROR => (ErrorCode::HandlerError, message.into_owned()),
+                None => (ErrorCode::HandlerError, format!("{}: {message}", quoted(status))),
+            }
+        }
+        _ => (ErrorCode::HandlerError, format!("the worker replied with {} frames", reply.len())),
+    };
+    Err(Problem::new(code, code.effect(), message))
+}
+
+/// Returns the patterns and the concurrency that a worker names in its answer to the question.
+pub(super) fn parse_subjects(answer: &[u8]) -> Result<(BTreeSet<&str>, usize), Problem> {
+    let text = std::str::from_utf8(answer).map_err(|_| Problem::invalid("subjects are text"))?;
+    let (mut patterns, mut concurrency) = (BTreeSet::new(), 1);
+    for word in text.split_ascii_whitespace() {
+        if let Some(number) = word.strip_prefix("concurrency=") {
+            let valid = number.parse().ok().filter(|it| (1..=CONCURRENCY_MAX).contains(it));
+            let invalid =
+                || Problem::invalid(format!("concurrency must be 1 to {CONCURRENCY_MAX}"));
+            concurrency = valid.ok_or_else(invalid)?;
+        } else if patterns.insert(word) && patterns.len() > PATTERNS_MAX {
+            return Err(Problem::invalid(format!("a worker may name {PATTERNS_MAX} patterns")));
+        }
+    }
+    Ok((patterns, concurrency))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a worker that has answered the first question, and the time.
+    fn joined(concurrency: usize) -> (Assignments<&'static str>, Time) {
+        let now = Time::default();
+        let mut worker = Assignments::new(now, u64::MAX);
+        assert_eq!((worker.deadline(), worker.expire(now)), (Some(now), Expiry::Ask(0)));
+        worker.concurrency = concurrency;
+        assert!(!worker.has_capacity());
+        assert_eq!(worker.answer(now, 0), Some(Answered::Question));
+        (worker, now)
+    }
+
+    #[test]
+    fn a_worker_may_take_as_long_as_its_caller_waits() {
+        let (mut worker, now) = joined(2);
+        let deadline = now + 20 * HEARTBEAT;
+        let ids = ["a", "b"].map(|ticket| worker.assign(deadline, ticket));
+        assert_eq!((worker.has_capacity(), worker.deadline()), (false, Some(deadline)));
+        assert_eq!(worker.answer(now, ids[1]), Some(Answered::Request("b")));
+        assert_eq!(worker.answer(now, ids[1]), None, "a second reply frees nothing");
+        assert!(worker.has_capacity());
+    }
+
+    #[test]
+    fn a_worker_that_misses_a_deadline_gets_nothing_until_it_answers() {
+        let (mut worker, now) = joined(2);
+        let late = worker.assign(now, "late");
+        let Expiry::Ask(question) = worker.expire(now) else { panic!("not asked") };
+        assert_eq!((worker.has_capacity(), worker.deadline()), (false, Some(now + HEARTBEAT)));
+        assert_eq!((worker.expire(now + HEARTBEAT), worker.deadline()), (Expiry::Withdraw, None));
+        assert_eq!((worker.answer(now, late), worker.has_capacity()), (None, false));
+        assert_eq!(worker.answer(now, question), Some(Answered::Question));
+        assert_eq!((worker.has_capacity(), worker.deadline()), (true, Some(now + HEARTBEAT)));
+    }
+}

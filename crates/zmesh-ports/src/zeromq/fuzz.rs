@@ -1,0 +1,62 @@
+//! The fuzz target for everything that a socket sends.
+//!
+//! Pure.
+
+use bytes::BytesMut;
+
+use super::assignments::{parse_reply, parse_subjects, split_reply};
+use super::decoder::{Decoded, Decoder, MESSAGE_BYTES_MAX, size};
+use super::prefixes::pattern;
+use super::request::{Request, envelope_frames, error_frames, publication};
+use super::role::Role;
+
+/// Decodes an unencrypted connection, and parses each message for every role. The first byte
+/// selects how the input is split.
+///
+/// # Panics
+///
+/// If the result depends on the split, or a limit is exceeded.
+pub fn fuzz(data: &[u8]) {
+    let Some((chunk, data)) = data.split_first() else { return };
+    let all = decode(data, usize::from(*chunk).max(1));
+    assert_eq!(all, decode(data, data.len().max(1)));
+    for decoded in all {
+        match decoded {
+            Decoded::Answer(_) => {}
+            Decoded::Message(frames) => {
+                assert!(size(&frames) <= MESSAGE_BYTES_MAX);
+                let request = Request::parse(&frames[envelope_frames(&frames)..]);
+                let answer = split_reply(&frames).and_then(|(_, reply)| parse_reply(b"a", reply));
+                let subjects = answer.and_then(|answer| parse_subjects(&answer).map(drop));
+                let problems = [request.err(), publication(&frames).err(), subjects.err()];
+                for problem in problems.iter().flatten() {
+                    assert!(size(&error_frames(problem)) < 8 << 10, "{problem}");
+                }
+            }
+            Decoded::Metadata(metadata) => {
+                let _any = Role::of(&metadata);
+            }
+            Decoded::Subscription { prefix, .. } => {
+                assert!(pattern(&prefix).is_none_or(|pattern| pattern.len() <= prefix.len() + 1));
+            }
+        }
+    }
+}
+
+/// Returns what `data` contains before its first error.
+fn decode(data: &[u8], chunk: usize) -> Vec<Decoded> {
+    let mut decoder = Decoder::new(None).expect("only CURVE can fail");
+    let (mut input, mut all) = (BytesMut::new(), Vec::new());
+    for chunk in data.chunks(chunk) {
+        input.extend_from_slice(chunk);
+        loop {
+            match decoder.decode(&mut input) {
+                Ok(Some(decoded)) => all.push(decoded),
+                Ok(None) => break,
+                Err(_) => return all,
+            }
+        }
+        assert!((input.len() + 1..=MESSAGE_BYTES_MAX + 9).contains(&decoder.codec.wanted()));
+    }
+    all
+}

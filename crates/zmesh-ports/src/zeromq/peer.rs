@@ -1,0 +1,174 @@
+//! Shell: The messages of one connection, within the memory budget.
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::timeout_at;
+
+use super::decoder::{Decoded, Decoder};
+use crate::error::{Effect, ErrorCode};
+use crate::keys::KeyPair;
+use crate::memory::Priority;
+use crate::port::caller::Caller;
+use crate::port::charge::Charge;
+use crate::port::problem::Problem;
+use crate::port::socket::{Ended, Socket};
+use crate::port::{REQUEST_TIMEOUT, Stream};
+use crate::time::Time;
+use crate::transport::zmtp::{self, Codec, Metadata, WireError};
+
+/// How much output is buffered before it must be sent.
+pub(super) const BATCH_BYTES: usize = 64 << 10;
+
+/// A connected ZeroMQ socket.
+pub(super) struct Peer<'a> {
+    pub(super) caller: &'a Caller,
+    /// The socket's address, for log output.
+    pub(super) address: String,
+    socket: Socket<'a>,
+    decoder: Decoder,
+    /// The size of the complete messages that are [still in use](Self::retain).
+    retained: usize,
+    /// The memory of those, and of the incomplete message.
+    charge: Charge,
+    /// The deadline for the remaining frames of a message.
+    deadline: Option<Time>,
+}
+
+impl<'a> Peer<'a> {
+    pub(super) fn new(
+        stream: &'a mut Stream,
+        caller: &'a Caller,
+        keys: Option<KeyPair>,
+    ) -> Result<Self, Problem> {
+        let address = stream.get_ref().peer_addr().map(|it| it.to_string()).unwrap_or_default();
+        let (socket, decoder) = (Socket::new(stream, caller), Decoder::new(keys)?);
+        let (retained, charge, deadline) = Default::default();
+        Ok(Self { caller, address, socket, decoder, retained, charge, deadline })
+    }
+
+    /// Runs the handshake up to the port's READY.
+    pub(super) async fn handshake(&mut self) -> Result<Metadata, Ended> {
+        self.put_with(Codec::put_hello)?;
+        match self.next().await {
+            Ok(Decoded::Metadata(metadata)) => Ok(metadata),
+            Ok(_) => Err(Problem::from(WireError::Early).into()),
+            // libzmq may disconnect as soon as it has read the port's mechanism.
+            Err(Ended::Gone) if !self.socket.input().is_empty() => {
+                let message = "the socket left during the handshake: it must use CURVE exactly if \
+                               the node has keys";
+                Err(Problem::new(ErrorCode::Refused, Effect::None, message).into())
+            }
+            Err(ended) => Err(ended),
+        }
+    }
+
+    /// Sends what is buffered, and waits for the next message or subscription. Answers pings
+    /// meanwhile. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<Decoded, Ended> {
+        loop {
+            if self.socket.unsent() >= BATCH_BYTES {
+                self.flush().await?;
+            }
+            let Some(decoded) = self.decoder.decode(self.socket.input())? else {
+                self.fill().await?;
+                continue;
+            };
+            self.socket.end_request();
+            if self.decoder.partial().is_empty() {
+                self.deadline = None;
+            }
+            let Decoded::Answer(answer) = decoded else { return Ok(decoded) };
+            self.put_bytes(&answer)?;
+        }
+    }
+
+    /// Sends what is buffered. Cancel safe.
+    pub(super) async fn flush(&mut self) -> Result<(), Ended> {
+        self.socket.flush().await
+    }
+
+    /// Buffers a message, or nothing if the memory budget is exhausted.
+    pub(super) fn put(&mut self, frames: &[Bytes]) -> Result<(), Problem> {
+        let with_more = || frames.iter().enumerate().map(|(at, it)| (it, at + 1 < frames.len()));
+        if self.decoder.codec.is_encrypted() {
+            return self.put_with(|codec, output| {
+                with_more().try_for_each(|(body, more)| codec.put_frame(body, more, output))
+            });
+        }
+        self.socket.put(|out| {
+            for (body, more) in with_more() {
+                let mut head = [0; 9];
+                let mut free = &mut head[..];
+                zmtp::put_frame_head(body.len(), more, &mut free);
+                let unused = free.len();
+                out.copy(&head[..head.len() - unused]);
+                out.share(body);
+            }
+        })
+    }
+
+    /// Buffers what `encode` writes.
+    pub(super) fn put_with(
+        &mut self,
+        encode: impl FnOnce(&mut Codec, &mut BytesMut) -> Result<(), WireError>,
+    ) -> Result<(), Problem> {
+        let mut output = BytesMut::new();
+        encode(&mut self.decoder.codec, &mut output)?;
+        self.put_bytes(&output.freeze())
+    }
+
+    /// Buffers bytes that are already framed.
+    pub(super) fn put_bytes(&mut self, bytes: &Bytes) -> Result<(), Problem> {
+        self.socket.put(|out| out.share(bytes))
+    }
+
+    /// Reserves memory for a message that is used beyond the next call of [`next`](Self::next).
+    pub(super) fn retain(&mut self, size: usize) -> Result<(), Problem> {
+        self.reserve(self.retained + size)?;
+        self.retained += size;
+        Ok(())
+    }
+
+    /// Releases the memory of a [retained](Self::retain) message.
+    pub(super) fn release(&mut self, size: usize) {
+        self.retained -= size;
+        let _shrinks = self.reserve(self.retained);
+    }
+
+    /// Returns the size of the retained messages.
+    pub(super) fn retained(&self) -> usize {
+        self.retained
+    }
+
+    /// Returns the size of the buffered output.
+    pub(super) fn unsent(&self) -> usize {
+        self.socket.unsent()
+    }
+
+    /// Returns the frames of the message that is being received.
+    pub(super) fn partial(&self) -> &[Bytes] {
+        self.decoder.partial()
+    }
+
+    async fn fill(&mut self) -> Result<(), Ended> {
+        self.reserve(self.retained)?;
+        let received = self.socket.input().len();
+        self.flush().await?;
+        // Flushing reads, too.
+        if self.socket.input().len() > received {
+            return Ok(());
+        }
+        let wanted = self.decoder.codec.wanted();
+        if self.decoder.partial().is_empty() {
+            return self.socket.fill(wanted).await;
+        }
+        let clock = self.caller.clock();
+        let deadline = *self.deadline.get_or_insert_with(|| clock.now() + REQUEST_TIMEOUT);
+        timeout_at(clock.instant(deadline), self.socket.fill(wanted)).await.map_err(|_late| {
+            Problem::invalid(format!("the message was not complete within {REQUEST_TIMEOUT:?}"))
+        })?
+    }
+
+    fn reserve(&mut self, retained: usize) -> Result<(), Problem> {
+        self.charge.set(self.caller, Priority::Request, retained + self.decoder.partial_size())
+    }
+}

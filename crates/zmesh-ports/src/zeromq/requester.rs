@@ -1,0 +1,212 @@
+//! Shell: Answers the requests of a REQ or DEALER socket.
+//!
+//! Requests with routing frames run concurrently, because those frames identify the reply. The
+//! others run one after another, so that their replies are in order. Input is read meanwhile, to
+//! answer pings. A disconnect cancels the requests that are pending.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::decoder::{Decoded, MESSAGE_BYTES_MAX, size};
+use super::operations::{self, Reply};
+use super::peer::{BATCH_BYTES, Peer};
+use super::request::{OK, Request, describe, envelope_frames, error_frames};
+use super::shared::{Shared, outcome};
+use crate::error::{Effect, ErrorCode};
+use crate::memory::{Priority, Reservation};
+use crate::port::charge::FREE_BYTES;
+use crate::port::payload::for_client;
+use crate::port::problem::Problem;
+use crate::port::socket::Ended;
+use crate::time::Time;
+
+/// The most pending requests of one socket. Further ones are not read.
+const PENDING_MAX: usize = 256;
+/// How long a request may continue after the port stops. The rest of the port's grace period is for
+/// sending the error, because a REQ socket would wait for its reply forever.
+const STOP_GRACE: Duration = Duration::from_millis(800);
+
+/// The pending requests of one socket.
+struct Requester<'a> {
+    shared: &'a Arc<Shared>,
+    stop: watch::Receiver<()>,
+    running: JoinSet<(Pending, Result<Answered, Problem>)>,
+    /// The requests that wait for their turn; `None` while no ordered request runs.
+    ordered: Option<VecDeque<Pending>>,
+}
+
+struct Pending {
+    frames: Vec<Bytes>,
+    /// The number of frames in the envelope.
+    envelope: usize,
+    received: Time,
+    /// The memory that the connection has reserved for the frames, if it could.
+    retained: Result<usize, Problem>,
+}
+
+/// A reply that waits for the connection.
+struct Answered {
+    reply: Reply,
+    is_read: bool,
+    memory: Option<Reservation>,
+}
+
+/// Serves the socket until it disconnects, or until the port stops and nothing is pending.
+pub(super) async fn serve(
+    shared: &Arc<Shared>,
+    peer: &mut Peer<'_>,
+    mut stop: watch::Receiver<()>,
+) -> Result<(), Ended> {
+    let mut requester =
+        Requester { shared, stop: stop.clone(), running: JoinSet::new(), ordered: None };
+    // An error in the input. It ends the connection once the earlier requests are answered.
+    let mut broken = None;
+    loop {
+        if let Some(problem) = broken.take_if(|_| requester.running.is_empty()) {
+            // The rest of the message is missing, so its last frame may be the delimiter.
+            let frames = [peer.partial(), &[Bytes::new()]].concat();
+            peer.put(&[&frames[..envelope_frames(&frames)], &error_frames(&problem)].concat())?;
+            return Err(problem.into());
+        }
+        let may_read = broken.is_none()
+            && requester.pending() < PENDING_MAX
+            && peer.retained() < MESSAGE_BYTES_MAX;
+        let next = async {
+            if may_read {
+                return peer.next().await;
+            }
+            peer.flush().await?;
+            std::future::pending().await
+        };
+        let is_idle = requester.running.is_empty();
+        tokio::select! {
+            biased;
+            Some(done) = requester.running.join_next() => {
+                let (pending, answered) = done.map_err(|_panicked| Ended::Gone)?;
+                requester.finish(peer, pending, answered).await?;
+            }
+            decoded = next => match decoded {
+                Ok(Decoded::Message(frames)) => requester.accept(peer, frames),
+                Ok(_) => {}
+                Err(Ended::Gone) => return Err(Ended::Gone),
+                Err(Ended::Refused(problem)) => broken = Some(problem),
+            },
+            _ = stop.changed(), if is_idle => return Ok(()),
+        }
+    }
+}
+
+impl Requester<'_> {
+    fn accept(&mut self, peer: &mut Peer<'_>, mut frames: Vec<Bytes>) {
+        let (envelope, size) = (envelope_frames(&frames), size(&frames));
+        let retained = peer.retain(size).map(|()| size);
+        if retained.is_err() {
+            frames.truncate(envelope);
+        }
+        let pending = Pending { frames, envelope, received: peer.caller.clock().now(), retained };
+        if pending.is_ordered() {
+            match &mut self.ordered {
+                Some(waiting) => return waiting.push_back(pending),
+                None => self.ordered = Some(VecDeque::new()),
+            }
+        }
+        self.start(pending);
+    }
+
+    fn start(&mut self, pending: Pending) {
+        let (shared, stop) = (Arc::clone(self.shared), self.stop.clone());
+        self.running.spawn(async move {
+            let answered = pending.run(&shared, stop).await;
+            (pending, answered)
+        });
+    }
+
+    /// Buffers a reply, and starts the request that has waited for it.
+    async fn finish(
+        &mut self,
+        peer: &mut Peer<'_>,
+        pending: Pending,
+        answered: Result<Answered, Problem>,
+    ) -> Result<(), Ended> {
+        let (envelope, body) = pending.frames.split_at(pending.envelope);
+        let sent = answered.and_then(|answered| answered.put(peer, envelope));
+        if let Err(problem) = &sent {
+            // A small reply always fits into an empty buffer.
+            peer.flush().await?;
+            peer.put(&[envelope, &error_frames(problem)].concat())?;
+        }
+        let took = peer.caller.clock().now().saturating_since(pending.received);
+        peer.caller.traffic().count(describe(body).0, outcome(&sent), took);
+        if pending.is_ordered() {
+            match self.ordered.as_mut().and_then(VecDeque::pop_front) {
+                Some(next) => self.start(next),
+                None => self.ordered = None,
+            }
+        }
+        drop(pending.frames);
+        peer.release(pending.retained.unwrap_or(0));
+        if peer.unsent() >= BATCH_BYTES { peer.flush().await } else { Ok(()) }
+    }
+
+    fn pending(&self) -> usize {
+        self.running.len() + self.ordered.as_ref().map_or(0, VecDeque::len)
+    }
+}
+
+impl Pending {
+    /// Returns whether the request has no routing frames.
+    fn is_ordered(&self) -> bool {
+        self.envelope <= 1
+    }
+
+    async fn run(
+        &self,
+        shared: &Shared,
+        mut stop: watch::Receiver<()>,
+    ) -> Result<Answered, Problem> {
+        self.retained.clone()?;
+        let request = Request::parse(&self.frames[self.envelope..])?;
+        let stopping = || {
+            let message = "the node is stopping: use another one";
+            Problem::new(ErrorCode::ShuttingDown, Effect::None, message)
+        };
+        if stop.has_changed().is_err() {
+            return Err(stopping());
+        }
+        let is_read = request.is_read();
+        let interrupted = async {
+            let _stopped = stop.changed().await;
+            sleep(STOP_GRACE).await;
+        };
+        let answered = async {
+            let reply = tokio::select! {
+                biased;
+                reply = operations::run(shared, request) => reply?,
+                () = interrupted => return Err(stopping().in_part()),
+            };
+            let memory = Some(size(&reply.1)).filter(|size| *size > FREE_BYTES);
+            let memory = memory.map(|size| shared.node.budget().try_reserve(size, Priority::Reply));
+            let memory = memory.transpose().map_err(|error| Problem::from(error).in_part())?;
+            Ok(Answered { reply, is_read, memory })
+        };
+        answered.await.map_err(|problem| if is_read { problem.of_read() } else { problem })
+    }
+}
+
+impl Answered {
+    fn put(self, peer: &mut Peer<'_>, envelope: &[Bytes]) -> Result<(), Problem> {
+        let Self { reply: (format, body), is_read, memory } = self;
+        // The output buffer has its own reservation.
+        drop(memory);
+        let body = body.into_iter().map(|frame| for_client(peer.caller, format, frame));
+        let frames = envelope.iter().cloned().chain([OK]).map(Ok).chain(body);
+        let sent = frames.collect::<Result<Vec<_>, _>>().and_then(|frames| peer.put(&frames));
+        sent.map_err(|problem| if is_read { problem } else { problem.in_part() })
+    }
+}

@@ -1,0 +1,153 @@
+//! Shell: Sends publications to a SUB socket.
+//!
+//! All its subscriptions share one queue, which keeps each publisher's order. Like a PUB socket,
+//! the port drops messages rather than wait for a slow subscriber; the node counts them.
+
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::decoder::Decoded;
+use super::peer::{BATCH_BYTES, Peer};
+use super::prefixes::{Prefixes, pattern};
+use super::request::quoted;
+use super::shared::{Shared, outcome};
+use crate::error::Effect;
+use crate::memory::Priority;
+use crate::port::charge::Charge;
+use crate::port::payload::for_client;
+use crate::port::problem::Problem;
+use crate::port::socket::Ended;
+use crate::publish::{Loss, Message, PatternId, SubscribeError, Subscription};
+
+/// The queue limit per socket, in messages and in bytes. Beyond it, the oldest are dropped.
+const QUEUED_MAX: (usize, usize) = (100_000, 32 << 20);
+/// The most messages that are handled before the socket's input is read again.
+const BATCH_MESSAGES: usize = 1_024;
+
+/// The subscriptions of one socket.
+struct Subscriber<'a> {
+    shared: &'a Shared,
+    /// `None` until the first subscription.
+    messages: Option<Subscription>,
+    prefixes: Prefixes<PatternId>,
+    charge: Charge,
+}
+
+/// Serves the socket until it disconnects, or until the port stops and the queue is empty.
+pub(super) async fn serve(
+    shared: &Shared,
+    peer: &mut Peer<'_>,
+    mut stop: watch::Receiver<()>,
+) -> Result<(), Ended> {
+    let mut subscriber =
+        Subscriber { shared, messages: None, prefixes: Prefixes::new(), charge: Charge::default() };
+    loop {
+        tokio::select! {
+            biased;
+            decoded = peer.next() => subscriber.change(peer, decoded?).await,
+            next = subscriber.next() => {
+                let Some(next) = next else { return Ok(()) };
+                subscriber.deliver_batch(peer, next);
+                peer.flush().await?;
+                tokio::task::consume_budget().await;
+            }
+            _ = stop.changed() => return Ok(()),
+        }
+    }
+}
+
+impl Subscriber<'_> {
+    /// Applies a subscription or a cancellation: a command, or in ZMTP 3.0 a message.
+    async fn change(&mut self, peer: &mut Peer<'_>, decoded: Decoded) {
+        let (prefix, subscribes) = match decoded {
+            Decoded::Subscription { prefix, subscribes } => (prefix, subscribes),
+            Decoded::Message(frames) => match &frames[..] {
+                [frame] if matches!(frame[..], [0 | 1, ..]) => (frame.slice(1..), frame[0] == 1),
+                _ => return,
+            },
+            Decoded::Answer(_) | Decoded::Metadata(_) => return,
+        };
+        if subscribes {
+            let clock = peer.caller.clock();
+            let started = clock.now();
+            let subscribed = self.subscribe(peer, &prefix).await;
+            let took = clock.now().saturating_since(started);
+            peer.caller.traffic().count("subscribe", outcome(&subscribed), took);
+            if let Err(problem) = subscribed {
+                self.shared.warn(peer, "refused a subscription of a ZeroMQ socket", &problem);
+            }
+        } else if let (Some(id), Some(messages)) =
+            (self.prefixes.remove(&prefix), &mut self.messages)
+        {
+            messages.remove(id);
+        }
+        let memory = self.prefixes.memory(0);
+        let _shrinks = self.charge.set(peer.caller, Priority::Subscription, memory);
+    }
+
+    async fn subscribe(&mut self, peer: &mut Peer<'_>, prefix: &[u8]) -> Result<(), Problem> {
+        let pattern = pattern(prefix).ok_or_else(|| {
+            Problem::invalid(format!("no subject starts with {}", quoted(prefix)))
+        })?;
+        self.charge.set(peer.caller, Priority::Subscription, self.prefixes.memory(1))?;
+        let id = match self.prefixes.id(&pattern) {
+            Some(id) => Ok(id),
+            None => self.add(&pattern).await,
+        };
+        let id = id.map_err(|error| Problem::new(error.code(), Effect::None, error.to_string()))?;
+        self.prefixes.insert(prefix, pattern, id);
+        Ok(())
+    }
+
+    async fn add(&mut self, pattern: &str) -> Result<PatternId, SubscribeError> {
+        if let Some(messages) = &mut self.messages {
+            return messages.add(pattern).await;
+        }
+        // All sockets of this port publish as this node, and must receive each other's messages.
+        let first = self.shared.node.subscribe(pattern).echo();
+        self.messages = Some(first.queue(QUEUED_MAX.0, QUEUED_MAX.1).await?);
+        Ok(PatternId::FIRST)
+    }
+
+    /// Waits for a message or a loss; `None` once the node has stopped. Cancel safe.
+    async fn next(&mut self) -> Option<Result<Message, Loss>> {
+        match &mut self.messages {
+            Some(messages) => messages.next().await.transpose(),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Buffers `first`, and some of the messages that are queued behind it.
+    fn deliver_batch(&mut self, peer: &mut Peer<'_>, first: Result<Message, Loss>) {
+        self.deliver(peer, first);
+        for _ in 1..BATCH_MESSAGES {
+            if peer.unsent() >= BATCH_BYTES {
+                return;
+            }
+            let next = pin!(self.next()).poll(&mut Context::from_waker(Waker::noop()));
+            let Poll::Ready(Some(next)) = next else { return };
+            self.deliver(peer, next);
+        }
+    }
+
+    fn deliver(&self, peer: &mut Peer<'_>, next: Result<Message, Loss>) {
+        let problem = match next {
+            Ok(message) if self.prefixes.wants(message.subject().as_bytes(), message.pattern) => {
+                let subject = Bytes::copy_from_slice(message.subject().as_bytes());
+                let payload = for_client(peer.caller, message.format, message.payload);
+                let Err(problem) = payload.and_then(|it| peer.put(&[subject, it])) else { return };
+                peer.caller.traffic().count("deliver", "refused", Duration::ZERO);
+                problem
+            }
+            Err(loss) if !loss.is_possible_gap() => {
+                Problem::new(loss.code(), Effect::None, loss.to_string())
+            }
+            Ok(_) | Err(_) => return,
+        };
+        self.shared.warn(peer, "a ZeroMQ subscriber has missed messages", &problem);
+    }
+}

@@ -1,0 +1,191 @@
+//! Shell: Offers the subjects of a worker to the mesh, and passes calls to it.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::time::sleep_until;
+
+use super::assignments::{
+    Answered, Assignments, Expiry, HEARTBEAT, QUESTION, parse_reply, parse_subjects,
+    request_frames, split_reply,
+};
+use super::decoder::Decoded;
+use super::peer::Peer;
+use super::pools::{Job, Pool, Reply, Submitter, WAITING_MAX};
+use super::shared::{Shared, outcome};
+use crate::call::{Answer, Offer, OfferOptions};
+use crate::error::{Effect, ErrorCode};
+use crate::node::{Call, HandlerError};
+use crate::port::payload::for_client;
+use crate::port::problem::Problem;
+use crate::port::socket::Ended;
+use crate::protocol::envelope::Format;
+use crate::time::{Clock, Time};
+
+/// One worker. Dropping it withdraws its offers, and fails the calls that were sent to it.
+struct Worker<'a> {
+    shared: &'a Shared,
+    clock: Clock,
+    /// The worker's patterns, of which the first has priority for the next call.
+    served: Vec<Served>,
+    assignments: Assignments<Sent>,
+    is_stopping: bool,
+}
+
+struct Served {
+    pattern: String,
+    _offer: Offer,
+    pool: Arc<Pool>,
+}
+
+/// A call that was sent to the worker.
+struct Sent {
+    subject: Bytes,
+    at: Time,
+    reply: Reply,
+}
+
+/// Serves the socket until it disconnects, or until the port stops and no reply is outstanding.
+pub(super) async fn serve(
+    shared: &Shared,
+    peer: &mut Peer<'_>,
+    mut stop: watch::Receiver<()>,
+) -> Result<(), Ended> {
+    let clock = peer.caller.clock();
+    let assignments = Assignments::new(clock.now(), shared.node.unique_id());
+    let mut worker = Worker { shared, clock, served: Vec::new(), assignments, is_stopping: false };
+    while !(worker.is_stopping && worker.assignments.is_idle()) {
+        let deadline = worker.assignments.deadline();
+        let expired = async {
+            match deadline {
+                Some(deadline) => sleep_until(clock.instant(deadline)).await,
+                None => std::future::pending().await,
+            }
+        };
+        // Input is first, so that no call goes to a worker whose disconnect has arrived.
+        tokio::select! {
+            biased;
+            decoded = peer.next() => {
+                if let Decoded::Message(frames) = decoded?
+                    && let Err(problem) = worker.receive(peer, &frames)
+                {
+                    shared.warn(peer, "ignored a message of a ZeroMQ worker", &problem);
+                }
+            }
+            _ = stop.changed(), if !worker.is_stopping => {
+                (worker.served, worker.is_stopping) = (Vec::new(), true);
+            }
+            () = expired => worker.expire(peer)?,
+            (job, reply) = take(&worker.served), if worker.assignments.has_capacity() => {
+                worker.send(peer, job, reply);
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Worker<'_> {
+    fn send(&mut self, peer: &mut Peer<'_>, job: Job, reply: Reply) {
+        self.served.rotate_left(1);
+        let Job { subject, format, payload, deadline } = job;
+        let now = self.clock.now();
+        let id =
+            self.assignments.assign(deadline, Sent { subject: subject.clone(), at: now, reply });
+        let payload = for_client(peer.caller, format, payload);
+        if let Err(problem) = payload.and_then(|it| peer.put(&request_frames(id, subject, it)))
+            && let Some(Answered::Request(unsent)) = self.assignments.answer(now, id)
+        {
+            let _caller_left = unsent.reply.send(Err(problem));
+        }
+    }
+
+    fn receive(&mut self, peer: &Peer<'_>, frames: &[Bytes]) -> Result<(), Problem> {
+        let (now, (id, reply)) = (self.clock.now(), split_reply(frames)?);
+        match self.assignments.answer(now, id) {
+            Some(Answered::Request(sent)) => {
+                let result = parse_reply(&sent.subject, reply);
+                peer.caller.traffic().count(
+                    "serve",
+                    outcome(&result),
+                    now.saturating_since(sent.at),
+                );
+                let _caller_left = sent.reply.send(result);
+                Ok(())
+            }
+            Some(Answered::Question) if !self.is_stopping => {
+                self.enroll(peer, reply).inspect_err(|_| self.served.clear())
+            }
+            Some(Answered::Question) | None => Ok(()),
+        }
+    }
+
+    fn expire(&mut self, peer: &mut Peer<'_>) -> Result<(), Problem> {
+        match self.assignments.expire(self.clock.now()) {
+            Expiry::Ask(id) => peer.put(&request_frames(id, QUESTION, Bytes::new())),
+            Expiry::Withdraw => {
+                self.served.clear();
+                let message = format!("it has not answered zmesh.subjects within {HEARTBEAT:?}");
+                let problem = Problem::new(ErrorCode::RequestTimeout, Effect::None, message);
+                self.shared.warn(peer, "a ZeroMQ worker gets no calls", &problem);
+                Ok(())
+            }
+        }
+    }
+
+    /// Changes the offers to the patterns that the worker has named.
+    fn enroll(&mut self, peer: &Peer<'_>, reply: &[Bytes]) -> Result<(), Problem> {
+        let answer = parse_reply(&QUESTION, reply)?;
+        let (patterns, concurrency) = parse_subjects(&answer)?;
+        self.assignments.concurrency = concurrency;
+        if patterns == self.served.iter().map(|it| &*it.pattern).collect::<BTreeSet<_>>() {
+            return Ok(());
+        }
+        // The old offers last until the new ones exist, so that waiting calls keep their pool.
+        self.served = patterns.iter().map(|it| self.offer(it)).collect::<Result<_, _>>()?;
+        tracing::info!(address = peer.address, ?patterns, concurrency, "a ZeroMQ worker serves");
+        Ok(())
+    }
+
+    fn offer(&self, pattern: &str) -> Result<Served, Problem> {
+        let (pool, clock) = (self.shared.pools.join(pattern), self.clock);
+        let submitter = pool.submitter();
+        // Calls wait in the pool, where any worker can take them.
+        let options = OfferOptions::new().concurrent(WAITING_MAX);
+        let handler = move |call| handle(submitter.clone(), clock, call);
+        let offer = self.shared.node.offer(pattern, options, handler);
+        let offer = offer.map_err(|error| Problem::invalid(format!("{pattern:.255}: {error}")))?;
+        Ok(Served { pattern: pattern.to_owned(), _offer: offer, pool })
+    }
+}
+
+/// Waits for a call in any of the pools. Cancel safe.
+async fn take(served: &[Served]) -> (Job, Reply) {
+    let mut takes: Vec<_> = served.iter().map(|it| Box::pin(it.pool.take())).collect();
+    poll_fn(|cx| {
+        let mut polled = takes.iter_mut().map(|take| take.as_mut().poll(cx));
+        polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
+}
+
+/// Handles a call from the mesh. This runs on the node's runtime.
+async fn handle(submitter: Submitter, clock: Clock, call: Call) -> Result<Answer, HandlerError> {
+    let Call { peer: caller, format, payload, .. } = call;
+    let subject = Bytes::copy_from_slice(caller.subject().as_bytes());
+    let deadline = clock.now() + caller.time_left().unwrap_or(Duration::MAX);
+    tokio::select! {
+        biased;
+        replied = submitter.call(clock, Job { subject, format, payload, deadline }) => match replied {
+            Ok(payload) => Ok(Answer::new(Format::Raw, payload)),
+            Err(Problem { code, message, .. }) => Err(HandlerError::new(code, message)),
+        },
+        () = caller.cancelled() => {
+            Err(HandlerError::new(ErrorCode::RequestTimeout, "the ZeroMQ worker has not replied"))
+        }
+    }
+}
