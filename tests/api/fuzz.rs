@@ -118,5 +118,5 @@ macro_rules! fuzz {
 
 fuzz!(
     client, config, envelope, frames, http, json, metadata, model, payload, redis, segment,
-    snapshot, system, tcp
+    snapshot, system, tcp, zeromq
 );

@@ -41,3 +41,4 @@ mod tidy;
 mod transports;
 mod whole_keys;
 mod wire;
+mod zeromq;

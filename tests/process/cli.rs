@@ -34,6 +34,8 @@ mod tcp;
 mod terminal;
 #[cfg(all(feature = "http", feature = "tcp"))]
 mod values;
+#[cfg(feature = "tcp")]
+mod zeromq;
 
 /// Time limit for a command, far above what any needs even on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);

@@ -12,6 +12,7 @@ mod native;
 mod page;
 mod ports;
 mod situations;
+mod zeromq;
 
 use crate::axis::axis;
 
@@ -22,6 +23,7 @@ axis!(Client {
     Http: "HTTP",
     Redis: "Redis",
     Plain: "Plain TCP",
+    ZeroMq: "ZeroMQ",
 });
 
 axis!(Situation {
@@ -49,16 +51,17 @@ enum Outcome {
 
 /// Declares a cell of the table.
 fn outcome(client: Client, situation: Situation) -> Outcome {
-    use Client::{Cli, Http, Plain, Python, Redis, Rust};
+    use Client::{Cli, Http, Plain, Python, Redis, Rust, ZeroMq};
     use Outcome::{NotApplicable, Refused, Works};
     match (situation, client) {
         (Situation::BehindHub, Python) => NotApplicable("It reaches only its own site."),
         (Situation::BehindHub, Plain) => NotApplicable("These protocols have no messaging."),
         (Situation::StopsReading, Plain) => NotApplicable("These protocols have no streams."),
         (Situation::Denied, Plain) => NotApplicable("These protocols have no authentication."),
-        (Situation::NoQuorum | Situation::Denied, Rust | Cli | Python | Http | Redis | Plain) => {
-            Refused
-        }
+        (
+            Situation::NoQuorum | Situation::Denied,
+            Rust | Cli | Python | Http | Redis | Plain | ZeroMq,
+        ) => Refused,
         (
             Situation::KilledLeader
             | Situation::SilentLeader
@@ -67,7 +70,7 @@ fn outcome(client: Client, situation: Situation) -> Outcome {
             | Situation::Drain
             | Situation::LargestValue
             | Situation::StopsReading,
-            Rust | Cli | Python | Http | Redis | Plain,
+            Rust | Cli | Python | Http | Redis | Plain | ZeroMq,
         ) => Works,
     }
 }

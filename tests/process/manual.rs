@@ -7,7 +7,8 @@
 //!   exit with 0. Lines below it, if any, are its standard output; `...` matches any text, and the
 //!   amount of white space is ignored.
 //! - A `toml` block whose first line is `# NAME.toml` is written to that file.
-//! - `rust` blocks are doctests and `text` blocks are diagrams. Any other block fails the test.
+//! - `rust` blocks are doctests, `python` and `js` blocks are run by the suites in `tests/python`,
+//!   and `text` blocks are diagrams. Any other block fails the test.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -58,6 +59,7 @@ pages! {
     guide_store: "guide/store.md",
     guide_testing: "guide/testing.md",
     guide_topics: "guide/topics.md",
+    guide_zeromq: "guide/zeromq.md",
     operating_backup: "operating/backup.md",
 #[ignore = "full tier: restarts many members"]
     operating_cluster: "operating/cluster.md",
@@ -114,7 +116,7 @@ fn parse(text: &str) -> Result<Vec<Step>, String> {
         match language {
             "console" => steps.extend(parse_console(&block)?),
             "toml" => steps.extend(parse_file(&block)),
-            "rust" | "text" if !has_prompt => {}
+            "js" | "python" | "rust" | "text" if !has_prompt => {}
             _ => return Err(format!("{number}: no test runs this `{language}` block")),
         }
     }

@@ -41,8 +41,8 @@ fn seeds_match_the_current_code() {
     }
 }
 
-fn seeds() -> [(&'static str, Vec<Vec<u8>>); 14] {
-    [
+fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
+    vec![
         ("client", clients()),
         ("config", CONFIGS.iter().map(|text| text.as_bytes().to_vec()).collect()),
         ("envelope", envelopes()),
@@ -65,7 +65,22 @@ fn seeds() -> [(&'static str, Vec<Vec<u8>>); 14] {
         ("snapshot", snapshots()),
         ("system", systems()),
         ("tcp", TCP.iter().map(|bytes| bytes.to_vec()).collect()),
+        ("zeromq", ZEROMQ.iter().map(|traffic| zeromq_connection(traffic)).collect()),
     ]
+}
+
+/// Requests, a worker's answer, and commands.
+const ZEROMQ: &[&[u8]] = &[
+    b"\x01\x01r\x01\x00\x01\x0czmesh.kv.set\x01\x01k\x01\x01v\x00\x025s\x01\x03a.b\x00\x011",
+    b"\x01\x0812345678\x01\x00\x01\x02OK\x00\x11a.* concurrency=2",
+    b"\x04\x0d\x09SUBSCRIBEa.b\x04\x0a\x06CANCELa.b\x04\x08\x04PING\x00\x01c",
+];
+
+/// The size of a read, a DEALER's handshake, and `traffic`.
+fn zeromq_connection(traffic: &[u8]) -> Vec<u8> {
+    let greeting = b"\x07\xff\0\0\0\0\0\0\0\0\x7f\x03\x01NULL";
+    let ready = b"\x04\x1c\x05READY\x0bSocket-Type\0\0\0\x06DEALER";
+    [&greeting[..], &[0; 48], ready, traffic].concat()
 }
 
 const CONFIGS: &[&str] = &[

@@ -10,6 +10,7 @@ use zmesh_testkit::waiting::DEADLINE;
 use super::Client;
 use super::native::{Cli, Python, Rust};
 use super::ports::{Http, Plain, Redis};
+use super::zeromq::ZeroMq;
 
 /// A result, or the client's error message.
 pub(super) type Said<T> = Result<T, String>;
@@ -61,6 +62,7 @@ pub(super) fn connect(client: Client, entry: &Entry, runtime: &Handle) -> Box<dy
         Client::Http => Box::new(Http(entry.port("http"))),
         Client::Redis => Box::new(Redis::connect(&entry.port("redis"))),
         Client::Plain => Box::new(Plain::connect(&entry.port("tcp_kv"))),
+        Client::ZeroMq => Box::new(ZeroMq::connect(entry)),
     }
 }
 

@@ -17,8 +17,15 @@ use zmesh_testkit::waiting::{DEADLINE, until};
 use super::connection::{Connection, Entry, Follower, Said, connect};
 use super::{Client, Outcome, Situation};
 
-const PORTS: [&str; 6] =
-    ["--http", "127.0.0.1:0", "--redis", "127.0.0.1:0", "--tcp-kv", "127.0.0.1:0"];
+const PORTS: [&str; 7] = [
+    "--http",
+    "127.0.0.1:0",
+    "--redis",
+    "127.0.0.1:0",
+    "--tcp-kv",
+    "127.0.0.1:0",
+    "--zmq=127.0.0.1:0",
+];
 
 /// A cluster with a node that has ports and no replica.
 struct World {
@@ -164,7 +171,10 @@ fn denied(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     write_key_pair(&key_file, &KeyPair::generate().unwrap()).unwrap();
     let files = ["ZMESH_HTTP_TOKEN_FILE", "ZMESH_REDIS_PASSWORD_FILE"];
     members.set_environment(0, files.map(|name| (name, secrets.clone().into())));
-    members.set_environment(0, ["ZMESH_HTTP", "ZMESH_REDIS"].map(|it| (it, "127.0.0.1:0".into())));
+    members.set_environment(
+        0,
+        ["ZMESH_HTTP", "ZMESH_REDIS", "ZMESH_ZMQ"].map(|it| (it, "127.0.0.1:0".into())),
+    );
     let node = runtime.block_on(async {
         members.stop(0).await;
         members.spawn(0).await;
