@@ -25,7 +25,7 @@ const LAYERS: &[&[&str]] = &[
     &["consensus"],
     &["replica"],
     &["kv", "log", "publish"],
-    &["document", "service"],
+    &["call", "document", "service"],
     &["status"],
     &["host", "start"],
     &["dump", "mirror", "port"],

@@ -9,9 +9,11 @@ mod body;
 mod builder;
 mod burst;
 mod busy_poll;
+mod by_subject;
 mod calls;
 mod closing;
 pub(crate) mod contention;
+pub(crate) mod context;
 mod core;
 mod dispatch;
 mod drain;
@@ -26,15 +28,18 @@ mod failure;
 mod forward;
 mod handler;
 mod handler_queue;
+pub(crate) mod journal;
 pub(crate) mod lifecycle;
 pub(crate) mod mark;
 mod memory;
 mod peers;
+pub(crate) mod reach;
 mod register;
 mod registry;
 mod remote;
 pub mod route;
 mod sending;
+pub(crate) mod served;
 mod shared;
 pub(crate) mod shortcut;
 mod status;
@@ -66,15 +71,19 @@ pub use self::error::{
 };
 pub use self::event::{Direction, Event, Source};
 pub use self::event_stream::{Events, Lagged};
+pub(crate) use self::failover::may_fail_over;
 pub(crate) use self::forward::HOPS_MAX;
 pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
+pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as encode_reply};
 pub use self::handler_queue::Keep;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
     PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
 };
+pub(crate) use self::register::SERVED_MAX;
 pub use self::register::{HandlerId, On, RegisterError};
 pub(crate) use self::remote::for_other_sites;
+pub(crate) use self::shared::InFlight;
 pub use self::status::{Counters, NodeStatus};
 pub(crate) use self::tally::Counted;
 pub use self::tick_wait::TickWait;
@@ -144,8 +153,8 @@ struct Handle {
     memory: Arc<Memory>,
     encrypted: bool,
     finished: watch::Receiver<bool>,
-    /// The per-node state of the `site`, `publish` and `replica` modules.
-    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 3]>,
+    /// The per-node state of the `site`, `publish`, `call` and `replica` modules.
+    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 4]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
     weak: Option<Arc<Self>>,
 }

@@ -47,7 +47,7 @@ mod allowance;
 mod counters;
 mod error;
 mod inbox;
-mod index;
+pub(crate) mod index;
 mod kept;
 mod message;
 mod publisher;

@@ -1,7 +1,7 @@
-//! Shell: Starts a node and its built-in services: pub/sub, inter-site routing and status.
+//! Shell: Starts a node and its built-in services: calls, pub/sub, inter-site routing and status.
 
 use crate::node::{Builder, Node, StartError};
-use crate::{publish, replica, site, status};
+use crate::{call, publish, replica, site, status};
 
 impl Builder {
     /// Starts the node on the current tokio runtime.
@@ -21,6 +21,7 @@ impl Builder {
         replica::Locators::attach(&node);
         let handled = site::start_service(&node, hubs, sites)
             .and_then(|()| publish::start_service(&node))
+            .and_then(|()| call::start_service(&node))
             .and_then(|()| status::serve_default(&node, transport));
         debug_assert!(handled.is_ok(), "no other handler is registered for these subjects");
         Ok(node)

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::body::{Body, Encoded, header_methods};
+use super::context::Context as Inherited;
 use super::core::Reply;
 use super::error::RequestError;
 use super::failover::Failover;
@@ -38,6 +39,8 @@ pub struct Request<R> {
     pub(crate) subject: Box<str>,
     pub(crate) body: Encoded,
     pub(crate) timeout: Duration,
+    /// Whether the deadline of an enclosing handler may shorten the timeout.
+    pub(crate) inherits: bool,
     pub(crate) system: bool,
     pub(crate) provided: Option<RequiredLabel>,
     pub(crate) mark: Option<Mark>,
@@ -45,12 +48,13 @@ pub struct Request<R> {
 }
 
 impl<R> Request<R> {
-    /// Waits for the reply at most this long [default: the node's request timeout].
+    /// Waits for the reply at most this long [default: the node's request timeout, or the time
+    /// that the [enclosing handler](Inherited) has left if that is shorter].
     ///
     /// The remaining time is sent with the request. A node that receives the request too late does
     /// not run the handler.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        (self.timeout, self.inherits) = (timeout, false);
         self
     }
 
@@ -58,17 +62,16 @@ impl<R> Request<R> {
 
     /// Returns the reply without decoding it, whatever its format.
     pub fn undecoded(self) -> Request<Undecoded> {
-        let Self { shared, target, subject, body, timeout, system, provided, mark, decode: _ } =
-            self;
         Request {
-            shared,
-            target,
-            subject,
-            body,
-            timeout,
-            system,
-            provided,
-            mark,
+            shared: self.shared,
+            target: self.target,
+            subject: self.subject,
+            body: self.body,
+            timeout: self.timeout,
+            inherits: self.inherits,
+            system: self.system,
+            provided: self.provided,
+            mark: self.mark,
             decode: undecoded,
         }
     }
@@ -100,8 +103,15 @@ impl<R> Request<R> {
                 return Response { decode, state, failover: None, span: Span::default() };
             }
         };
+        let (system, mut timeout) = (self.system, self.timeout);
+        if !system {
+            let context = Inherited::current();
+            context.propagate(&mut body.headers);
+            // A request that begins after the deadline is cleanup, which must still work.
+            let left = context.time_left().filter(|left| self.inherits && !left.is_zero());
+            timeout = left.map_or(timeout, |left| left.min(timeout));
+        }
         let span = Span::request(&self.subject, &mut body.headers);
-        let (system, timeout) = (self.system, self.timeout);
         let to = match self.target {
             Target::Node(node) => node,
             Target::Any(filter, choice) => {
@@ -232,6 +242,16 @@ pub struct Undecoded {
     pub format: Format,
     /// The payload.
     pub payload: Bytes,
+}
+
+/// The undecoded reply to one request, without failover.
+impl Future for InFlight {
+    type Output = Result<Undecoded, RequestError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = ready!(Pin::new(&mut self.receiver).poll(cx));
+        Poll::Ready(result.unwrap_or(Err(RequestError::Stopped)).and_then(undecoded))
+    }
 }
 
 fn undecoded(reply: Reply) -> Result<Undecoded, RequestError> {

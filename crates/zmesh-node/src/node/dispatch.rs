@@ -5,12 +5,12 @@
 //! its own request. On a multi-thread runtime, the first poll of an application handler happens in
 //! a [lane] and not in the driver.
 
+mod addressed;
+mod job;
 mod lane;
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker, ready};
@@ -18,14 +18,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::job::{Job, Receipt, Running, finish, reply};
 use self::lane::{Arrivals, Lane};
 use super::Node;
 use super::core::{CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, ReplyTo};
 use super::drops::{self, DROPPED_SUBJECT, Drops};
 use super::error::HandlerError;
-use super::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
+use super::handler::{Call, Middleware, Outcome};
 use super::handler_queue::{HandlerQueue, Held, Limits, Payloads, Pushed, Waiting};
 use super::registry::{Handler, Order, SHARED_QUEUE};
+use super::served::CALL_SUBJECT;
 use super::shared::{Shared, Ticket};
 use super::shortcut::{self, Finish};
 use super::tick_wait::FLOW_CONTROL_SUBJECT;
@@ -43,18 +45,6 @@ use crate::time::Time;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two warnings about the queue of one peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// A message for one handler.
-struct Job {
-    handler: HandlerFn,
-    call: Call,
-    middleware: Option<Arc<[Arc<dyn Middleware>]>>,
-    reply_to: ReplyTo,
-    deadline: Option<Time>,
-    /// Acknowledges a flow-controlled tick on drop, which happens when the handler starts or the
-    /// job is discarded.
-    receipt: Option<Arc<Receipt>>,
-}
 
 /// A message that waits for its handler. The order of the fields is their drop order.
 struct Queued {
@@ -87,6 +77,7 @@ pub(crate) struct Dispatcher {
     /// The queue that was used last. The next message probably uses it too, which saves a lookup.
     recent: Option<Queue>,
     payloads: Payloads,
+    payload_bytes_max: usize,
     backlog: Backlog,
     /// Set on a multi-thread runtime, where application messages go through `lanes`.
     arrivals: Option<Arc<Arrivals>>,
@@ -107,6 +98,7 @@ impl Dispatcher {
         Self {
             backlog: Backlog { shared: Arc::clone(&shared), drops: Arc::default() },
             shared,
+            payload_bytes_max: node.payload_bytes_max(),
             node,
             finish: Arc::new(move |to, outcome| finish(&of_node, to, outcome)),
             queues: BTreeMap::new(),
@@ -137,6 +129,9 @@ impl Dispatcher {
             if self.handle_control(&delivery) {
                 return;
             }
+            if verb == Verb::Request && delivery.subject.as_bytes() == CALL_SUBJECT.as_bytes() {
+                return self.deliver_addressed(delivery);
+            }
             if let Some(subject) = flow_controlled_subject(&delivery) {
                 let (shared, dropped) = (Arc::clone(&self.shared), AtomicBool::new(false));
                 receipt = Some(Arc::new(Receipt { shared, reply_to, dropped }));
@@ -144,11 +139,7 @@ impl Dispatcher {
                 delivery.deadline = None;
             }
         } else if verb == Verb::Request && self.shared.refuses(&delivery.peer) {
-            let error = HandlerError::new(
-                ErrorCode::ShuttingDown,
-                "the node is draining and accepts no new requests",
-            );
-            return self.outcomes.push((reply_to, Err(error)));
+            return self.outcomes.push((reply_to, Err(HandlerError::draining())));
         }
         let reply_to = delivery.reply_to();
         let middleware = self.find(verb, delivery.subject.as_str());
@@ -432,36 +423,6 @@ impl Backlog {
     }
 }
 
-impl Job {
-    /// The bytes that count against the total limit. System handlers have their own limits, and a
-    /// slow application must not starve them.
-    fn held_bytes(&self) -> usize {
-        if self.is_system() { 0 } else { self.call.payload.len() }
-    }
-
-    fn is_system(&self) -> bool {
-        self.call.peer.subject.is_system()
-    }
-
-    #[inline(always)]
-    fn start(self, shared: &Shared, now: Option<Time>) -> Running {
-        let is_counted = self.reply_to.request != RequestId::NONE && !self.is_system();
-        let began = is_counted.then(|| now.unwrap_or_else(|| shared.clock.now()));
-        let (handler, span) = (self.handler, Span::handler(&self.call));
-        let future = span.within(|| match self.middleware {
-            // A handler may also panic before it returns its future.
-            None => catch_unwind(AssertUnwindSafe(|| handler(self.call))).unwrap_or_else(|panic| {
-                let outcome = note_panic(shared, panic.as_ref());
-                Box::pin(std::future::ready(outcome))
-            }),
-            // The middleware runs inside the poll, where panics are caught.
-            Some(all) => Box::pin(async { Next::new(all, handler).run(self.call).await }),
-        });
-        let future = span.around(future);
-        Running { future, began }
-    }
-}
-
 /// The original subject of a flow-controlled tick, which arrives as a request with a system prefix
 /// on its subject.
 fn flow_controlled_subject(delivery: &Delivery) -> Option<Subject> {
@@ -470,23 +431,6 @@ fn flow_controlled_subject(delivery: &Delivery) -> Option<Subject> {
     }
     let subject = delivery.subject.as_bytes().strip_prefix(FLOW_CONTROL_PREFIX.as_bytes())?;
     Subject::new(str::from_utf8(subject).ok()?).ok().filter(|subject| !subject.is_system())
-}
-
-/// Acknowledges a flow-controlled tick once all its handlers have started.
-struct Receipt {
-    shared: Arc<Shared>,
-    reply_to: ReplyTo,
-    dropped: AtomicBool,
-}
-
-impl Drop for Receipt {
-    fn drop(&mut self) {
-        let outcome = match self.dropped.load(Ordering::Relaxed) {
-            true => Err(HandlerError::new(ErrorCode::Busy, "the handler queue is full")),
-            false => Ok((Format::Raw, Bytes::new())),
-        };
-        finish(&self.shared, self.reply_to, outcome);
-    }
 }
 
 /// Drives a pending handler to completion, then runs the messages queued for its slot. `may_block`
@@ -568,59 +512,4 @@ async fn watch_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, peer
 fn expire(shared: &Shared) -> Outcome {
     shared.with(|core, _| core.counters_mut().expired += 1);
     Err(HandlerError::new(ErrorCode::Expired, "the deadline passed before the handler was started"))
-}
-
-fn finish(shared: &Shared, reply_to: ReplyTo, outcome: Outcome) {
-    shared.with(|core, now| reply(core, now, reply_to, outcome));
-}
-
-fn reply(core: &mut Core<Ticket>, now: Time, to: ReplyTo, outcome: Outcome) {
-    match (to.request, outcome) {
-        (RequestId::NONE, Ok(_)) => {}
-        (RequestId::NONE, Err(error)) => core.tick_failed(now, to.route, &error),
-        (_, Ok((format, payload))) => core.reply(now, to, format, &payload),
-        (request, Err(error)) => {
-            core.reply_error(now, to.route, request, error.code, &error.message);
-        }
-    }
-}
-
-/// A handler that has started.
-struct Running {
-    future: HandlerFuture,
-    /// The start time; set only for application requests.
-    began: Option<Time>,
-}
-
-impl Running {
-    /// Polls the handler and converts a panic into an error. Records a request's duration, and
-    /// returns its end time.
-    fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<(Outcome, Option<Time>)> {
-        // A future that panicked is never polled again, so `AssertUnwindSafe` cannot expose its
-        // broken state.
-        let outcome = match catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(cx))) {
-            Ok(poll) => ready!(poll),
-            Err(panic) => note_panic(shared, panic.as_ref()),
-        };
-        let ended = self.began.map(|began| {
-            let now = shared.clock.now();
-            shared.handled.record(now - began);
-            now
-        });
-        Poll::Ready((outcome, ended))
-    }
-}
-
-fn note_panic(shared: &Shared, panic: &(dyn Any + Send)) -> Outcome {
-    shared.with(|core, _| core.counters_mut().handler_panics += 1);
-    Err(panicked(panic))
-}
-
-fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
-    let text = panic
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no message");
-    HandlerError::failed(format!("the handler panicked: {text}"))
 }

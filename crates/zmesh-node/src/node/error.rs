@@ -90,12 +90,24 @@ pub enum RequestError {
         /// The timeout of the call.
         after: Duration,
     },
+    /// No reachable node serves the subject of a [call](super::Node::call). No handler has run.
+    #[error(
+        "no reachable node serves {subject}: check the subject, and that its service is running"
+    )]
+    NotServed {
+        /// The subject.
+        subject: String,
+    },
+    /// The deadline that a [call](super::Node::call) inherits has passed. Nothing was sent.
+    #[error("the inherited deadline has passed, so the call was not sent")]
+    Expired,
 }
 
 impl RequestError {
     /// The stable code of this error.
     pub fn code(&self) -> ErrorCode {
         match self {
+            Self::Expired => ErrorCode::Expired,
             Self::Full { .. } => ErrorCode::WouldBlock,
             Self::Handler { code, .. } => *code,
             Self::Invalid(invalid) => invalid.code(),
@@ -104,6 +116,7 @@ impl RequestError {
             Self::NoNodesMatchFilter => ErrorCode::NoNodesMatchFilter,
             Self::NoPeer { .. } => ErrorCode::NodeNotFound,
             Self::NotConnected { .. } => ErrorCode::ProtocolNotReady,
+            Self::NotServed { .. } => ErrorCode::NoHandler,
             Self::PeerLost { .. } => ErrorCode::PeerLost,
             Self::Stopped => ErrorCode::ShuttingDown,
             Self::Timeout { .. } => ErrorCode::RequestTimeout,
@@ -248,6 +261,17 @@ impl HandlerError {
     /// A deliberate refusal: the handler changed nothing.
     pub fn refused(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Refused, message)
+    }
+
+    /// Leaves the request to another handler: this one changed nothing. A
+    /// [call](super::Node::call) or a request to any node then goes elsewhere.
+    pub fn declined(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::NoHandler, message)
+    }
+
+    /// The refusal of a request that arrives during a drain.
+    pub(super) fn draining() -> Self {
+        Self::new(ErrorCode::ShuttingDown, "the node is draining and accepts no new requests")
     }
 
     /// A failure with the text of an error and of its causes.

@@ -79,7 +79,7 @@ impl Failover {
 }
 
 /// Whether a request with this error had no effect, and another node might accept it.
-fn may_fail_over(error: &RequestError) -> bool {
+pub(crate) fn may_fail_over(error: &RequestError) -> bool {
     if let RequestError::Handler { code, .. } = error {
         let busy = matches!(code, ErrorCode::Busy | ErrorCode::WouldBlock);
         let absent = matches!(code, ErrorCode::ProtocolNotReady | ErrorCode::ShuttingDown);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::context::Context;
 use super::core::Delivery;
 use super::error::HandlerError;
 use super::{Handle, Node};
@@ -42,6 +43,8 @@ pub struct Peer {
     pub(crate) clock: Clock,
     route: Route,
     request: RequestId,
+    /// For an addressed call, the caller's id for the stream of replies, or 0.
+    pub(crate) stream: Option<u64>,
     /// The weak handle of the receiving node.
     receiver: Arc<Handle>,
 }
@@ -87,6 +90,11 @@ impl Peer {
     /// The time until the caller stops waiting for the reply; `None` for a tick without a deadline.
     pub fn time_left(&self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_since(self.clock.now()))
+    }
+
+    /// What the handler's calls and requests inherit. Pass it to those that run in other tasks.
+    pub fn context(&self) -> Context {
+        Context::of(self.clock, self.deadline, self.headers.clone())
     }
 
     /// Completes when the request is cancelled: the deadline has passed, the caller has dropped its
@@ -155,6 +163,7 @@ impl Call {
             clock: receiver.clock(),
             route: delivery.route,
             request: delivery.request,
+            stream: None,
             receiver: Arc::clone(&receiver.handle),
         };
         Self { peer, verb, format: delivery.format, payload: delivery.payload }
@@ -270,12 +279,12 @@ where
     })
 }
 
-fn decode<P: DeserializeOwned>(call: &Call) -> Result<P, HandlerError> {
+pub(crate) fn decode<P: DeserializeOwned>(call: &Call) -> Result<P, HandlerError> {
     payload::decode_as(call.format, &call.payload)
         .map_err(|error| HandlerError::new(ErrorCode::InvalidPayload, error.to_string()))
 }
 
-fn encode<R: Serialize>(reply: &R) -> Outcome {
+pub(crate) fn encode<R: Serialize>(reply: &R) -> Outcome {
     match payload::encode(reply) {
         Ok(bytes) => Ok((Format::MessagePack, bytes.into())),
         Err(error) => Err(HandlerError::failed(format!("the reply cannot be encoded: {error}"))),

@@ -228,6 +228,11 @@ impl Peers {
         self.peers.get(node).map(|peer| peer.labels.clone()).unwrap_or_default()
     }
 
+    /// The incarnation that announced a node's labels.
+    pub(crate) fn labels_of(&self, node: &NodeId) -> Option<Incarnation> {
+        self.peers.get(node).map(|peer| peer.labels_of)
+    }
+
     /// The linked node through which a remote node is reached.
     pub(crate) fn via(&self, node: &NodeId) -> Option<&NodeId> {
         Some(&self.peers.get(node)?.remote.as_ref()?.via)

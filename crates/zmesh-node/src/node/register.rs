@@ -14,17 +14,18 @@ use super::handler::HandlerFn;
 use super::handler::{self, Call, Middleware, Outcome, Peer};
 use super::handler_queue::Keep;
 use super::registry::{Handler, Order, SHARED_QUEUE};
+use super::served::{Entry, Terms};
 use super::shortcut::Shortcut;
 use crate::keys::Role;
 pub use crate::protocol::handlers::HandlerId;
 use crate::protocol::handlers::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
 
 /// Maximum number of concurrent requests of a handler registered with [`Node::serve`].
-const SERVED_MAX: usize = 1_024;
+pub(crate) const SERVED_MAX: usize = 1_024;
 
 impl Node {
     /// Handles requests whose subject matches `pattern`: an exact subject, or one with `*` for one
-    /// word and `>` for the rest.
+    /// word and `>` for the rest. The pattern is announced, so that [calls](Self::call) find it.
     ///
     /// Requests are handled concurrently, up to 1,024 at a time. Further requests are queued, and
     /// their senders are served round-robin. A sender that exceeds the limits of
@@ -127,7 +128,7 @@ impl Node {
     /// Like [`on`](Self::on), for subjects that match a regular expression, anywhere in the subject
     /// unless `^` and `$` anchor it. Subjects that start with `_` never match.
     pub fn on_regex(&self, expression: &str) -> On<'_> {
-        On::new(self, Pattern::regex(expression))
+        On { is_regex: true, ..On::new(self, Pattern::regex(expression)) }
     }
 
     /// Like [`on`](Self::on), for a system subject. Only peers with at least the role `needs` may
@@ -138,7 +139,12 @@ impl Node {
 
     /// Removes a handler; returns whether it was registered. Calls that have started continue.
     pub fn remove_handler(&self, id: HandlerId) -> bool {
-        self.handle.shared.registry.write().handlers.remove(id).is_some()
+        let mut registry = self.handle.shared.registry.write();
+        let (handler, served) = (registry.handlers.remove(id), registry.announced.remove(&id));
+        // The handler is dropped after the lock, since it may own offers.
+        drop(registry);
+        served.into_iter().for_each(|served| self.withdraw(served));
+        handler.is_some()
     }
 
     /// Wraps all current and future handlers in a middleware. The first one added is the outermost.
@@ -160,6 +166,8 @@ pub struct On<'a> {
     has_own_queue: bool,
     backlog: Option<usize>,
     system: bool,
+    is_regex: bool,
+    is_addressed: bool,
     needs: Role,
     shortcut: Option<Shortcut>,
 }
@@ -180,6 +188,8 @@ impl<'a> On<'a> {
             has_own_queue: false,
             backlog: None,
             system: false,
+            is_regex: false,
+            is_addressed: false,
             needs: Role::Client,
             shortcut: None,
         }
@@ -308,25 +318,65 @@ impl On<'_> {
         Self { shortcut: Some(shortcut), ..self }
     }
 
+    pub(crate) fn node(&self) -> &Node {
+        self.node
+    }
+
+    /// Registers a request handler that calls address by id.
+    pub(crate) fn addressed(self, call: HandlerFn) -> Result<HandlerId, RegisterError> {
+        Self { is_addressed: true, ..self }.register(Verb::Request, call)
+    }
+
+    /// Registers a server that only calls reach, and returns its id.
+    pub(crate) fn offer(self, terms: Terms, call: HandlerFn) -> Result<u64, RegisterError> {
+        let shared = &self.node.handle.shared;
+        let (pattern, handler) = self.build(call)?;
+        let entry = Entry { pattern: pattern.as_str().into(), terms, is_addressed: true };
+        // The clone keeps a refused handler from being dropped under the lock.
+        let added = shared.registry.write().served.add(entry, Some((pattern, handler.clone())));
+        shared.served_changed.notify_one();
+        added.map_err(|limit| RegisterError::Limit { limit })
+    }
+
     fn register(self, verb: Verb, call: HandlerFn) -> Result<HandlerId, RegisterError> {
+        let (shared, system, is_regex, is_addressed) =
+            (&self.node.handle.shared, self.system, self.is_regex, self.is_addressed);
+        let (pattern, handler) = self.build(call)?;
+        let mut registry = shared.registry.write();
+        if system {
+            return Ok(registry.system.insert(verb, pattern, handler)?);
+        }
+        let id = registry.handlers.insert(verb, pattern.clone(), handler.clone())?;
+        if verb == Verb::Tick {
+            return Ok(id);
+        }
+        // Callers do not evaluate regular expressions. They try this node if nobody else serves
+        // a subject.
+        let terms = Terms { is_fallback: is_regex, ..Terms::default() };
+        let text = if is_regex { ">" } else { pattern.as_str() }.into();
+        let entry = Entry { pattern: text, terms, is_addressed };
+        match registry.served.add(entry, is_addressed.then_some((pattern, handler))) {
+            Ok(served) => drop(registry.announced.insert(id, served)),
+            Err(limit) => tracing::warn!(limit, "calls by subject do not reach a new handler"),
+        }
+        shared.served_changed.notify_one();
+        Ok(id)
+    }
+
+    fn build(self, call: HandlerFn) -> Result<(Pattern, Handler), RegisterError> {
         let pattern = self.pattern?;
         if pattern.as_str().starts_with('_') && !self.system {
             return Err(RegisterError::System { pattern: pattern.as_str().to_owned() });
         }
-        let mut registry = self.node.handle.shared.registry.write();
         let mut order = self.order;
         if self.has_own_queue {
+            let mut registry = self.node.handle.shared.registry.write();
             registry.queues += 1;
             order.queue = registry.queues;
             let refuses = !order.is_by_peer && order.keep == Keep::Oldest;
             order.backlog = self.backlog.unwrap_or(if refuses { 0 } else { usize::MAX });
         }
-        let handler = Handler { call, shortcut: self.shortcut, order, needs: self.needs };
-        let table = match self.system {
-            true => &mut registry.system,
-            false => &mut registry.handlers,
-        };
-        Ok(table.insert(verb, pattern, handler)?)
+        Ok((pattern, Handler { call, shortcut: self.shortcut, order, needs: self.needs }))
     }
 }
 
@@ -346,6 +396,12 @@ pub enum RegisterError {
     /// There is already a request handler with this pattern.
     #[error(transparent)]
     Taken(#[from] AlreadyRegistered),
+    /// An [offer](Node::offer) exceeds a limit.
+    #[error("the offer exceeds a limit: {limit}")]
+    Limit {
+        /// A description of the limit.
+        limit: &'static str,
+    },
 }
 
 impl fmt::Debug for On<'_> {

@@ -1,12 +1,14 @@
 //! The registered handlers of a node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::handler::{HandlerFn, Middleware};
 use super::handler_queue::Keep;
+use super::served::Served;
 use super::shortcut::Shortcut;
 use crate::keys::Role;
-use crate::protocol::handlers::Handlers;
+use crate::protocol::handlers::{HandlerId, Handlers, Pattern};
 
 /// The handlers of a node and the middlewares around them.
 #[derive(Default)]
@@ -14,6 +16,10 @@ pub(crate) struct Registry {
     pub(crate) handlers: Handlers<Handler>,
     /// Handlers of subjects that start with `_`, which an application's `>` must not match.
     pub(crate) system: Handlers<Handler>,
+    /// What the node announces to callers.
+    pub(super) served: Served<(Pattern, Handler)>,
+    /// The id in `served` of each request handler.
+    pub(super) announced: BTreeMap<HandlerId, u64>,
     pub(crate) middleware: Arc<[Arc<dyn Middleware>]>,
     /// The number of dedicated queues assigned so far.
     pub(crate) queues: u64,

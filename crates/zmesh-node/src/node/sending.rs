@@ -148,6 +148,7 @@ impl Node {
             subject: subject.into(),
             body,
             timeout: self.handle.request_timeout,
+            inherits: true,
             system: false,
             provided: None,
             mark: None,

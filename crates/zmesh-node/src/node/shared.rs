@@ -54,6 +54,8 @@ pub(crate) struct Shared {
     pub(super) lifecycle: Lifecycle,
     state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
+    /// Notified when the servers in the registry change.
+    pub(super) served_changed: Notify,
     pub(crate) events: broadcast::Sender<Event>,
     /// The transport's counters, as of the last turn.
     pub(crate) transport: Mutex<transport::Counters>,
@@ -111,6 +113,7 @@ impl Shared {
                 pause: None,
             }),
             registry: RwLock::default(),
+            served_changed: Notify::new(),
             events: broadcast::Sender::new(events_max),
             transport: Mutex::default(),
             unfinished: Arc::default(),

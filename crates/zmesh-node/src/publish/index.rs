@@ -1,4 +1,4 @@
-//! The subscription index: finds the subscriptions that match a subject.
+//! The pattern index: finds the subscriptions, or the servers, that match a subject.
 //!
 //! The patterns are those of [handlers](crate::protocol::handlers). Exact subjects are found by one
 //! lookup. Patterns with wildcards are sorted, so a search follows the words of a subject as in a
@@ -14,7 +14,7 @@ use crate::protocol::handlers::Pattern;
 
 /// Subscriptions by pattern; `K` identifies a subscription.
 #[derive(Debug)]
-pub(super) struct Index<K> {
+pub(crate) struct Index<K> {
     exact: BTreeMap<Box<str>, BTreeSet<K>>,
     wildcards: BTreeMap<Box<str>, BTreeSet<K>>,
 }
@@ -26,12 +26,12 @@ impl<K> Default for Index<K> {
 }
 
 impl<K: Ord> Index<K> {
-    pub(super) fn insert(&mut self, pattern: Pattern, key: K) {
+    pub(crate) fn insert(&mut self, pattern: Pattern, key: K) {
         let patterns = if pattern.is_exact() { &mut self.exact } else { &mut self.wildcards };
         patterns.entry(pattern.as_str().into()).or_default().insert(key);
     }
 
-    pub(super) fn remove(&mut self, pattern: &str, key: &K) {
+    pub(crate) fn remove(&mut self, pattern: &str, key: &K) {
         for patterns in [&mut self.exact, &mut self.wildcards] {
             if patterns.get_mut(pattern).is_some_and(|keys| keys.remove(key) && keys.is_empty()) {
                 patterns.remove(pattern);
@@ -54,10 +54,11 @@ impl<K: Ord> Index<K> {
         self.by_pattern(one).map(ptr::from_ref).eq(self.by_pattern(other).map(ptr::from_ref))
     }
 
-    fn by_pattern(&self, subject: &str) -> impl Iterator<Item = &BTreeSet<K>> {
+    /// The keys of each matching pattern, the most specific pattern first.
+    pub(crate) fn by_pattern(&self, subject: &str) -> impl Iterator<Item = &BTreeSet<K>> {
         let mut found = Vec::new();
         self.search(&mut String::new(), subject, &mut found);
-        self.exact.get(subject).into_iter().chain(found)
+        self.exact.get(subject).into_iter().chain(found.into_iter().rev())
     }
 
     /// Finds the wildcard patterns that start with `start` and whose remainder matches `words`.

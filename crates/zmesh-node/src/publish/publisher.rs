@@ -20,6 +20,7 @@ use super::counters::Publications;
 use super::index::Index;
 use super::wire::{Answer, Continuity, Counts, Interest, Progress, TARGETS_MAX, Wanted};
 use crate::id::{Incarnation, NodeId};
+use crate::node::reach::Distance;
 use crate::protocol::handlers::{InvalidPattern, Pattern};
 use crate::time::{Time, earliest};
 
@@ -27,7 +28,6 @@ mod bursts;
 mod groups;
 
 pub(super) use bursts::Audience;
-pub(super) use groups::Distance;
 
 /// The maximum number of subscriptions of one node.
 pub const SUBSCRIPTIONS_MAX: usize = 10_000;

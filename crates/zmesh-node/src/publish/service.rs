@@ -5,7 +5,7 @@
 //!
 //! Lock order: publisher, subscriber, node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
@@ -15,14 +15,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::counters::{Publications, Received};
-use super::publisher::{Audience, Batch, Distance, Link, Offer, Publisher, Sent, SubscriberView};
+use super::publisher::{Audience, Batch, Link, Offer, Publisher, Sent, SubscriberView};
 use super::wire::{Answer, BURST, Content, Envelope, Interest, MESSAGE};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
-use crate::node::route::ZONE_LABEL;
+use crate::node::reach::{Distance, Reach};
 use crate::node::{
-    Burst, HandlerError, Node, PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL, TickError,
-    UPLINK_LABEL, WeakNode,
+    Burst, HandlerError, Node, PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL, TickError, WeakNode,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
@@ -351,24 +350,12 @@ fn sent(result: Result<(), TickError>) -> Result<Sent, TickError> {
 impl Links {
     fn of(node: &Node, now: Time) -> Self {
         let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
-        let zone = node.labels().remove(ZONE_LABEL);
-        let mut site = BTreeSet::new();
-        // If the peers change between the two passes, the earlier revision causes another refresh.
-        let revision = node.for_each_linked(|link| {
-            if link.uplink.is_none() && !link.labels.contains_key(UPLINK_LABEL) {
-                site.insert(link.node.clone());
-            }
-        });
-        node.for_each_peer(|peer, labels| {
+        let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }| {
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
             // Later builds may append fields.
             let incarnation = value.split(' ').next().unwrap_or_default();
             let Ok(incarnation) = u64::from_str_radix(incarnation, 16) else { return };
             let subscribes = labels.contains_key(SUBSCRIBES_LABEL);
-            let distance = Distance {
-                is_other_zone: zone.is_some() && labels.get(ZONE_LABEL) != zone.as_ref(),
-                is_other_site: !site.contains(peer),
-            };
             let incarnation = Incarnation(incarnation);
             nodes.insert(peer.clone(), Link { incarnation, subscribes, distance });
             let label = PUBLISH_LABEL.into();

@@ -9,7 +9,7 @@
 //!
 //! Pure: time enters as `now`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::iter::repeat_n;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use super::publisher::SUBSCRIPTIONS_MAX;
 use super::wire::{Content, Counts, Envelope, Interest, Wanted};
 use crate::id::{Incarnation, NodeId};
 use crate::memory::Budget;
+use crate::node::journal::Journal;
 use crate::time::{Time, earliest};
 
 mod drain;
@@ -28,8 +29,6 @@ mod publishers;
 
 use publishers::{Departed, Publisher};
 
-/// Maximum number of remembered removals. A publisher that is further behind gets the full list.
-const REMOVED_MAX: usize = 1_000;
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
 
@@ -39,14 +38,9 @@ pub(super) struct Subscriber {
     subscriptions: BTreeMap<u64, Subscription>,
     /// The patterns of all subscriptions. A pattern's id is the revision at which it was added.
     patterns: BTreeMap<u64, Registered>,
-    revision: u64,
+    journal: Journal,
     /// The highest id of a pattern that was [established](Self::establish).
     established: u64,
-    /// The most recently removed patterns, as (revision, id).
-    removed: VecDeque<(u64, u64)>,
-    /// The revision of the newest removal evicted from `removed`. A publisher at a lower revision
-    /// needs the full list.
-    removed_since: u64,
     publishers: BTreeMap<NodeId, Publisher>,
     departed: Departed,
     /// The earliest deadline that arose since the last [`poll_timeout`](Self::poll_timeout).
@@ -115,7 +109,7 @@ impl Subscriber {
 
     /// Adds a subscription, and returns its id; `None` if there are too many patterns.
     pub(super) fn subscribe(&mut self, options: Options) -> Option<u64> {
-        let id = self.register(self.revision + 1, &options.pattern)?;
+        let id = self.register(self.journal.revision() + 1, &options.pattern)?;
         let inbox = Inbox::new(options.on_slow, options.messages_max, options.bytes_max);
         let subscription = Subscription { options, inbox, ids: vec![id], stage: Stage::Open };
         self.subscriptions.insert(id, subscription);
@@ -133,10 +127,10 @@ impl Subscriber {
         if self.patterns.len() >= SUBSCRIPTIONS_MAX {
             return None;
         }
-        self.revision += 1;
+        let id = self.journal.add();
         let registered = Registered { subscription, pattern: pattern.into(), established: None };
-        self.patterns.insert(self.revision, registered);
-        Some(self.revision)
+        self.patterns.insert(id, registered);
+        Some(id)
     }
 
     /// Charges the backlog of a subscription to `budget`.
@@ -181,13 +175,7 @@ impl Subscriber {
 
     /// Schedules the removal of a pattern at all publishers.
     fn withdraw(&mut self, id: u64) {
-        self.revision += 1;
-        self.removed.push_back((self.revision, id));
-        if self.removed.len() > REMOVED_MAX
-            && let Some((revision, _)) = self.removed.pop_front()
-        {
-            self.removed_since = revision;
-        }
+        self.journal.remove(id, self.patterns.len());
     }
 
     /// The next message or loss of a subscription.
@@ -297,7 +285,7 @@ impl Subscriber {
             let delay = if inbox.is_urgent(feed) { Duration::ZERO } else { REPORT_DELAY };
             publisher.reports.insert(feed.id);
             publisher.report_at = earliest(publisher.report_at, Some(now + delay));
-            self.soonest = earliest(self.soonest, publisher.due(self.revision));
+            self.soonest = earliest(self.soonest, publisher.due(self.journal.revision()));
         }
     }
 
@@ -323,7 +311,8 @@ impl Subscriber {
     pub(super) fn poll_timeout(&mut self) -> Option<Time> {
         self.soonest = None;
         let inboxes = self.subscriptions.values().filter_map(|it| it.inbox.poll_timeout()).min();
-        let updates = self.publishers.values().filter_map(|it| it.due(self.revision)).min();
+        let updates =
+            self.publishers.values().filter_map(|it| it.due(self.journal.revision())).min();
         earliest(earliest(inboxes, updates), self.departed.poll_timeout())
     }
 

@@ -15,6 +15,7 @@ use crate::link::listener;
 use crate::link::send_queue::Queued;
 use crate::node::error::{InvalidMessage, RequestError};
 use crate::node::forward::{self, FORWARD_SUBJECT, SPREAD_SUBJECT};
+use crate::node::served::CALL_SUBJECT;
 use crate::protocol::envelope::{
     Envelope, HEADER_BYTES, Kind, Limits, Outgoing, SUBJECT_BYTES_MAX, Subject,
 };
@@ -298,8 +299,11 @@ impl<T> Core<T> {
     fn is_within_rate(&mut self, now: Time, route: Route, envelope: &Envelope) -> bool {
         let Some(per_second) = self.settings.peer_rate else { return true };
         let subject = &envelope.subject;
-        // A flow-controlled tick is an application message, despite its system subject.
-        let is_system = subject.is_system() && !subject.as_str().starts_with(FLOW_CONTROL_PREFIX);
+        // Flow-controlled ticks and addressed calls are application messages, despite their
+        // system subjects.
+        let wraps =
+            |subject: &str| subject.starts_with(FLOW_CONTROL_PREFIX) || subject == CALL_SUBJECT;
+        let is_system = subject.is_system() && !wraps(subject.as_str());
         if is_system && self.role(route) == Role::Peer {
             return true;
         }

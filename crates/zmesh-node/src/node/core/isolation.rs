@@ -1,5 +1,6 @@
 //! Logs a warning when a message finds no receiver because of how this node is connected. The
-//! program also gets an error, but often does not report it.
+//! program also gets an error, but often does not report it. Also estimates for how long missing
+//! links are normal after a start.
 
 use std::time::Duration;
 
@@ -11,21 +12,30 @@ const GRACE: Duration = Duration::from_secs(4);
 /// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How long after its start a node without addresses to dial expects to be dialed.
+const DIALED_WITHIN: Duration = Duration::from_secs(1);
+/// How long after a join gossip and routes may lead to further nodes.
+const GOSSIP_WITHIN: Duration = Duration::from_millis(400);
+/// How long after its first link a node expects further links at most.
+const LINKED_WITHIN: Duration = Duration::from_secs(2);
+
 /// When a peer last joined, and when the last warning was logged.
 #[derive(Debug)]
 pub(super) struct Isolation {
     joined: Time,
+    first_joined: Option<Time>,
     warned: Option<Time>,
 }
 
 impl Isolation {
     pub(super) const fn new(now: Time) -> Self {
-        Self { joined: now, warned: None }
+        Self { joined: now, first_joined: None, warned: None }
     }
 
     /// Records that a peer has joined, which restarts the grace period.
-    pub(super) const fn joined(&mut self, now: Time) {
+    pub(super) fn joined(&mut self, now: Time) {
         self.joined = now;
+        self.first_joined.get_or_insert(now);
     }
 
     fn is_due(&mut self, now: Time) -> bool {
@@ -39,6 +49,18 @@ impl Isolation {
 }
 
 impl<T> Core<T> {
+    /// Until when the node's first links may still be coming up; `None` if that time is over.
+    pub(crate) fn linking_until(&self, now: Time) -> Option<Time> {
+        let Isolation { joined, first_joined, .. } = self.isolation;
+        let end = first_joined.map_or(now + Duration::MAX, |first| first + LINKED_WITHIN);
+        if now >= end {
+            return None;
+        }
+        let quiet = if first_joined.is_some() { GOSSIP_WITHIN } else { DIALED_WITHIN };
+        let until = if self.discovery.unlinked().is_empty() { joined + quiet } else { end };
+        Some(until.min(end)).filter(|until| *until > now)
+    }
+
     /// Records that an application message found no receiver.
     pub(super) fn note_no_receiver(&mut self, now: Time) {
         if !self.stopped

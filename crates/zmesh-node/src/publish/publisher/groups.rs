@@ -12,13 +12,6 @@ use super::{Key, Publisher, Subscription};
 use crate::id::NodeId;
 use crate::node::route::sticky_weight;
 
-/// How far a subscriber is from this node; nearer sorts first.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub(in crate::publish) struct Distance {
-    pub(in crate::publish) is_other_zone: bool,
-    pub(in crate::publish) is_other_site: bool,
-}
-
 impl Publisher {
     /// Orders the members of a queue group by their priority for the next message.
     pub(super) fn compare_members(&self, one: &Key, other: &Key) -> Ordering {

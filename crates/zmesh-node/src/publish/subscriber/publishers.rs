@@ -164,7 +164,7 @@ impl Subscriber {
     /// The next update that is due. The caller reports the response with
     /// [`answered`](Self::answered).
     pub(in crate::publish) fn poll_update(&mut self, now: Time) -> Option<Update> {
-        let revision = self.revision;
+        let revision = self.journal.revision();
         let (node, publisher) = self
             .publishers
             .iter_mut()
@@ -184,11 +184,9 @@ impl Subscriber {
         known: u64,
         reports: &BTreeSet<u64>,
     ) -> Interest {
-        let base = if known < self.removed_since { 0 } else { known };
+        let (base, removed) = self.journal.since(known);
         let added = self.patterns.range(base + 1..);
         let added = added.filter_map(|(&id, it)| self.wanted(Feed { publisher, id }, it)).collect();
-        let removed = self.removed.iter().filter(|(revision, _)| *revision > base && base > 0);
-        let removed = removed.map(|(_, id)| *id).collect();
         let reported: Vec<u64> = match base {
             0 => self.patterns.keys().copied().collect(),
             _ => reports.iter().copied().collect(),
@@ -201,7 +199,14 @@ impl Subscriber {
             Some(Progress { id, ..progress })
         });
         let progress = progress.collect();
-        Interest { base, revision: self.revision, added, removed, progress, supports_bursts: true }
+        Interest {
+            base,
+            revision: self.journal.revision(),
+            added,
+            removed,
+            progress,
+            supports_bursts: true,
+        }
     }
 
     /// Handles a publisher's response to an update, or the error.

@@ -2,9 +2,11 @@
 
 use super::publishers::RETRY_DELAY;
 use super::*;
+use crate::node::journal::REMOVED_KEPT;
+use crate::node::reach::Distance;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
-use crate::publish::publisher::{Distance, Link};
+use crate::publish::publisher::Link;
 use crate::publish::wire::{Answer, Progress};
 
 fn secs(seconds: u64) -> Time {
@@ -143,7 +145,7 @@ fn forgotten_removals_cause_a_full_list() {
     let mut subscriber = subscriber();
     subscriber.subscribe(options("a")).unwrap();
     confirm_next(&mut subscriber, secs(0)).unwrap();
-    for _ in 0..=REMOVED_MAX {
+    for _ in 0..=REMOVED_KEPT {
         let id = subscriber.subscribe(options("b")).unwrap();
         subscriber.unsubscribe(id);
     }

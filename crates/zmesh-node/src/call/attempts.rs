@@ -1,0 +1,270 @@
+//! Shell: Sends one call to one server after another, until one has answered.
+//!
+//! Invariant: unless the call is idempotent, it is sent again only after an attempt without effect.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll, ready};
+use std::time::Duration;
+
+use super::directory::{Chosen, Query, Tried};
+use super::inboxes::Inbox;
+use super::reply::{Answer, Reply};
+use super::service::{Found, Service};
+use super::wire;
+use crate::error::{Effect, ErrorCode};
+use crate::id::NodeId;
+use crate::node::context::Context;
+use crate::node::served::Addressee;
+use crate::node::trace::Span;
+use crate::node::{Body, Encoded, InFlight, Node, RequestError, Undecoded, may_fail_over};
+use crate::protocol::payload::PayloadError;
+use crate::time::Time;
+
+/// The longest time that an idempotent call waits for one server before it tries a second.
+const HEDGE_AFTER_MAX: Duration = Duration::from_secs(1);
+
+/// What the caller has chosen.
+#[derive(Default)]
+pub(super) struct Options {
+    pub(super) subject: Box<str>,
+    pub(super) timeout: Option<Duration>,
+    pub(super) except: Option<Box<str>>,
+    pub(super) context: Option<Context>,
+    pub(super) is_idempotent: bool,
+    pub(super) is_stream: bool,
+}
+
+/// The state of one call.
+pub(super) struct Attempts {
+    node: Node,
+    service: Arc<Service>,
+    options: Options,
+    body: Body,
+    pub(super) span: Span,
+    began: Time,
+    /// The time for finding a server and getting its first reply.
+    pub(super) timeout: Duration,
+    /// The deadline that servers are given.
+    deadline: Time,
+    tried: Vec<Tried>,
+    /// The error to return if no other server is left.
+    error: Option<RequestError>,
+}
+
+/// One attempt in flight; dropping it cancels the attempt.
+pub(super) struct Flight {
+    pub(super) server: Chosen,
+    request: InFlight,
+    /// Set if the server may send a stream.
+    pub(super) inbox: Option<Inbox>,
+}
+
+/// The result of trying to send a call without waiting.
+pub(super) enum Sent {
+    /// Not yet: try again when the known servers change, or at this time.
+    Later(Time),
+    Now(Flight),
+}
+
+impl Attempts {
+    pub(super) fn new(
+        node: Node,
+        body: Encoded,
+        mut options: Options,
+    ) -> Result<Self, RequestError> {
+        let mut body = body.map_err(RequestError::Invalid)?;
+        let context = options.context.take().unwrap_or_else(Context::current);
+        let inherited = context.time_left();
+        if inherited == Some(Duration::ZERO) {
+            return Err(RequestError::Expired);
+        }
+        context.propagate(&mut body.headers);
+        let span = Span::request(&options.subject, &mut body.headers);
+        let limit = inherited.unwrap_or(Duration::MAX);
+        let timeout = options.timeout.or(inherited).unwrap_or_else(|| node.request_timeout());
+        let (timeout, began) = (timeout.min(limit), node.clock().now());
+        let deadline = began + if options.is_stream { limit } else { timeout };
+        let (service, tried, error) = (Service::of(&node), Vec::new(), None);
+        Ok(Self { node, service, options, body, span, began, timeout, deadline, tried, error })
+    }
+
+    /// Sends the call to the best server that has not been tried.
+    pub(super) fn try_send(&mut self) -> Result<Sent, RequestError> {
+        // Half of the time is left for the server.
+        let (hurry, end) = (self.began + self.timeout / 2, self.began + self.timeout);
+        loop {
+            let now = self.node.clock().now();
+            if now >= end && !self.tried.is_empty() {
+                return Err(self.exhausted());
+            }
+            let Options { subject, except, .. } = &self.options;
+            let query = Query { subject, except: except.as_deref(), tried: &self.tried };
+            let server = match self.service.find(&self.node, now, query, now < hurry) {
+                Found::Server(server) => server,
+                Found::Later(until) if now < end => {
+                    self.check()?;
+                    return Ok(Sent::Later(until.min(if now < hurry { hurry } else { end })));
+                }
+                Found::Later(_) | Found::Nobody => return Err(self.exhausted()),
+            };
+            let streams = self.options.is_stream && server.offer.is_some();
+            let inbox = streams.then(|| self.service.inboxes.open(&self.node, &server.node));
+            let addressee = server.offer.map(|offer| Addressee {
+                incarnation: server.incarnation,
+                offer,
+                stream: inbox.as_ref().map_or(0, Inbox::id),
+            });
+            let (to, left) = (&server.node, self.deadline - now);
+            match self.node.attempt(to, addressee, &self.options.subject, &self.body, left) {
+                Ok(request) => return Ok(Sent::Now(Flight { server, request, inbox })),
+                Err(error) => self.failed(&server, error)?,
+            }
+        }
+    }
+
+    /// Like [`try_send`](Self::try_send), but waits while servers may still become known.
+    pub(super) async fn send(&mut self) -> Result<Flight, RequestError> {
+        let service = Arc::clone(&self.service);
+        loop {
+            let mut changed = pin!(service.changed.notified());
+            // Register before the attempt, so that no notification is missed.
+            changed.as_mut().enable();
+            match self.try_send()? {
+                Sent::Later(until) => {
+                    drop(tokio::time::timeout_at(self.node.clock().instant(until), changed).await);
+                }
+                Sent::Now(flight) => return Ok(flight),
+            }
+        }
+    }
+
+    /// Completes a call that expects one reply. `first` is the result of the first attempt to send.
+    pub(super) async fn reply(
+        &mut self,
+        first: Result<Sent, RequestError>,
+    ) -> Result<Reply, RequestError> {
+        let mut next = match first? {
+            Sent::Later(_) => None,
+            Sent::Now(flight) => Some(flight),
+        };
+        loop {
+            // The rare paths are boxed to keep the future small.
+            let mut flight = match next.take() {
+                Some(flight) => flight,
+                None => Box::pin(self.send()).await?,
+            };
+            let result = match self.options.is_idempotent {
+                true => Box::pin(self.hedged(&mut flight, &mut next)).await,
+                false => poll_fn(|cx| flight.poll(cx)).await,
+            };
+            match result {
+                Ok(reply) => return reply.ok_or_else(|| malformed(flight.server.node)),
+                Err(error) => self.failed(&flight.server, error)?,
+            }
+        }
+    }
+
+    /// Waits for `flight`, and involves a second server if that takes long. The flight that ends
+    /// first is left in `flight`, and the other one in `other`.
+    async fn hedged(
+        &mut self,
+        flight: &mut Flight,
+        other: &mut Option<Flight>,
+    ) -> Result<Option<Reply>, RequestError> {
+        let after = HEDGE_AFTER_MAX.min(self.timeout / 3);
+        if let Ok(result) = tokio::time::timeout(after, poll_fn(|cx| flight.poll(cx))).await {
+            return result;
+        }
+        self.service.suspect(&flight.server.node);
+        self.tried.push(flight.server.tried(true));
+        let Ok(Sent::Now(second)) = self.try_send() else {
+            return poll_fn(|cx| flight.poll(cx)).await;
+        };
+        self.tried.push(second.server.tried(true));
+        let second = other.insert(second);
+        poll_fn(|cx| {
+            if let Poll::Ready(result) = flight.poll(cx) {
+                return Poll::Ready(result);
+            }
+            let result = ready!(second.poll(cx));
+            std::mem::swap(flight, second);
+            Poll::Ready(result)
+        })
+        .await
+    }
+
+    /// Records a failed attempt. Returns the error unless the call may go to another server.
+    pub(super) fn failed(
+        &mut self,
+        server: &Chosen,
+        error: RequestError,
+    ) -> Result<(), RequestError> {
+        let code = error.code();
+        let is_absent = matches!(code, ErrorCode::NodeNotFound | ErrorCode::ProtocolNotReady);
+        let is_lost = matches!(code, ErrorCode::PeerLost | ErrorCode::RequestTimeout);
+        if is_absent || is_lost {
+            self.service.suspect(&server.node);
+        }
+        if let RequestError::Timeout { peer, .. } = error {
+            // The attempt had only the remaining time.
+            return Err(RequestError::Timeout { peer, after: self.timeout });
+        }
+        if !(is_absent || may_fail_over(&error) || is_lost && self.options.is_idempotent) {
+            return Err(error);
+        }
+        let tried = server.tried(matches!(code, ErrorCode::Busy | ErrorCode::WouldBlock));
+        self.tried.retain(|other| !other.is_same_server(&tried));
+        self.tried.push(tried);
+        let weight = |error: &RequestError| {
+            (error.effect() == Effect::Unknown, error.code() != ErrorCode::NoHandler)
+        };
+        if !is_absent && self.error.as_ref().is_none_or(|kept| weight(kept) < weight(&error)) {
+            self.error = Some(error);
+        }
+        Ok(())
+    }
+
+    /// Checks what an attempt would have checked, for a call that has no server.
+    fn check(&self) -> Result<(), RequestError> {
+        if self.node.is_stopped() {
+            return Err(RequestError::Stopped);
+        }
+        self.node.check(&self.options.subject, &self.body.payload).map_err(RequestError::Invalid)
+    }
+
+    /// The error of a call that has no server left.
+    fn exhausted(&self) -> RequestError {
+        let not_served = || RequestError::NotServed { subject: self.options.subject.to_string() };
+        self.error.clone().or_else(|| self.check().err()).unwrap_or_else(not_served)
+    }
+}
+
+impl Flight {
+    /// The outcome of the attempt: its only reply, or `None` at the end of a stream.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+    ) -> Poll<Result<Option<Reply>, RequestError>> {
+        let Undecoded { peer, format, mut payload } = ready!(Pin::new(&mut self.request).poll(cx))?;
+        Poll::Ready(match self.server.offer {
+            None => Ok(Some(Reply::new(peer, Answer::new(format, payload)))),
+            Some(_) => read_reply(&peer, &mut payload),
+        })
+    }
+}
+
+/// Takes the next reply from a batch; `None` if it is empty.
+pub(super) fn read_reply(
+    peer: &NodeId,
+    batch: &mut bytes::Bytes,
+) -> Result<Option<Reply>, RequestError> {
+    let answer = wire::read_answer(batch).map_err(|_| malformed(peer.clone()))?;
+    Ok(answer.map(|answer| Reply::new(peer.clone(), answer)))
+}
+
+fn malformed(peer: NodeId) -> RequestError {
+    let error = PayloadError::Decode("malformed, see docs/internals/calls.md".to_owned());
+    RequestError::InvalidReply { peer, error }
+}

@@ -1,0 +1,75 @@
+//! Shell: Passes the batches of a stream to the caller that waits for them.
+//!
+//! A batch is a request, and its reply is the credit for the next one. It is answered when the
+//! caller begins to read it, so a caller holds at most two batches of a stream.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::id::NodeId;
+use crate::node::Node;
+
+/// A batch, and the credit that is sent when it is taken.
+type Batch = (Bytes, oneshot::Sender<()>);
+
+/// The open streams of one calling node, by server and stream id.
+#[derive(Clone, Default)]
+pub(super) struct Inboxes(Arc<Mutex<BTreeMap<Key, mpsc::Sender<Batch>>>>);
+
+type Key = (NodeId, u64);
+
+/// Receives the batches of one stream, until it is dropped.
+pub(super) struct Inbox {
+    inboxes: Inboxes,
+    key: Key,
+    batches: mpsc::Receiver<Batch>,
+}
+
+impl Inboxes {
+    pub(super) fn open(&self, node: &Node, server: &NodeId) -> Inbox {
+        let key = (server.clone(), node.random_nonzero());
+        let (sender, batches) = mpsc::channel(1);
+        self.0.lock().insert(key.clone(), sender);
+        Inbox { inboxes: self.clone(), key, batches }
+    }
+
+    /// Delivers a batch, and returns the receiver of its credit. Returns `None` if the stream has
+    /// ended or the server had no credit.
+    pub(super) fn deliver(
+        &self,
+        server: &NodeId,
+        stream: u64,
+        batch: Bytes,
+    ) -> Option<oneshot::Receiver<()>> {
+        let (credit, granted) = oneshot::channel();
+        self.0.lock().get(&(server.clone(), stream))?.try_send((batch, credit)).ok()?;
+        Some(granted)
+    }
+}
+
+impl Inbox {
+    pub(super) fn id(&self) -> u64 {
+        self.key.1
+    }
+
+    /// Takes the next batch, which lets the server send another.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
+        let Some((batch, credit)) = ready!(self.batches.poll_recv(cx)) else {
+            return Poll::Pending;
+        };
+        // If the node has stopped, the call reports that.
+        let _stopped = credit.send(());
+        Poll::Ready(batch)
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.inboxes.0.lock().remove(&self.key);
+    }
+}

@@ -1,0 +1,173 @@
+//! Shell: The server's end of a stream of replies.
+//!
+//! The call stays in flight for the whole stream, so cancellation, a lost link and a drain treat it
+//! like any request. Replies travel in batches, one batch at a time, which keeps them in order on
+//! any route. A server holds at most two batches of a stream.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::reply::Answer;
+use super::wire::{self, REPLIES};
+use crate::error::ErrorCode;
+use crate::node::{HandlerError, Peer, encode_reply};
+
+/// The size of a batch in bytes, unless it is a single larger reply.
+const BATCH_BYTES: u32 = 256 * 1024;
+/// What a reply counts in addition to its size, which limits the number of small replies.
+const REPLY_WEIGHT: usize = 128;
+/// The delay before a batch that could not be sent is sent again.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// For how long a batch is sent again.
+const RETRY_LIMIT: Duration = Duration::from_secs(30);
+
+/// A reply with its share of the next batch, or the error that ends the stream.
+type Queued = Result<(Answer, OwnedSemaphorePermit), HandlerError>;
+
+/// Sends the replies of a stream. See [`Node::serve_stream`](crate::node::Node::serve_stream).
+pub struct Sender<R> {
+    queue: mpsc::UnboundedSender<Queued>,
+    capacity: Arc<Semaphore>,
+    payload_bytes_max: usize,
+    replies: PhantomData<fn(R)>,
+}
+
+impl<R> Sender<R> {
+    /// Sends a reply. Waits while the caller is too far behind.
+    ///
+    /// # Errors
+    ///
+    /// [`HandlerError`]: the stream has ended, or the reply cannot be encoded or is too large.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the reply is not sent.
+    pub fn send<'a>(
+        &'a self,
+        reply: &R,
+    ) -> impl Future<Output = Result<(), HandlerError>> + Send + use<'a, R>
+    where
+        R: Serialize,
+    {
+        let encoded = encode_reply(reply).map(|(format, payload)| Answer::new(format, payload));
+        async move { self.push(encoded?).await }
+    }
+
+    async fn push(&self, answer: Answer) -> Result<(), HandlerError> {
+        check_size(&answer, self.payload_bytes_max)?;
+        let weight = REPLY_WEIGHT + answer.payload.len() + answer.headers.as_bytes().len();
+        let weight = u32::try_from(weight).unwrap_or(u32::MAX).min(BATCH_BYTES);
+        let share = Arc::clone(&self.capacity).acquire_many_owned(weight).await;
+        self.queue.send(Ok((answer, share.map_err(|_| ended())?))).map_err(|_| ended())
+    }
+}
+
+impl Sender<Answer> {
+    /// Like [`send`](Self::send), for a reply that is already encoded.
+    ///
+    /// # Errors
+    ///
+    /// [`HandlerError`]: the stream has ended, or the reply is too large.
+    pub async fn send_raw(&self, answer: Answer) -> Result<(), HandlerError> {
+        self.push(answer).await
+    }
+}
+
+impl<R> fmt::Debug for Sender<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sender").finish_non_exhaustive()
+    }
+}
+
+/// Starts a handler, and returns the future that runs it and sends its replies. If the caller
+/// expects no stream, that future returns the first reply instead.
+pub(super) fn run<R, Fut>(
+    caller: Peer,
+    payload_bytes_max: usize,
+    start: impl FnOnce(Sender<R>) -> Fut,
+) -> impl Future<Output = Result<Option<Answer>, HandlerError>> + Send + 'static
+where
+    Fut: Future<Output = Result<(), HandlerError>> + Send + 'static,
+{
+    let (queue, mut queued) = mpsc::unbounded_channel();
+    let (errors, capacity) = (queue.clone(), Arc::new(Semaphore::new(BATCH_BYTES as usize)));
+    let handling = start(Sender { queue, capacity, payload_bytes_max, replies: PhantomData });
+    let producing = async move {
+        if let Err(error) = handling.await {
+            drop(errors.send(Err(error)));
+        }
+        drop(errors);
+        std::future::pending().await
+    };
+    async move {
+        let sending = async {
+            match caller.stream.filter(|stream| *stream != 0) {
+                Some(stream) => send_all(&caller, stream, &mut queued).await.map(|()| None),
+                None => match queued.recv().await {
+                    Some(first) => first.map(|(answer, _)| Some(answer)),
+                    None => Err(HandlerError::failed("the handler ended without a reply")),
+                },
+            }
+        };
+        tokio::select! {
+            biased;
+            never = producing => never,
+            outcome = sending => outcome,
+            () = caller.cancelled() => Err(ended()),
+        }
+    }
+}
+
+async fn send_all(
+    caller: &Peer,
+    stream: u64,
+    queued: &mut mpsc::UnboundedReceiver<Queued>,
+) -> Result<(), HandlerError> {
+    let mut taken = Vec::new();
+    while queued.recv_many(&mut taken, usize::MAX).await > 0 {
+        let replies = taken.iter().map_while(|queued| Some(&queued.as_ref().ok()?.0));
+        let batch = taken[0].is_ok().then(|| wire::encode_batch(stream, replies));
+        // This also frees the capacity for the next batch.
+        let error = taken.drain(..).find_map(Result::err);
+        if let Some(batch) = batch {
+            send_batch(caller, batch).await?;
+        }
+        error.map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+/// Sends a batch, and waits until the caller begins to read it.
+async fn send_batch(caller: &Peer, batch: Bytes) -> Result<(), HandlerError> {
+    use ErrorCode::{Busy, NodeNotFound, ProtocolNotReady, WouldBlock};
+    let node = caller.node();
+    let until = node.clock().now() + RETRY_LIMIT;
+    loop {
+        let request = node.system_request(caller.id(), REPLIES, batch.clone());
+        let Err(error) = request.timeout(Duration::MAX).await else { return Ok(()) };
+        let is_unsent = matches!(error.code(), Busy | NodeNotFound | ProtocolNotReady | WouldBlock);
+        if !is_unsent || node.clock().now() >= until {
+            return Err(HandlerError::failed(format!("the stream was interrupted: {error}")));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Checks a reply against the node's limit for payloads.
+pub(super) fn check_size(answer: &Answer, max: usize) -> Result<(), HandlerError> {
+    let bytes = answer.payload.len();
+    if bytes <= max {
+        return Ok(());
+    }
+    Err(HandlerError::failed(format!("reply of {bytes} bytes is over the limit of {max}")))
+}
+
+fn ended() -> HandlerError {
+    HandlerError::failed("the stream has ended: its caller reads no more replies")
+}

@@ -1,0 +1,344 @@
+//! Shell: Calls on a node: exchanges announcements with other nodes, and feeds them into the
+//! directory and the table of watchers.
+//!
+//! Its task starts when the node first calls or is first watched.
+//!
+//! Lock order: the service's state, then the node.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+use super::directory::{Chosen, Directory, Query, Unapplied};
+use super::inboxes::Inboxes;
+use super::watchers::Watchers;
+use super::wire::{self, REPLIES, UPDATE, WATCH, Watch};
+use crate::codec::{Malformed, Reader};
+use crate::error::ErrorCode;
+use crate::id::{Incarnation, NodeId};
+use crate::keys::Role;
+use crate::node::reach::Reach;
+use crate::node::{Call, Event, Events, HandlerError, Node, RegisterError};
+use crate::time::{Time, earliest};
+
+/// How long a node may take to respond before the request is repeated.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the first calls of a node wait for more lists although they have found a server.
+const FIRST_LISTS_WAIT: Duration = Duration::from_millis(250);
+
+/// The call service of one node.
+pub(super) struct Service {
+    state: Mutex<State>,
+    pub(super) inboxes: Inboxes,
+    /// Notified when servers may have changed, or a watcher has responded.
+    pub(super) changed: Notify,
+    /// Wakes the task.
+    work: Notify,
+}
+
+struct State {
+    directory: Directory,
+    watchers: Watchers,
+    reachable: BTreeMap<NodeId, Reach>,
+    /// The revision of the node's peer table from which `reachable` was read.
+    seen: Option<u64>,
+    /// Since when this node follows the servers of others.
+    follows_since: Option<Time>,
+    has_task: bool,
+}
+
+/// The result of looking for a server.
+pub(super) enum Found {
+    /// Servers may still become known until this time.
+    Later(Time),
+    Nobody,
+    Server(Chosen),
+}
+
+/// Attaches the call service to a new node and registers its handlers.
+pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
+    node.attach(Arc::new(Service::new(node)));
+    let on = |subject| node.on_system(subject, Role::Client).concurrent(usize::MAX);
+    on(WATCH).request_raw(|call| {
+        let node = call.peer.node();
+        std::future::ready(Service::of(&node).accept_watch(&node, call))
+    })?;
+    on(UPDATE).request_raw(|call| {
+        let node = call.peer.node();
+        std::future::ready(Service::of(&node).accept_update(&node, call))
+    })?;
+    on(REPLIES).request_raw(|call| {
+        let service = Service::of(&call.peer.node());
+        let granted = wire::decode_batch(call.payload)
+            .map(|(stream, batch)| service.inboxes.deliver(call.peer.id(), stream, batch));
+        async move {
+            let ended = || HandlerError::refused("the caller reads no more replies");
+            granted.map_err(malformed)?.ok_or_else(ended)?.await.map_err(|_| ended())?;
+            Ok(Bytes::new())
+        }
+    })?;
+    Ok(())
+}
+
+impl Service {
+    fn new(node: &Node) -> Self {
+        let state = State {
+            directory: Directory::new(node.id().clone(), node.incarnation().0),
+            watchers: Watchers::default(),
+            reachable: BTreeMap::new(),
+            seen: None,
+            follows_since: None,
+            has_task: false,
+        };
+        let (changed, work) = (Notify::new(), Notify::new());
+        Self { state: Mutex::new(state), inboxes: Inboxes::default(), changed, work }
+    }
+
+    pub(super) fn of(node: &Node) -> Arc<Self> {
+        node.attached().expect("every node gets a service when it starts")
+    }
+
+    // ---- calling ---------------------------------------------------------------------------
+
+    /// Looks for the server of a call. If `is_patient`, a server is not used while a better one may
+    /// be about to become known.
+    pub(super) fn find(
+        self: &Arc<Self>,
+        node: &Node,
+        now: Time,
+        query: Query<'_>,
+        is_patient: bool,
+    ) -> Found {
+        let mut state = self.following(node);
+        let first_lists = state.follows_since.map(|since| since + FIRST_LISTS_WAIT);
+        if let Some(until) = first_lists.filter(|until| is_patient && now < *until)
+            && state.directory.awaits_until(now).is_some()
+        {
+            return Found::Later(until);
+        }
+        // The task keeps the directory current. A server that has just left fails without effect.
+        let chosen = match state.directory.choose(query) {
+            Some(chosen) if !chosen.is_fallback || !is_patient => return Found::Server(chosen),
+            chosen => chosen,
+        };
+        state.refresh(node, now);
+        match state.directory.awaits_until(now).max(node.linking_until()) {
+            Some(until) => Found::Later(until),
+            None => chosen.map_or(Found::Nobody, Found::Server),
+        }
+    }
+
+    pub(super) fn is_served(
+        self: &Arc<Self>,
+        node: &Node,
+        subject: &str,
+        except: Option<&str>,
+    ) -> bool {
+        let query = Query { subject, except, tried: &[] };
+        !subject.starts_with('_') && self.following(node).directory.is_served(query)
+    }
+
+    /// Waits for the lists of the nodes that are reachable now.
+    pub(super) async fn learned(self: &Arc<Self>, node: &Node) {
+        let began = node.clock().now();
+        let limit = {
+            let mut state = self.following(node);
+            state.refresh(node, began);
+            state.directory.awaits_until(began)
+        };
+        self.wait(node, |state| state.directory.awaits_until(began).min(limit)).await;
+    }
+
+    /// Records that a node did not answer a call.
+    pub(super) fn suspect(&self, server: &NodeId) {
+        self.state.lock().directory.suspect(server);
+        self.work.notify_one();
+    }
+
+    /// Locks the state of a node that calls, with its own servers up to date.
+    fn following(self: &Arc<Self>, node: &Node) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        if state.follows_since.is_none() {
+            let now = node.clock().now();
+            (state.follows_since, state.seen) = (Some(now), None);
+            self.wake(node, &mut state);
+            state.refresh(node, now);
+        }
+        let known = state.directory.revision(node.id());
+        if node.served_revision() > known {
+            let applied = state.directory.apply(node.id(), node.served_since(known));
+            debug_assert_eq!(applied, Ok(()), "a node always reaches itself");
+        }
+        state
+    }
+
+    fn ask(self: &Arc<Self>, node: &Node, (to, origin, known): (NodeId, Incarnation, u64)) {
+        let watch = Watch { watcher: node.incarnation(), origin, known }.encode();
+        let response =
+            node.system_request(&to, WATCH, watch).timeout(EXCHANGE_TIMEOUT).into_future();
+        let (service, clock) = (Arc::clone(self), node.clock());
+        node.spawn(async move {
+            let update = response.await.map(wire::decode_update);
+            let directory = &mut service.state.lock().directory;
+            let is_ok = match update {
+                Ok(Ok(update)) => applied(&to, directory.apply(&to, update)).is_ok(),
+                Ok(Err(Malformed)) => false,
+                // A node of an earlier release has no servers.
+                Err(error) => error.code() == ErrorCode::NoHandler,
+            };
+            directory.answered(clock.now(), &to, origin, is_ok);
+            service.work.notify_one();
+        });
+    }
+
+    fn accept_update(&self, node: &Node, call: Call) -> Result<Bytes, HandlerError> {
+        let (from, update) =
+            (call.peer.id(), wire::decode_update(call.payload).map_err(malformed)?);
+        let mut state = self.state.lock();
+        state.refresh(node, node.clock().now());
+        match applied(from, state.directory.apply(from, update)) {
+            Ok(()) | Err(Unapplied::Base) => self.changed.notify_waiters(),
+            Err(error @ (Unapplied::Origin | Unapplied::TooMany)) => {
+                return Err(HandlerError::refused(error.to_string()));
+            }
+        }
+        Ok(Bytes::copy_from_slice(&state.directory.revision(from).to_le_bytes()))
+    }
+
+    // ---- serving ---------------------------------------------------------------------------
+
+    /// Waits until the watchers have the current revision, or have been silent for too long.
+    pub(super) async fn announced(&self, node: &Node) {
+        let (revision, began) = (node.served_revision(), node.clock().now());
+        self.wait(node, |state| state.watchers.awaited_until(revision, began)).await;
+    }
+
+    fn accept_watch(self: &Arc<Self>, node: &Node, call: Call) -> Result<Bytes, HandlerError> {
+        let Watch { watcher, origin, known } = Watch::decode(call.payload).map_err(malformed)?;
+        let mut state = self.state.lock();
+        let update = node.served_since(if origin == node.incarnation() { known } else { 0 });
+        if watcher != Incarnation::UNKNOWN {
+            if !state.watchers.add(call.peer.id(), watcher, update.revision) {
+                return Err(HandlerError::new(ErrorCode::Busy, "too many nodes watch this one"));
+            }
+            self.wake(node, &mut state);
+        }
+        drop(state);
+        Ok(wire::encode_update(&update))
+    }
+
+    fn update(self: &Arc<Self>, node: &Node, (to, of, known): (NodeId, Incarnation, u64)) {
+        let update = wire::encode_update(&node.served_since(known));
+        let response =
+            node.system_request(&to, UPDATE, update).timeout(EXCHANGE_TIMEOUT).into_future();
+        let (service, clock) = (Arc::clone(self), node.clock());
+        node.spawn(async move {
+            let has = response.await.ok().and_then(|mut reply| reply.u64().ok());
+            // A watcher that makes no progress must not be updated in a tight loop.
+            let has = has.filter(|has| *has != known);
+            service.state.lock().watchers.answered(clock.now(), &to, of, has);
+            service.work.notify_one();
+        });
+    }
+
+    // ---- the task --------------------------------------------------------------------------
+
+    /// Waits until the time that `until` returns, which is called again after every change.
+    async fn wait(&self, node: &Node, until: impl Fn(&State) -> Option<Time>) {
+        loop {
+            let mut changed = pin!(self.changed.notified());
+            // Register before checking, so that no notification is missed.
+            changed.as_mut().enable();
+            let until = until(&self.state.lock()).filter(|until| *until > node.clock().now());
+            let Some(until) = until.filter(|_| !node.is_stopped()) else { return };
+            drop(tokio::time::timeout_at(node.clock().instant(until), changed).await);
+        }
+    }
+
+    /// Wakes the task, or starts it.
+    fn wake(self: &Arc<Self>, node: &Node, state: &mut State) {
+        match std::mem::replace(&mut state.has_task, true) {
+            true => self.work.notify_one(),
+            false => drop(node.spawn(Arc::clone(self).run(node.weak(), node.events()))),
+        }
+    }
+
+    async fn run(self: Arc<Self>, node: Node, mut events: Events) {
+        while !node.is_stopped() {
+            let until = self.step(&node);
+            let sleep = async {
+                match until {
+                    Some(until) => tokio::time::sleep_until(node.clock().instant(until)).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                event = events.next() => match event {
+                    Ok(Some(Event::PeerJoined { peer, .. })) => self.joined(Some(&peer.node)),
+                    Ok(Some(Event::NodeReachable { node, .. })) => self.joined(Some(&node)),
+                    Ok(Some(_)) => {}
+                    Ok(None) => break,
+                    Err(_lagged) => self.joined(None),
+                },
+                () = self.work.notified() => {}
+                () = node.served_changed() => {}
+                () = sleep => {}
+            }
+        }
+        self.changed.notify_waiters();
+    }
+
+    fn joined(&self, node: Option<&NodeId>) {
+        self.state.lock().directory.joined(node);
+    }
+
+    /// Sends the requests that are due, and returns the next wake-up time.
+    fn step(self: &Arc<Self>, node: &Node) -> Option<Time> {
+        let (now, revision) = (node.clock().now(), node.served_revision());
+        let mut state = self.state.lock();
+        state.refresh(node, now);
+        let State { directory, watchers, reachable, .. } = &mut *state;
+        let asks = directory.poll_asks(now);
+        let updates = watchers.poll_updates(now, reachable, revision);
+        let next = earliest(directory.poll_timeout(), watchers.poll_timeout(revision));
+        drop(state);
+        asks.into_iter().for_each(|ask| self.ask(node, ask));
+        updates.into_iter().for_each(|update| self.update(node, update));
+        self.changed.notify_waiters();
+        next
+    }
+}
+
+impl State {
+    /// Reads the reachable nodes again if they have changed.
+    fn refresh(&mut self, node: &Node, now: Time) {
+        if self.seen == Some(node.peers_revision()) {
+            return;
+        }
+        self.reachable = BTreeMap::from([(node.id().clone(), node.own_reach())]);
+        self.seen = Some(node.for_each_reachable(|peer, _, reach| {
+            self.reachable.insert(peer.clone(), reach);
+        }));
+        if self.follows_since.is_some() {
+            self.directory.reachable(now, &self.reachable);
+        }
+    }
+}
+
+/// Logs the one reason for not applying an update that does not pass by itself.
+fn applied(from: &NodeId, result: Result<(), Unapplied>) -> Result<(), Unapplied> {
+    if let Err(reason @ Unapplied::TooMany) = result {
+        tracing::warn!(node = %from, %reason, "calls do not reach the new subjects of this node");
+    }
+    result
+}
+
+fn malformed(_: Malformed) -> HandlerError {
+    HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/internals/calls.md")
+}

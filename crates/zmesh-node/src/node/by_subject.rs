@@ -1,0 +1,83 @@
+//! Shell: The [`Node`] methods on which calls by subject are built.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::Node;
+use super::body::Body;
+use super::core::Message;
+use super::error::RequestError;
+use super::handler::Middleware;
+use super::served::{Addressee, CALL_SUBJECT, Update};
+use super::shared::{InFlight, Ticket};
+use crate::id::NodeId;
+use crate::time::Time;
+
+impl Node {
+    /// Sends one attempt of a call: as an ordinary request, or wrapped for an addressed server.
+    pub(crate) fn attempt(
+        &self,
+        to: &NodeId,
+        addressee: Option<Addressee>,
+        subject: &str,
+        body: &Body,
+        timeout: Duration,
+    ) -> Result<InFlight, RequestError> {
+        let mut message = body.message(subject, false);
+        let wrapped = addressee.map(|addressee| {
+            self.check(subject, &body.payload).map(|()| addressee.encode(subject, &body.payload))
+        });
+        let wrapped = wrapped.transpose().map_err(RequestError::Invalid)?;
+        if let Some(payload) = &wrapped {
+            message = Message { subject: CALL_SUBJECT, payload, system: true, ..message };
+        }
+        let (shared, (caller, receiver)) = (Arc::clone(&self.handle.shared), oneshot::channel());
+        let ticket = Ticket::Caller(caller);
+        let sent =
+            shared.with(|core, now| core.request(now, to.as_str(), message, timeout, ticket));
+        Ok(InFlight { request: sent.map_err(|(_, error)| error)?, shared, receiver })
+    }
+
+    /// Until when links that the node is about to get after its start are worth waiting for.
+    pub(crate) fn linking_until(&self) -> Option<Time> {
+        self.handle.shared.with(|core, now| core.linking_until(now))
+    }
+
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.handle.request_timeout
+    }
+
+    /// The maximum size of an application payload, in bytes.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        self.handle.shared.read(|core| core.payload_bytes_max(false))
+    }
+
+    /// The middleware around application handlers, if there is any.
+    pub(crate) fn middleware(&self) -> Option<Arc<[Arc<dyn Middleware>]>> {
+        Some(&self.handle.shared.registry.read().middleware).filter(|all| !all.is_empty()).cloned()
+    }
+
+    /// A number that increases whenever this node's servers change.
+    pub(crate) fn served_revision(&self) -> u64 {
+        self.handle.shared.registry.read().served.revision()
+    }
+
+    /// The changes to this node's servers since a [revision](Self::served_revision).
+    pub(crate) fn served_since(&self, known: u64) -> Update {
+        self.handle.shared.registry.read().served.since(self.incarnation(), known)
+    }
+
+    /// Waits for a change of this node's servers since the last wait. Only one task may wait.
+    pub(crate) async fn served_changed(&self) {
+        self.handle.shared.served_changed.notified().await;
+    }
+
+    /// Removes an offer.
+    pub(crate) fn withdraw(&self, offer: u64) {
+        // The handler is dropped after the lock, since it may own other offers.
+        let _handler = self.handle.shared.registry.write().served.remove(offer);
+        self.handle.shared.served_changed.notify_one();
+    }
+}

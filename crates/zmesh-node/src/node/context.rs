@@ -1,0 +1,90 @@
+//! Shell: The deadline and trace context that a handler passes on to its calls and requests.
+
+use std::time::Duration;
+
+use crate::protocol::headers::Headers;
+use crate::time::{Clock, Time};
+
+/// The headers of W3C Trace Context. The first one identifies the trace.
+const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
+/// A deadline that is further away than this stands for no deadline, which the wire cannot carry.
+const UNLIMITED: Duration = Duration::from_secs(24 * 3_600);
+
+tokio::task_local! {
+    static CURRENT: Context;
+}
+
+/// What calls and requests inherit from the handler that awaits them: its deadline, and its
+/// headers `traceparent` and `tracestate`.
+///
+/// - A [call](super::Node::call) ends at the handler's deadline at the latest. If that has passed,
+///   the call is not sent.
+/// - A [request](super::Node::request) ends at that deadline if it comes before the node's request
+///   timeout. A request that has its own timeout, or that begins after the deadline, ignores it.
+/// - Operations of the store and the log keep their own timeouts.
+///
+/// A task that a handler spawns inherits nothing, unless it runs in the handler's
+/// [`scope`](Self::scope).
+///
+/// # Examples
+///
+/// ```
+/// use zmesh::{HandlerError, Peer};
+///
+/// async fn price(from: Peer, item: String) -> Result<u64, HandlerError> {
+///     let node = from.node();
+///     let asking = from.context().scope(async move { node.call("stock.price", &item).await });
+///     Ok(tokio::spawn(asking).await??)
+/// }
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct Context {
+    deadline: Option<(Clock, Time)>,
+    headers: Headers,
+}
+
+impl Context {
+    /// A context whose deadline is `time_left` from now, with the trace context in `headers`.
+    pub fn new(time_left: Option<Duration>, headers: Headers) -> Self {
+        Self::of(Clock::start(), time_left.map(Time::from_start), headers)
+    }
+
+    /// The context of the enclosing handler or [scope](Self::scope); empty outside of them.
+    pub fn current() -> Self {
+        CURRENT.try_with(Self::clone).unwrap_or_default()
+    }
+
+    pub(super) fn of(clock: Clock, deadline: Option<Time>, headers: Headers) -> Self {
+        Self { deadline: deadline.map(|deadline| (clock, deadline)), headers }
+    }
+
+    /// Runs `future` with this context, so that its calls and requests inherit from it.
+    pub fn scope<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, future)
+    }
+
+    /// The time until the deadline; `None` if there is none within a day.
+    pub fn time_left(&self) -> Option<Duration> {
+        let left = self.deadline.map(|(clock, deadline)| deadline - clock.now());
+        left.filter(|left| *left < UNLIMITED)
+    }
+
+    /// Calls a function with this context.
+    pub(super) fn enter<T>(&self, call: impl FnOnce() -> T) -> T {
+        match self.deadline.is_none() && self.headers.is_empty() {
+            true => call(),
+            false => CURRENT.sync_scope(self.clone(), call),
+        }
+    }
+
+    /// Adds the trace context to the headers of a message that has none.
+    pub(crate) fn propagate(&self, headers: &mut Headers) {
+        if self.headers.is_empty() || headers.get(TRACE_HEADERS[0]).is_some() {
+            return;
+        }
+        for (name, value) in self.headers.iter().filter(|(name, _)| TRACE_HEADERS.contains(name)) {
+            // If the header does not fit, the message starts a new trace.
+            let _ignored = headers.insert(name, value);
+        }
+    }
+}

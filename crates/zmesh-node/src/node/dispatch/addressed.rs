@@ -1,0 +1,55 @@
+//! Unwraps the calls that address a server by id, and treats them as application requests.
+
+use super::Dispatcher;
+use super::job::Job;
+use crate::error::ErrorCode;
+use crate::node::core::Delivery;
+use crate::node::error::HandlerError;
+use crate::node::handler::Call;
+use crate::node::registry::Handler;
+use crate::node::served::Addressee;
+use crate::protocol::handlers::Verb;
+
+impl Dispatcher {
+    pub(super) fn deliver_addressed(&mut self, mut delivery: Delivery) {
+        let (reply_to, deadline) = (delivery.reply_to(), delivery.deadline);
+        let (handler, stream) = match self.unwrap(&mut delivery) {
+            Ok(found) => found,
+            Err(error) => return self.outcomes.push((reply_to, Err(error))),
+        };
+        if handler.needs > delivery.role {
+            return self.forbidden(reply_to, &delivery);
+        }
+        let mut call = Call::new(&self.node, Verb::Request, delivery);
+        call.peer.stream = Some(stream);
+        // The handler applies the middleware itself, before it encodes its reply.
+        let (order, handler, middleware) = (handler.order, handler.call, None);
+        self.submit(order, Job { handler, call, middleware, reply_to, deadline, receipt: None });
+    }
+
+    /// Replaces subject and payload by those of the call, and returns its handler and stream id.
+    fn unwrap(&self, delivery: &mut Delivery) -> Result<(Handler, u64), HandlerError> {
+        let malformed = |_| {
+            HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/internals/calls.md")
+        };
+        let (to, subject, payload) =
+            Addressee::decode(std::mem::take(&mut delivery.payload)).map_err(malformed)?;
+        if self.shared.refuses(&delivery.peer) {
+            return Err(HandlerError::draining());
+        }
+        let (bytes, max) = (payload.len(), self.payload_bytes_max);
+        if bytes > max {
+            let message = format!("payload of {bytes} bytes is over the limit of {max}");
+            return Err(HandlerError::new(ErrorCode::PayloadTooLarge, message));
+        }
+        let registry = self.shared.registry.read();
+        let server = registry.served.handler(to.offer).filter(|(pattern, _)| {
+            to.incarnation == self.node.incarnation() && pattern.matches(subject.as_str())
+        });
+        let Some((_, handler)) = server else {
+            return Err(HandlerError::declined(format!("no handler for {}", subject.as_str())));
+        };
+        (delivery.subject, delivery.payload) = (subject, payload);
+        Ok((handler.clone(), to.stream))
+    }
+}

@@ -1,0 +1,143 @@
+//! One message for one handler, from the handler's start to the reply.
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+
+use crate::error::ErrorCode;
+use crate::id::RequestId;
+use crate::node::context::Context as Inherited;
+use crate::node::core::{Core, ReplyTo};
+use crate::node::error::HandlerError;
+use crate::node::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
+use crate::node::shared::{Shared, Ticket};
+use crate::node::trace::Span;
+use crate::protocol::envelope::Format;
+use crate::time::Time;
+
+/// A message for one handler.
+pub(super) struct Job {
+    pub(super) handler: HandlerFn,
+    pub(super) call: Call,
+    pub(super) middleware: Option<Arc<[Arc<dyn Middleware>]>>,
+    pub(super) reply_to: ReplyTo,
+    pub(super) deadline: Option<Time>,
+    /// Acknowledges a flow-controlled tick on drop, which happens when the handler starts or the
+    /// job is discarded.
+    pub(super) receipt: Option<Arc<Receipt>>,
+}
+
+impl Job {
+    /// The bytes that count against the total limit. System handlers have their own limits, and a
+    /// slow application must not starve them.
+    pub(super) fn held_bytes(&self) -> usize {
+        if self.is_system() { 0 } else { self.call.payload.len() }
+    }
+
+    pub(super) fn is_system(&self) -> bool {
+        self.call.peer.subject.is_system()
+    }
+
+    #[inline(always)]
+    pub(super) fn start(self, shared: &Shared, now: Option<Time>) -> Running {
+        let is_system = self.is_system();
+        let is_counted = self.reply_to.request != RequestId::NONE && !is_system;
+        let began = is_counted.then(|| now.unwrap_or_else(|| shared.clock.now()));
+        let (handler, span) = (self.handler, Span::handler(&self.call));
+        // System handlers pass nothing on: the services have timeouts of their own.
+        let context = if is_system { Inherited::default() } else { self.call.peer.context() };
+        let begin = || match self.middleware {
+            // A handler may also panic before it returns its future.
+            None => catch_unwind(AssertUnwindSafe(|| handler(self.call))).unwrap_or_else(|panic| {
+                let outcome = note_panic(shared, panic.as_ref());
+                Box::pin(std::future::ready(outcome))
+            }),
+            // The middleware runs inside the poll, where panics are caught.
+            Some(all) => Box::pin(async { Next::new(all, handler).run(self.call).await }),
+        };
+        let future = span.within(|| context.enter(begin));
+        Running { future: span.around(future), began, context }
+    }
+}
+
+/// A handler that has started.
+pub(super) struct Running {
+    future: HandlerFuture,
+    /// The start time; set only for application requests.
+    began: Option<Time>,
+    context: Inherited,
+}
+
+impl Running {
+    /// Polls the handler and converts a panic into an error. Records a request's duration, and
+    /// returns its end time.
+    pub(super) fn poll(
+        &mut self,
+        shared: &Shared,
+        cx: &mut Context<'_>,
+    ) -> Poll<(Outcome, Option<Time>)> {
+        let poll = || self.context.enter(|| self.future.as_mut().poll(cx));
+        // A future that panicked is never polled again, so `AssertUnwindSafe` cannot expose its
+        // broken state.
+        let outcome = match catch_unwind(AssertUnwindSafe(poll)) {
+            Ok(poll) => ready!(poll),
+            Err(panic) => note_panic(shared, panic.as_ref()),
+        };
+        let ended = self.began.map(|began| {
+            let now = shared.clock.now();
+            shared.handled.record(now - began);
+            now
+        });
+        Poll::Ready((outcome, ended))
+    }
+}
+
+fn note_panic(shared: &Shared, panic: &(dyn Any + Send)) -> Outcome {
+    shared.with(|core, _| core.counters_mut().handler_panics += 1);
+    Err(panicked(panic))
+}
+
+fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
+    let text = panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message");
+    HandlerError::failed(format!("the handler panicked: {text}"))
+}
+
+/// Acknowledges a flow-controlled tick once all its handlers have started.
+pub(super) struct Receipt {
+    pub(super) shared: Arc<Shared>,
+    pub(super) reply_to: ReplyTo,
+    pub(super) dropped: AtomicBool,
+}
+
+impl Drop for Receipt {
+    pub(super) fn drop(&mut self) {
+        let outcome = match self.dropped.load(Ordering::Relaxed) {
+            true => Err(HandlerError::new(ErrorCode::Busy, "the handler queue is full")),
+            false => Ok((Format::Raw, Bytes::new())),
+        };
+        finish(&self.shared, self.reply_to, outcome);
+    }
+}
+
+pub(super) fn finish(shared: &Shared, reply_to: ReplyTo, outcome: Outcome) {
+    shared.with(|core, now| reply(core, now, reply_to, outcome));
+}
+
+pub(super) fn reply(core: &mut Core<Ticket>, now: Time, to: ReplyTo, outcome: Outcome) {
+    match (to.request, outcome) {
+        (RequestId::NONE, Ok(_)) => {}
+        (RequestId::NONE, Err(error)) => core.tick_failed(now, to.route, &error),
+        (_, Ok((format, payload))) => core.reply(now, to, format, &payload),
+        (request, Err(error)) => {
+            core.reply_error(now, to.route, request, error.code, &error.message);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! How far away each reachable node is. Queue groups and calls prefer the nearest.
+
+use std::collections::BTreeSet;
+
+use super::Node;
+use super::core::DRAINING_LABEL;
+use super::peers::UPLINK_LABEL;
+use super::route::ZONE_LABEL;
+use crate::id::{Incarnation, NodeId};
+use crate::protocol::system::Labels;
+
+/// How far another node is from this one; nearer sorts first.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Distance {
+    pub(crate) is_other_zone: bool,
+    pub(crate) is_other_site: bool,
+}
+
+/// A node that messages can be sent to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reach {
+    pub(crate) incarnation: Incarnation,
+    pub(crate) distance: Distance,
+    pub(crate) is_draining: bool,
+}
+
+impl Node {
+    /// Calls `see` for each linked or remote node, and returns the
+    /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
+    pub(crate) fn for_each_reachable(&self, mut see: impl FnMut(&NodeId, &Labels, Reach)) -> u64 {
+        self.handle.shared.read(|core| {
+            let zone = core.identity().labels.get(ZONE_LABEL);
+            let site = core.neighbours().filter(|link| link.uplink.is_none());
+            let site = site.filter(|link| !link.labels.contains_key(UPLINK_LABEL));
+            let site: BTreeSet<&NodeId> = site.map(|link| link.node).collect();
+            for (node, labels) in core.peers().announcing() {
+                let Some(incarnation) = core.peers().labels_of(node) else { continue };
+                let distance = Distance {
+                    is_other_zone: zone.is_some() && labels.get(ZONE_LABEL) != zone,
+                    is_other_site: !site.contains(node),
+                };
+                let is_draining = labels.contains_key(DRAINING_LABEL);
+                see(node, labels, Reach { incarnation, distance, is_draining });
+            }
+            core.peers().revision()
+        })
+    }
+
+    /// This node as a recipient of its own messages.
+    pub(crate) fn own_reach(&self) -> Reach {
+        let (incarnation, is_draining) = (self.incarnation(), self.is_draining());
+        Reach { incarnation, distance: Distance::default(), is_draining }
+    }
+}
