@@ -236,6 +236,34 @@ async fn drain_counts_the_unread_messages_of_queue_groups() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn drain_waits_for_the_last_message_of_a_queue_group_and_counts_it_if_time_runs_out() {
+    for (limit, unfinished) in [(60 * SECOND, 0), (5 * SECOND, 1)] {
+        let world = World::new();
+        let (worker, _) = world.peer("worker").await;
+        let mut jobs = worker.subscribe("job").group("pool").await.unwrap();
+        world.hub.publish("job", &0).await.unwrap();
+        jobs.next().await.unwrap().unwrap();
+        let work = async {
+            sleep(10 * SECOND).await;
+            let interrupted = usize::from(worker.is_stopped());
+            assert_eq!(jobs.next().await, Ok(None));
+            interrupted
+        };
+        assert_eq!(tokio::join!(worker.drain(limit), work), (unfinished, unfinished));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_does_not_wait_for_a_reader_that_gave_up_on_an_empty_queue() {
+    let world = World::new();
+    let (worker, _) = world.peer("worker").await;
+    let mut jobs = worker.subscribe("job").group("pool").await.unwrap();
+    world.hub.publish("job", &7).await.unwrap();
+    assert_eq!(read(&mut jobs).await, "7");
+    assert_eq!(timeout(SECOND, worker.drain(Duration::MAX)).await, Ok(0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn drain_waits_for_a_blocked_publication_and_counts_it_if_time_runs_out() {
     let world = World::new();
     let (job, _) = world.peer("job").await;

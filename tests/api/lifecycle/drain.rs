@@ -54,7 +54,7 @@ async fn drain_that_times_out_counts_the_delivery_and_the_lock() {
 }
 
 #[tokio::test]
-async fn drain_releases_a_held_lock_and_leaves_the_queues_of_others() {
+async fn drain_releases_and_counts_a_held_lock_and_leaves_the_queues_of_others() {
     let cluster = cluster().await;
     let (node, other) = (joined(client_of("worker", cluster.node(0))).await, kv(cluster.client()));
     let taken = other.lock("taken", LONG).await.unwrap();
@@ -64,8 +64,9 @@ async fn drain_releases_a_held_lock_and_leaves_the_queues_of_others() {
     let queue = || other.list(zmesh::kv::KeyRange::prefix("_lock/taken/"));
     until("a waiter", async || (queue().await.unwrap().entries.len() == 2).then_some(())).await;
 
-    assert_eq!(node.drain(DEADLINE).await, 0);
-    assert!(guard.is_lost());
+    let holder = tokio::spawn(async move { guard.lost().await });
+    assert_eq!(node.drain(DEADLINE).await, 1, "the holder was interrupted");
+    bounded(holder).await.unwrap();
     assert!(!bounded(waiting).await.unwrap().unwrap_err().is_retryable());
     taken.release().await.unwrap();
     for name in ["leader", "taken"] {

@@ -41,9 +41,13 @@ impl Node {
     /// 5. The remaining locks and elections are released, which their guards report as
     ///    [lost](crate::kv::Guard::lost). Consumers leave their consumer groups.
     ///
-    /// Returns the number of messages, deliveries, writes and locks that were unfinished when
-    /// `limit` expired. 0 means that none was interrupted. A lock is not released while a handler,
-    /// a delivery or a write is unfinished; it then expires after its TTL.
+    /// Returns the number of messages, deliveries and writes that were unfinished when `limit`
+    /// expired, plus the locks and elections that the application did not release in step 3. 0 means
+    /// that nothing was interrupted. A lock is not released while a handler, a message, a delivery
+    /// or a write is unfinished; it then expires after its TTL.
+    ///
+    /// A queue group message is finished when its subscription is read again or dropped. A task that
+    /// holds a lock indefinitely should release it when the node is [draining](Self::draining).
     ///
     /// # Cancel safety
     ///
@@ -61,6 +65,7 @@ impl Node {
     pub async fn drain(&self, limit: Duration) -> usize {
         let (shared, lifecycle) = (&self.handle.shared, &self.handle.shared.lifecycle);
         let deadline = shared.clock.now() + limit;
+        let (guards, mut overdue) = (lifecycle.tally(Item::Guard), None);
         let steps = async {
             self.stop_intake().await;
             lifecycle.advance(Phase::Leaving);
@@ -70,7 +75,9 @@ impl Node {
 
             lifecycle.advance(Phase::Releasing);
             let grace = GUARD_GRACE.min((deadline - shared.clock.now()) / 2);
-            let _held = tokio::time::timeout(grace, lifecycle.tally(Item::Guard).idle()).await;
+            let _held = tokio::time::timeout(grace, guards.idle()).await;
+            // Count them here: a holder drops its guard as soon as a later step interrupts it.
+            overdue = Some(guards.count());
 
             lifecycle.advance(Phase::Closing);
             lifecycle.tally(Item::Write).idle().await;
@@ -79,10 +86,10 @@ impl Node {
             self.run_stage(Stage::Claims).await;
             lifecycle.tally(Item::Release).idle().await;
         };
-        let stages = [Stage::Intake, Stage::Work, Stage::Output, Stage::Claims];
-        let left = self.run_steps(steps, &stages, limit).await;
+        let left = self.run_steps(steps, &[Stage::Intake, Stage::Work, Stage::Output], limit).await;
         let items = [Item::Delivery, Item::Write, Item::Release];
-        let left = left + items.iter().map(|&item| lifecycle.tally(item).count()).sum::<usize>();
+        let items: usize = items.iter().map(|&item| lifecycle.tally(item).count()).sum();
+        let left = left + items + overdue.unwrap_or_else(|| guards.count());
         shared.stop();
         self.stop().await;
         left

@@ -34,8 +34,11 @@ pub(crate) trait Participant: Send + Sync + 'static {
     /// drain times out or the node stops.
     fn drain(self: Arc<Self>, stage: Stage) -> Draining;
 
-    /// How many items of `stage` a stop would interrupt now. The sum is the result of the drain.
-    fn unfinished(&self, stage: Stage) -> usize;
+    /// How many items of `stage` a stop would interrupt now, other than those that the node
+    /// [counts](Node::hold). They are added to the result of the drain.
+    fn unfinished(&self, _stage: Stage) -> usize {
+        0
+    }
 
     /// The system ticks to send just before the node's goodbye. Called when the node
     /// stops; its last handle may already be gone. Dropping a [`Node`] can call

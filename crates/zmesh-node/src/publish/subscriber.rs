@@ -79,6 +79,8 @@ struct Subscription {
     /// The ids of its patterns.
     ids: Vec<u64>,
     stage: Stage,
+    /// Whether the application has taken a message, and has not asked for the next one yet.
+    is_processing: bool,
 }
 
 /// How far a drain has ended a subscription.
@@ -117,7 +119,13 @@ impl Subscriber {
     pub(super) fn subscribe(&mut self, options: Options) -> Option<u64> {
         let id = self.register(self.revision + 1, &options.pattern)?;
         let inbox = Inbox::new(options.on_slow, options.messages_max, options.bytes_max);
-        let subscription = Subscription { options, inbox, ids: vec![id], stage: Stage::Open };
+        let subscription = Subscription {
+            options,
+            inbox,
+            ids: vec![id],
+            stage: Stage::Open,
+            is_processing: false,
+        };
         self.subscriptions.insert(id, subscription);
         Some(id)
     }
@@ -196,8 +204,10 @@ impl Subscriber {
         now: impl FnOnce() -> Time,
         subscription: u64,
     ) -> Option<Result<Message, Loss>> {
-        let Subscription { inbox, stage, .. } = self.subscriptions.get_mut(&subscription)?;
+        let Subscription { inbox, stage, is_processing, .. } =
+            self.subscriptions.get_mut(&subscription)?;
         let taken = inbox.take();
+        *is_processing = matches!(taken, Some(Ok(_)));
         if taken.is_none() && *stage == Stage::Closed {
             *stage = Stage::Ended;
         }

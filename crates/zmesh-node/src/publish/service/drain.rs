@@ -11,20 +11,13 @@ use crate::publish::wire::{BURST, Envelope};
 
 /// How long to wait for messages in transit from publishers that confirm without final counts.
 const TRANSIT_GRACE: Duration = Duration::from_millis(50);
-/// How long the application may work on the last message of a subscription. Nothing shows whether
-/// it is still reading, so this wait has a limit of its own.
-const LAST_MESSAGE_GRACE: Duration = Duration::from_secs(1);
 
 impl Participant for Service {
     fn drain(self: Arc<Self>, stage: Stage) -> Draining {
         Box::pin(async move {
             match stage {
                 Stage::Intake => self.leave_groups().await,
-                Stage::Work => {
-                    self.until(Subscriber::is_all_taken).await;
-                    let processed = self.until(Subscriber::is_all_processed);
-                    drop(tokio::time::timeout(LAST_MESSAGE_GRACE, processed).await);
-                }
+                Stage::Work => self.until(Subscriber::is_all_processed).await,
                 Stage::Output => self.flushed().await,
                 Stage::Claims => {}
             }
@@ -34,7 +27,7 @@ impl Participant for Service {
     fn unfinished(&self, stage: Stage) -> usize {
         match stage {
             Stage::Intake => self.subscribing.lock().table.still_sending(),
-            Stage::Work => self.subscribing.lock().table.unread(),
+            Stage::Work => self.subscribing.lock().table.unprocessed(),
             Stage::Output => self.pending.load(Ordering::SeqCst),
             Stage::Claims => 0,
         }

@@ -56,21 +56,15 @@ impl Subscriber {
         }
     }
 
-    /// Whether the application has taken everything from the members' queues.
-    pub(in crate::publish) fn is_all_taken(&self) -> bool {
-        self.members().all(|member| member.inbox.is_empty())
-    }
-
-    /// Whether the application has asked for more after each member's last message, and so has
-    /// finished with it.
+    /// Whether the application has finished with everything that the members have received.
     pub(in crate::publish) fn is_all_processed(&self) -> bool {
-        self.members().all(|it| it.stage == Stage::Ended || it.inbox.received.messages == 0)
+        self.members().all(|member| member.inbox.is_empty() && !member.is_processing)
     }
 
-    /// The number of messages for members that the application has not taken.
-    pub(in crate::publish) fn unread(&self) -> usize {
+    /// The number of messages for members that the application has not finished with.
+    pub(in crate::publish) fn unprocessed(&self) -> usize {
         self.members()
-            .map(|member| member.inbox.unread())
+            .map(|member| member.inbox.unread().saturating_add(member.is_processing.into()))
             .fold(self.abandoned, usize::saturating_add)
     }
 

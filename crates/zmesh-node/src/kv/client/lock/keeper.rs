@@ -165,14 +165,10 @@ impl Claim {
 impl Participant for Claim {
     fn drain(self: Arc<Self>, stage: Stage) -> Draining {
         Box::pin(async move {
-            if self.unfinished(stage) > 0 {
+            if stage == Stage::Claims && !self.is_revoked.load(Ordering::SeqCst) {
                 self.revoke().await;
             }
         })
-    }
-
-    fn unfinished(&self, stage: Stage) -> usize {
-        usize::from(stage == Stage::Claims && !self.is_revoked.load(Ordering::SeqCst))
     }
 }
 

@@ -97,11 +97,6 @@ impl Participant for Consumer {
             }
         })
     }
-
-    /// The node counts the deliveries itself.
-    fn unfinished(&self, _: Stage) -> usize {
-        0
-    }
 }
 
 /// Held while a caller waits for records.
