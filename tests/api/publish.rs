@@ -134,46 +134,6 @@ async fn publisher_waits_for_a_blocking_subscriber() {
     published.await.unwrap();
 }
 
-/// A stalled subscriber blocks the publisher only once, and is notified later of what it missed.
-#[tokio::test]
-async fn stalled_subscriber_blocks_the_publisher_once() {
-    let nodes = mesh(&["publisher", "sleeper", "other"]).await;
-    let on_slow = OnSlow::Block(Duration::from_millis(50));
-    let mut sleeper = nodes[1].subscribe("n").on_slow(on_slow).queue(4, 1 << 20).await.unwrap();
-    let mut other = nodes[2].subscribe("n").await.unwrap();
-    let mut sent = 0;
-    for n in 0..1_000_u64 {
-        sent += nodes[0].publish("n", &n).await.unwrap();
-    }
-    assert_eq!(sent, 1_004);
-    for n in 0..1_000 {
-        assert_eq!(number(&mut other).await, n);
-    }
-    for n in 0..4 {
-        assert_eq!(number(&mut sleeper).await, n);
-    }
-    let subscribers = nodes[0].subscribers();
-    let counts = |name: &str| {
-        let found = subscribers.iter().find(|it| it.node.as_str() == name).unwrap();
-        (found.sent, found.lost)
-    };
-    assert_eq!((counts("sleeper"), counts("other")), ((4, 996), (1_000, 0)));
-    until("the subscriber has capacity again", async || {
-        (nodes[0].publish("n", &1_000_u64).await == Ok(2)).then_some(())
-    })
-    .await;
-    // If the second link between the nodes joined meanwhile, part of the loss was reported then.
-    let mut missed = 0;
-    let message = loop {
-        match next(&mut sleeper).await {
-            Err(Loss::Missed { count, .. }) => missed += count,
-            other => break other.unwrap().unwrap(),
-        }
-    };
-    assert!(missed >= 996, "{missed}");
-    assert_eq!(message.decode(), Ok(1_000_u64));
-}
-
 /// The publisher also counts the messages that the subscriber drops.
 #[tokio::test]
 async fn both_ends_count_dropped_messages() {

@@ -181,6 +181,27 @@ async fn queue_group_stays_in_the_site_while_it_has_a_member_there() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stalled_subscriber_blocks_the_publisher_once() {
+    let world = World::new();
+    let ((sleeper, _), (other, _)) = (world.peer("sleeper").await, world.peer("other").await);
+    let subscribe = sleeper.subscribe("n").on_slow(OnSlow::Block(SECOND));
+    let mut sleeper = subscribe.queue(4, 1 << 20).await.unwrap();
+    let mut other = other.subscribe("n").await.unwrap();
+    let (began, mut sent) = (Instant::now(), 0);
+    for n in 0..1_000 {
+        sent += world.hub.publish("n", &n).await.unwrap();
+    }
+    assert_eq!((sent, began.elapsed().as_secs()), (1_004, 1));
+    let all = Vec::from_iter((0..1_000).map(|n| n.to_string()));
+    assert_eq!(read(&mut other).await, all.join(" "));
+    assert_eq!(read(&mut sleeper).await, "0 1 2 3");
+    let counts = Vec::from_iter(world.hub.subscribers().iter().map(|it| (it.sent, it.lost)));
+    assert_eq!(counts, [(1_000, 0), (4, 996)]);
+    assert_eq!(world.hub.publish("n", &1_000).await, Ok(2));
+    assert_eq!(read(&mut sleeper).await, "-996 1000");
+}
+
+#[tokio::test(start_paused = true)]
 async fn drained_members_of_a_queue_group_lose_nothing() {
     let world = World::new();
     let (mut workers, mut readers) = (Vec::new(), Vec::new());
