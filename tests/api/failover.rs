@@ -199,6 +199,26 @@ async fn command_is_not_retried_after_its_caller_has_left() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn batch_of_appends_is_retried_until_all_its_callers_have_left() {
+    let mut world = World::new(1).await;
+    let topic = Log::new(&world.add([0])).topic("orders");
+    topic.append(Record::new("first")).await.unwrap();
+    let append = async |leaves_after| {
+        until_caller_leaves(sleep(leaves_after), pin!(topic.append(Record::new("next")))).await
+    };
+    for (other_leaves_after, end) in [(MARGIN, 1), (DEADLINE, 3)] {
+        world.cut(0, 1);
+        let heal = async {
+            sleep(Duration::from_secs(2)).await;
+            world.network.heal();
+        };
+        let (one, other, ()) = tokio::join!(append(MARGIN), append(other_leaves_after), heal);
+        assert_eq!((one.is_ok(), other.is_ok()), (end > 1, end > 1));
+        assert_eq!(topic.view().await.unwrap().next, end);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_and_readers_end_with_their_node() {
     for is_member in [false, true] {
         let mut world = World::new(1).await;

@@ -85,6 +85,7 @@ pub use roster::{Divergence, HashAt, HashReport, Roster, RosterMember, RosterPro
 pub use submission::CommandId;
 
 pub use crate::member::{FollowerState, Role};
+pub(crate) use caller::{Departure, delegate};
 pub(crate) use levels::{agreed, understood};
 pub(crate) use locator::Locators;
 

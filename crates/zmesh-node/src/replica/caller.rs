@@ -8,33 +8,59 @@ use std::mem;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
+use tokio::sync::oneshot;
+
 tokio::task_local! {
-    /// Set while an operation is polled whose caller has left.
-    static HAS_LEFT: ();
+    /// Set while an operation is polled whose caller may leave.
+    static HAS_LEFT: bool;
 }
 
+/// Closes when the caller of a [delegated](delegate) operation has left.
+pub(crate) type Departure = oneshot::Receiver<()>;
+
 /// Runs `operation` to its end. Once `left` has completed, every store or log call that the
-/// operation makes in this task fails instead of being retried. `left` is only polled if the
-/// operation is woken without completing, so it costs nothing while first attempts succeed.
+/// operation makes in this task fails instead of being retried. Dropping the future also counts as
+/// leaving. `left` is only polled if the operation is woken without completing, so it costs nothing
+/// while first attempts succeed.
 pub async fn until_caller_leaves<T>(
     left: impl Future<Output = impl Sized>,
     mut operation: Pin<&mut impl Future<Output = T>>,
 ) -> T {
     let (mut left, mut was_pending) = (pin!(left), false);
-    let first = poll_fn(|cx| match operation.as_mut().poll(cx) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending if mem::replace(&mut was_pending, true) => {
-            left.as_mut().poll(cx).map(|_| None)
+    let first = poll_fn(|cx| {
+        match HAS_LEFT.sync_scope(has_caller_left(), || operation.as_mut().poll(cx)) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending if mem::replace(&mut was_pending, true) => {
+                left.as_mut().poll(cx).map(|_| None)
+            }
+            Poll::Pending => Poll::Pending,
         }
-        Poll::Pending => Poll::Pending,
     });
     if let Some(output) = first.await {
         return output;
     }
-    HAS_LEFT.scope((), operation).await
+    HAS_LEFT.scope(true, operation).await
+}
+
+/// Waits for an operation that `submit` passes to another task. Within [`until_caller_leaves`], that
+/// task gets the caller's [`Departure`].
+pub(crate) async fn delegate<F: Future>(submit: impl FnOnce(Option<Departure>) -> F) -> F::Output {
+    let may_leave = HAS_LEFT.try_with(|_| ()).is_ok();
+    let (mut presence, departure) = may_leave.then(oneshot::channel).unzip();
+    let (mut result, mut is_first) = (pin!(submit(departure)), true);
+    poll_fn(|cx| {
+        if has_caller_left() {
+            drop(presence.take());
+        } else if may_leave && mem::take(&mut is_first) {
+            // The other task's retries do not wake this one, so start watching the caller now.
+            cx.waker().wake_by_ref();
+        }
+        result.as_mut().poll(cx)
+    })
+    .await
 }
 
 /// Whether the caller of the operation that is being polled has left.
 pub(super) fn has_caller_left() -> bool {
-    HAS_LEFT.try_with(|()| ()).is_ok()
+    HAS_LEFT.try_with(|has_left| *has_left).unwrap_or(false)
 }

@@ -2,12 +2,13 @@
 //!
 //! While one batch is in flight, further appends queue up and form the next batch. A single append
 //! is sent immediately, and concurrent appends share one Raft entry, one disk sync and one round
-//! trip. Nothing is delayed to fill a batch.
+//! trip. Nothing is delayed to fill a batch. A batch is retried until all of its callers have left.
 //!
 //! Invariant: a handle has at most one batch in flight, so records keep their append order, even
 //! across retries.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ use crate::log::error::Error;
 use crate::log::record::WithHeaders;
 use crate::node::Node;
 use crate::node::lifecycle::PendingWrite;
-use crate::replica::ClientError;
+use crate::replica::{ClientError, Departure, until_caller_leaves};
 
 /// Maximum records per batch.
 const RECORDS_MAX: usize = 1_024;
@@ -58,6 +59,8 @@ struct Waiting {
     records: Vec<WithHeaders>,
     bytes: usize,
     reply: oneshot::Sender<Result<Appended, Error>>,
+    /// `None` if the caller cannot leave.
+    departure: Option<Departure>,
     /// Released when the append completes.
     _permit: OwnedSemaphorePermit,
     _pending: PendingWrite,
@@ -83,12 +86,13 @@ impl Batcher {
         node: &Node,
         topic: &impl Appender,
         records: Vec<WithHeaders>,
+        departure: Option<Departure>,
         (_permit, _pending): (OwnedSemaphorePermit, PendingWrite),
     ) -> oneshot::Receiver<Result<Appended, Error>> {
         let (reply, answer) = oneshot::channel();
         let bytes = records.iter().map(WithHeaders::encoded_bytes).sum();
         let mut state = self.state.lock();
-        state.waiting.push_back(Waiting { records, bytes, reply, _permit, _pending });
+        state.waiting.push_back(Waiting { records, bytes, reply, departure, _permit, _pending });
         if !std::mem::replace(&mut state.is_sending, true) {
             // A runtime that has ended drops the task immediately, which takes the lock.
             drop(state);
@@ -123,8 +127,9 @@ struct Sending {
 impl Sending {
     /// Sends batches sequentially until the queue is empty.
     async fn run(mut self, topic: impl Appender) {
-        while let Some(batch) = self.batcher.take() {
-            send(&topic, batch).await;
+        while let Some(mut batch) = self.batcher.take() {
+            let departures = batch.iter_mut().map(|waiting| waiting.departure.take()).collect();
+            until_caller_leaves(all_left(departures), pin!(send(&topic, batch))).await;
         }
         self.is_done = true;
     }
@@ -146,6 +151,14 @@ impl Waiting {
             return self.records.iter().all(|record| record.bytes() as u64 <= limit);
         }
         refusal == Refusal::KeyMissing && self.records.iter().all(|it| it.record.key.is_some())
+    }
+}
+
+/// Waits until all callers have left, or forever if one of them cannot.
+async fn all_left(departures: Option<Vec<Departure>>) {
+    let Some(departures) = departures else { return std::future::pending().await };
+    for departure in departures {
+        let _closed = departure.await;
     }
 }
 
@@ -191,7 +204,7 @@ mod tests {
         let permit = Arc::clone(&batcher.capacity).try_acquire_owned().unwrap();
         let records = vec![WithHeaders::default(); records];
         let _pending = PendingWrite::default();
-        let waiting = Waiting { records, bytes, reply, _permit: permit, _pending };
+        let waiting = Waiting { records, bytes, reply, departure: None, _permit: permit, _pending };
         batcher.state.lock().waiting.push_back(waiting);
     }
 

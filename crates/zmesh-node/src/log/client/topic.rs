@@ -22,7 +22,7 @@ use crate::protocol::headers::Headers;
 #[cfg(feature = "replica")]
 use crate::protocol::json;
 use crate::replica::session::IdempotencyKey;
-use crate::replica::{Acknowledged, Acks, Applied, Client, ClientError};
+use crate::replica::{Acknowledged, Acks, Applied, Client, ClientError, delegate};
 use crate::time::Clock;
 
 /// How long an append with headers waits for the replicas to agree on a feature level that supports
@@ -173,7 +173,8 @@ impl Topic {
         let bytes = self.check_records(&records).await?;
         let permit = tokio::time::timeout(self.log.timeout, self.batcher.reserve(bytes)).await;
         let Ok(permit) = permit else { return Err(full().into()) };
-        let appended = self.batcher.put(node, self, records, (permit, pending)).await;
+        let put = |departure| self.batcher.put(node, self, records, departure, (permit, pending));
+        let appended = delegate(put).await;
         appended.map_err(|_| ClientError::Stopped { effect: Effect::Unknown })?
     }
 

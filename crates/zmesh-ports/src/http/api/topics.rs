@@ -1,5 +1,8 @@
 //! Handlers for topics: listing them, and reading, tailing and appending records.
 
+use std::future::pending;
+use std::pin::pin;
+
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
@@ -16,6 +19,7 @@ use crate::log::{
     Bookmark, Error, PAGE_ROWS_MAX, ReadLimits, Start, Stored, Tail, Topic, TopicView,
 };
 use crate::protocol::headers::Headers;
+use crate::replica::until_caller_leaves;
 
 /// The default number of records per page.
 const PAGE_SIZE: u32 = 1_000;
@@ -118,7 +122,10 @@ async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Prob
     let appended = match (idempotency::key(request)?, parameters.parsed("at")?) {
         (Some(key), at) => topic.append_once(key, at, &records).await?,
         (None, Some(at)) => topic.append_at(at, &records).await?,
-        (None, None) => topic.append_batch(records).await?,
+        // This future is dropped when the client leaves, which must also end the batch's retries.
+        (None, None) => {
+            until_caller_leaves(pending::<()>(), pin!(topic.append_batch(records))).await?
+        }
     };
     let next = appended.first + appended.count;
     let appended = json!({ "first": appended.first, "count": appended.count, "end": next });
