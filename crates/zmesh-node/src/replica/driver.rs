@@ -46,6 +46,8 @@ const LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 /// status for these answers is refreshed.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a replica may be blocked on disk before it rejects blocking queries.
+const HUNG_AFTER: Duration = Duration::from_secs(1);
 
 /// Runs a replica until its handle or its node is gone, or its disk fails.
 pub(super) async fn run<M: Machine>(
@@ -137,10 +139,17 @@ async fn serve_status_during<D>(
     shared: &Shared,
     done: impl Future<Output = D>,
 ) -> D {
-    let mut done = pin!(done);
+    let (mut done, mut blocked) = (pin!(done), Duration::ZERO);
     loop {
         if let Ok(done) = tokio::time::timeout(SILENCE_MAX, &mut done).await {
+            if blocked >= HUNG_AFTER {
+                shared.is_hung.send_replace(false);
+            }
             return done;
+        }
+        blocked += SILENCE_MAX;
+        if blocked >= HUNG_AFTER {
+            shared.is_hung.send_replace(true);
         }
         for reply in shared.take_status_requests() {
             // The caller may have stopped waiting.

@@ -309,17 +309,16 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// [`ReplicaError::NoQuorum`] if the replica has lost contact with the leader, so that its
-    /// state no longer advances. Another [`ReplicaError`] if it has stopped, or too many queries
-    /// are waiting.
+    /// [`ReplicaError::NoQuorum`] if the replica has lost contact with the leader or its disk
+    /// hangs, so that its state no longer advances. Another [`ReplicaError`] if it has stopped, or
+    /// too many queries are waiting.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
     pub async fn wait(&self, query: Bytes, timeout: Duration) -> Reply {
         let deadline = self.handle.shared.clock.now() + timeout;
-        let input = |reply| Input::Wait { query, deadline, reply };
-        self.handle.shared.operate(input).await
+        self.handle.shared.wait(query, deadline).await
     }
 
     /// The phase of the replica, and its full status if it is running.

@@ -180,8 +180,7 @@ async fn query_wait(
 ) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let deadline = shared.clock.now() + time_to_work(&shared, call.peer.time_left());
-    let query = call.payload;
-    let reply = shared.operate(|reply| Input::Wait { query, deadline, reply }).await;
+    let reply = shared.wait(call.payload, deadline).await;
     let applied = reply.map_err(|error| refusal(&error, None))?;
     encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
 }

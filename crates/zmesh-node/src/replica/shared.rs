@@ -110,6 +110,8 @@ pub(super) struct Shared {
     pub(super) leadership: watch::Sender<Leadership>,
     leadership_changed: Notify,
     pub(super) in_sync: watch::Sender<InSync>,
+    /// Whether the driver has been blocked on the disk for so long that it counts as hung.
+    pub(super) is_hung: watch::Sender<bool>,
     /// The number of fire-and-forget commands dropped on this replica.
     pub(super) unanswered_dropped: AtomicU64,
     pub(super) progress: Mutex<Phase>,
@@ -200,6 +202,7 @@ impl Shared {
             leadership: watch::Sender::new(no_leader),
             leadership_changed: Notify::new(),
             in_sync: watch::Sender::new(InSync::default()),
+            is_hung: watch::Sender::new(false),
             unanswered_dropped: AtomicU64::new(0),
             progress: Mutex::new(Phase::Forming(missing)),
             agreed: AtomicU32::new(0),
@@ -405,6 +408,17 @@ impl Shared {
         let (ticket, answer) = Ticket::awaited();
         self.push(input(ticket));
         answer
+    }
+
+    /// Runs a blocking query. A hung driver cannot reject it, so that is done here.
+    pub(super) async fn wait(&self, query: Bytes, deadline: Time) -> Reply {
+        let mut is_hung = self.is_hung.subscribe();
+        let reply = async { self.operate(|reply| Input::Wait { query, deadline, reply }).await };
+        tokio::select! {
+            biased;
+            _ = is_hung.wait_for(|is_hung| *is_hung) => Err(ReplicaError::NoQuorum),
+            reply = reply => reply,
+        }
     }
 
     /// Proposes a command on this replica, which must be the leader.

@@ -16,7 +16,7 @@ use crate::node::mark::Kind;
 use crate::replica::Replica;
 use crate::replica::ack::Applied;
 use crate::replica::caller::has_caller_left;
-use crate::replica::error::{ClientError, ReplicaError};
+use crate::replica::error::ClientError;
 use crate::replica::locator::Locators;
 use crate::replica::operation::Operation;
 use crate::time::{Clock, Time};
@@ -25,8 +25,6 @@ use crate::time::{Clock, Time};
 /// twice what a replica reserves for delivering the response.
 const ATTEMPT_SHARE: u32 = 5;
 const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
-/// How long after its deadline a blocking query is given up at a local replica that hangs.
-const LOCAL_GRACE: Duration = Duration::from_secs(1);
 
 /// The answer of a replica.
 #[derive(Clone, Debug)]
@@ -100,9 +98,7 @@ impl Client {
         limit: Duration,
     ) -> Result<(NodeId, Applied), ClientError> {
         let (deadline, own) = (self.clock.now() + limit, self.node.id());
-        let wait = replica.wait(query.clone(), limit);
-        let waited = tokio::time::timeout(limit.saturating_add(LOCAL_GRACE), wait).await;
-        let error = match waited.unwrap_or(Err(ReplicaError::NoQuorum)) {
+        let error = match replica.wait(query.clone(), limit).await {
             Ok(applied) => return Ok((own.clone(), applied)),
             Err(error) => ClientError::from(error),
         };
