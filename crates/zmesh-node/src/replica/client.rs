@@ -388,6 +388,16 @@ impl Client {
         self.request_replica(replica, &subject, query, Kind::Once).await
     }
 
+    /// Like [`query_stale`](Self::query_stale), but fails early if the replica becomes a suspect.
+    pub(crate) async fn query_unless_suspect(
+        &self,
+        replica: &NodeId,
+        query: Bytes,
+    ) -> Result<(NodeId, Applied), ClientError> {
+        let subject = super::operation::stale_subject(self.name);
+        self.request_replica(replica, &subject, query, Kind::Repeatable).await
+    }
+
     /// Sends a blocking query to any replica. Returns when its condition is met on that replica, or
     /// shortly before the timeout. If the replica loses contact with the leader or goes silent, the
     /// query moves to another.

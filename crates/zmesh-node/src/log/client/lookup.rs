@@ -18,7 +18,7 @@ use crate::log::command::{Command, TOPIC_ID_LEVEL};
 use crate::log::error::Error;
 use crate::log::record::{HEADERS_LEVEL, WithHeaders};
 use crate::protocol::headers::Headers;
-use crate::replica::{Applied, Client, ClientError};
+use crate::replica::{Applied, Client};
 use crate::time::{Clock, Time};
 
 impl Topic {
@@ -97,8 +97,9 @@ impl Topic {
         let client = self.client_of(of, began).await?;
         let read = self.read_query(&client, of, from, limits);
         let page = match (page(client.query(read.clone()).await?), of) {
-            (Err(Error::Refused(Refusal::Behind { .. })), _) => {
-                read_elsewhere(&client, &read).await?
+            (Err(behind @ Error::Refused(Refusal::Behind { .. })), _) => {
+                let is_current = |page: Page| (page.next > from).then_some(page);
+                read_elsewhere(&client, &read, is_current).await.ok_or(behind)?
             }
             (Err(Error::Refused(Refusal::TopicUnknown)), Some(origin)) => {
                 self.check(origin, began).await?;
@@ -169,17 +170,23 @@ pub(super) fn origin(client: &Client, id: u64) -> Origin {
     Origin { cluster: client.cluster().unwrap_or_default(), id }
 }
 
-/// Tries the read on each replica in turn. This is the fallback when the leader started from a
-/// snapshot and lacks old records. Committed records are identical on all replicas.
-async fn read_elsewhere(client: &Client, read: &Bytes) -> Result<Page, Error> {
-    let mut last = ClientError::NoReplica.into();
+/// Tries the read on each replica in turn, until `accept` returns a value for a page. This is the
+/// fallback when the chosen replica lacks the records, for example because it started from a
+/// snapshot. Committed records are identical on all replicas.
+pub(super) async fn read_elsewhere<T>(
+    client: &Client,
+    read: &Bytes,
+    accept: impl Fn(Page) -> Option<T>,
+) -> Option<T> {
     for replica in client.replicas() {
-        match page(client.query_stale(&replica, read.clone()).await?) {
-            Ok(page) => return Ok(page),
-            Err(error) => last = error,
+        let Ok(answer) = client.query_unless_suspect(&replica, read.clone()).await else {
+            continue;
+        };
+        if let Some(accepted) = page(answer).ok().and_then(&accept) {
+            return Some(accepted);
         }
     }
-    Err(last)
+    None
 }
 
 /// Decodes a replica's response as a page.

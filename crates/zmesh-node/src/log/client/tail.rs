@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::lag::{OnLag, Position};
-use super::lookup::{origin, page, stored};
+use super::lookup::{origin, page, read_elsewhere, stored};
 use super::topic::{ReadLimits, Stored, Topic};
 use crate::error::{Effect, ErrorCode};
 use crate::log::bookmark::{Bookmark, Origin};
@@ -27,14 +27,14 @@ use crate::protocol::headers::Headers;
 use crate::replica::ClientError;
 use crate::time::{Clock, Time};
 
-/// Delay before trying another replica after a failure.
+/// Delay before asking again after a refusal.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns the records of a topic in order, and waits for new ones.
 ///
 /// Only committed records are returned, without duplicates or gaps. A tail prefers a replica on its
-/// own node, and otherwise reads from any replica. It switches replicas when the current one fails
-/// or has had no new records for a while.
+/// own node, and otherwise reads from the leader. It switches replicas when the current one fails
+/// or stops advancing.
 ///
 /// At the end of the topic, or while the topic does not exist, it waits indefinitely. The timeout
 /// of the [`Log`](super::Log) applies only to each response from a replica.
@@ -81,8 +81,6 @@ struct Source {
     topic: Topic,
     /// The topic incarnation being read, once known.
     origin: Option<Origin>,
-    /// Selects the replica; incremented to switch to another.
-    turn: usize,
     clock: Clock,
 }
 
@@ -129,7 +127,6 @@ impl Topic {
 
 impl Tail {
     pub(super) fn new(topic: Topic, start: Start) -> Self {
-        let turn = if topic.log().local.is_empty() { fastrand::usize(..1 << 16) } else { 0 };
         let clock = topic.clock();
         Self {
             on_lag: OnLag::Block,
@@ -140,7 +137,7 @@ impl Tail {
             page: VecDeque::new(),
             headers: Headers::new(),
             ahead: None,
-            source: Source { topic, origin: None, turn, clock },
+            source: Source { topic, origin: None, clock },
             start,
             #[cfg(feature = "stream")]
             has_ended: false,
@@ -319,7 +316,7 @@ impl futures_core::Stream for Tail {
 }
 
 impl Source {
-    /// Tries the replicas in turn until one returns a record or an error is terminal.
+    /// Waits until a replica returns a record, or fails.
     async fn fetch(mut self, from: PageStart, limits: ReadLimits, skips: bool) -> Fetched {
         let (begin, result) = match self.resolve(from).await {
             Ok(begin) => (Some(begin), self.fetch_from(begin, limits, skips).await),
@@ -378,73 +375,46 @@ impl Source {
         limits: ReadLimits,
         skips: bool,
     ) -> Result<Found, Error> {
-        let timeout = self.topic.log().timeout;
         let mut last_response = self.clock.now();
         loop {
-            let error = match self.long_poll(from, limits).await {
-                Ok((origin, page)) if page.batches.is_empty() => {
+            match self.long_poll(from, limits).await {
+                Ok((origin, found)) => {
                     self.found(origin);
-                    // Switch replicas: this one may have no new records because it is partitioned.
-                    (last_response, self.turn) = (self.clock.now(), self.turn.wrapping_add(1));
-                    continue;
+                    if !found.0.is_empty() {
+                        return Ok(found);
+                    }
                 }
-                Ok((origin, page)) => match self.check(from, origin, &page) {
-                    Ok(fetched) => return Ok(fetched),
-                    Err(error) => error,
-                },
-                Err(Error::Refused(Refusal::OffsetTooOld { first })) if skips => {
-                    from = first;
-                    continue;
-                }
+                Err(Error::Refused(Refusal::OffsetTooOld { first })) if skips => from = first,
                 Err(Error::Refused(Refusal::TopicUnknown)) => {
                     self.check_topic().await?;
-                    (last_response, self.turn) = (self.clock.now(), self.turn.wrapping_add(1));
+                    tokio::time::sleep(PAUSE).await;
+                }
+                Err(error) if error.is_retryable() && !self.has_timed_out(last_response) => {
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
-                Err(error) => error,
-            };
-            // If this replica is unreachable or corrupt, another one may work.
-            let is_of_replica = error.is_retryable()
-                || matches!(error.code(), ErrorCode::NoReplica | ErrorCode::Corrupt);
-            if !is_of_replica || self.has_timed_out(last_response, timeout) {
-                return Err(error);
+                Err(error) => return Err(error),
             }
-            self.turn = self.turn.wrapping_add(1);
-            tokio::time::sleep(PAUSE).await;
+            last_response = self.clock.now();
         }
     }
 
-    /// Long-polls the currently selected replica for records.
-    async fn long_poll(&self, from: u64, limits: ReadLimits) -> Result<(Origin, Page), Error> {
+    /// Long-polls for records. If the replica lacks them or has a damaged copy, asks the others.
+    async fn long_poll(&self, from: u64, limits: ReadLimits) -> Result<(Origin, Found), Error> {
         let client = self.topic.client_of(self.origin, self.clock.now()).await?;
         let query = self.topic.read_query(&client, self.origin, from, limits);
-        let replicas = client.replicas();
-        let turn = if client.is_local() { self.turn / 2 } else { self.turn };
-        let answer = match replicas.get(turn % replicas.len().max(1)) {
-            Some(replica) if !client.is_local() || !self.turn.is_multiple_of(2) => {
-                client.wait_on(replica, query).await?
-            }
-            // Either the local replica is selected or no replica is linked. In the second case, the
-            // client determines the cause: the cluster may have been replaced.
-            Some(_) | None => client.wait(query).await?,
+        let decode = |page: Page| Ok((origin(&client, page.id), records(&page, from)?));
+        let error = match page(client.wait(query.clone()).await?).and_then(decode) {
+            Ok(found) => return Ok(found),
+            Err(error) => error,
         };
-        let page = page(answer)?;
-        Ok((origin(&client, page.id), page))
-    }
-
-    /// Decodes a page. It must start at the requested offset unless the topic has gaps.
-    fn check(&mut self, from: u64, origin: Origin, page: &Page) -> Result<Found, Error> {
-        let records = stored(page, from)?;
-        if records.first().is_none_or(|(first, _)| first.offset != from && !page.gaps) {
-            return Err(Refusal::Damaged.into());
+        let is_of_replica = matches!(error.code(), ErrorCode::Corrupt | ErrorCode::LogBehind)
+            || self.origin.is_some() && matches!(error, Error::Refused(Refusal::TopicUnknown));
+        if !is_of_replica {
+            return Err(error);
         }
-        self.found(origin);
-        if !self.topic.log().local.is_empty() {
-            // Switch back to the local replica.
-            self.turn = self.turn.next_multiple_of(2);
-        }
-        Ok((records, page.next))
+        let has_records = |page| decode(page).ok().filter(|(_, found)| !found.0.is_empty());
+        read_elsewhere(&client, &query, has_records).await.ok_or(error)
     }
 
     /// Fails if the topic no longer exists. Queries the leader, because a lagging replica may not
@@ -456,8 +426,18 @@ impl Source {
         }
     }
 
-    fn has_timed_out(&self, last_response: Time, timeout: Duration) -> bool {
-        self.clock.now().saturating_since(last_response) >= timeout
+    fn has_timed_out(&self, last_response: Time) -> bool {
+        self.clock.now().saturating_since(last_response) >= self.topic.log().timeout
+    }
+}
+
+/// Decodes a page. Unless it is empty or the topic has gaps, it must start at the requested offset.
+fn records(page: &Page, from: u64) -> Result<Found, Error> {
+    let records = stored(page, from)?;
+    let is_valid = records.first().is_some_and(|(first, _)| first.offset == from || page.gaps);
+    match is_valid || page.batches.is_empty() {
+        true => Ok((records, page.next)),
+        false => Err(Refusal::Damaged.into()),
     }
 }
 
