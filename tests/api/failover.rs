@@ -125,6 +125,31 @@ async fn every_client_resumes_as_soon_as_a_silent_leader_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn admin_leaves_a_silent_leader() {
+    let mut world = World::new(3).await;
+    let (leader, _) = world.roles();
+    let admin = Admin::new(&world.add(0..3), kv::SERVICE);
+    admin.members(DEADLINE).await.unwrap();
+    world.isolate(leader);
+    let roster = timeout(SOON, admin.members(DEADLINE)).await.unwrap().unwrap();
+    assert_ne!(roster.node, *world.nodes[leader].0.id());
+}
+
+#[tokio::test(start_paused = true)]
+async fn tail_does_not_wait_for_a_silent_replica() {
+    for silent in 0..3 {
+        let mut world = World::new(3).await;
+        let topic = Log::new(&world.add(0..3)).with_timeout(Duration::MAX).topic("orders");
+        topic.append(Record::new("tea")).await.unwrap();
+        let mut tail = topic.tail(Start::First);
+        tail.next().await.unwrap();
+        world.isolate(silent);
+        topic.append(Record::new("milk")).await.unwrap();
+        assert_eq!(timeout(SOON, tail.next()).await.unwrap().unwrap().offset, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_is_cut_from_the_leader_only_is_served_through_other_members() {
     let mut world = World::new(3).await;
     let (leader, follower) = world.roles();
@@ -267,12 +292,39 @@ async fn longest_timeout_is_no_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn membership_changes_accept_the_longest_timeout() {
+    const MAX: Duration = Duration::MAX;
+    let mut world = World::new(3).await;
+    let (leader, follower) = world.roles();
+    let (client, member) = (world.add(0..3), world.nodes[follower].0.id());
+    let (admin, replica) = (Admin::new(&client, kv::SERVICE), world.hosts[leader].store());
+    let changes = async {
+        admin.members(MAX).await.unwrap();
+        admin.mark(MAX).await.unwrap();
+        admin.hashes(member, MAX).await.unwrap();
+        admin.add_learner(member, MAX).await.unwrap();
+        admin.promote(member, MAX).await.unwrap();
+        replica.add_learner(member, MAX).await.unwrap();
+        replica.promote(member, MAX).await.unwrap();
+        replica.remove(client.id(), MAX).await.unwrap_err();
+        replica.transfer(member, MAX).await.unwrap();
+        admin.transfer(world.nodes[leader].0.id(), MAX).await.unwrap();
+        admin.remove(member, MAX).await.unwrap();
+    };
+    timeout(DEADLINE, changes).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_with_the_only_replica_uses_every_feature() {
     let worlds = [World::new(1).await, World::new(1).await, World::new(1).await];
     let [source, restored, mirrored] = worlds.each_ref().map(|world| &world.nodes[0].0);
     Kv::new(source).set("k", "v").await.unwrap();
     Log::new(source).topic("orders").append(Record::new("tea")).await.unwrap();
     Documents::new(source).open("plan").await.unwrap();
+    assert_eq!(Admin::services(source), ["kv", "log0"]);
+    let admin = Admin::new(source, kv::SERVICE);
+    assert_eq!(admin.members(DEADLINE).await.unwrap().node, *source.id());
+    admin.promote(source.id(), DEADLINE).await.unwrap();
 
     let mut dump = Vec::new();
     Export::new(source, "zmesh").write(&mut dump, &mut |_, _, _| {}).await.unwrap();

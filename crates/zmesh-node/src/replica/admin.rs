@@ -7,16 +7,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use uuid::Uuid;
 
 use super::ack::AckLevel;
 use super::client::{Attempts, TimeBudget};
 use super::error::{ClientError, ReplicaError};
 use super::labels;
+use super::locator::Locators;
 use super::operation::{self, Operation, Verb};
 use super::roster::{HashReport, Roster};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
-use crate::node::{Node, PeerView};
+use crate::node::Node;
+use crate::node::mark::Kind;
 use crate::replica::ack::Applied;
 use crate::replica::submission::Submission;
 use crate::time::Clock;
@@ -49,16 +52,16 @@ impl Admin {
         Self { node: node.clone(), service: service.to_owned(), clock: Clock::start() }
     }
 
-    /// The replicated services that connected nodes run, sorted by name. A node that has just
-    /// started may not have discovered all of its peers.
+    /// The replicated services that this node and its peers run, sorted by name. A node that has
+    /// just started may not have discovered all of its peers.
     pub fn services(node: &Node) -> Vec<String> {
         let mut services = BTreeSet::new();
-        for peer in node.peers() {
-            services.extend(peer.labels.keys().filter_map(|label| {
+        node.for_each_node(|_, labels| {
+            services.extend(labels.keys().filter_map(|label| {
                 let service = label.strip_prefix('_')?.strip_suffix(".cluster")?;
                 (!service.is_empty()).then(|| service.to_owned())
             }));
-        }
+        });
         services.into_iter().collect()
     }
 
@@ -67,11 +70,12 @@ impl Admin {
         &self.service
     }
 
-    /// Whether a connected node with this name has a data directory for the service, either as a
-    /// member or waiting to be added.
+    /// Whether `node`, which is this node or a peer, has a data directory for the service, either as
+    /// a member or waiting to be added.
     pub fn runs(&self, node: &NodeId) -> bool {
-        let label = labels::raft_id_label(&self.service);
-        self.node.peers().iter().any(|peer| peer.node == *node && peer.labels.contains_key(&label))
+        let (label, mut runs) = (labels::raft_id_label(&self.service), false);
+        self.node.for_each_node(|id, labels| runs |= id == node && labels.contains_key(&label));
+        runs
     }
 
     /// Lists the members. The leader responds if there is one, because only the leader tracks
@@ -230,8 +234,8 @@ impl Admin {
         operation::decode(bytes).ok_or(ClientError::InvalidAnswer { node })
     }
 
-    /// Tries each replica in turn until one responds or the timeout expires. The request may be
-    /// executed twice.
+    /// Asks the replica that the locator chooses, until one responds or the timeout expires. The
+    /// request may be executed twice.
     async fn ask(
         &self,
         subject: &str,
@@ -241,28 +245,25 @@ impl Admin {
     ) -> Result<(NodeId, Bytes), ClientError> {
         let deadline = self.clock.now() + timeout;
         let until = TimeBudget { node: &self.node, clock: self.clock, deadline, timeout };
-        let mut turns = 0..;
-        let attempt = |limit| {
-            let node = turns.next().and_then(|turn| self.choose(turn));
-            async move {
-                let node = node.ok_or(ClientError::NoReplica)?;
-                let request = self.node.system_request(&node, subject, payload.clone());
-                let bytes = request.timeout(limit).await?;
-                Ok((node, bytes))
-            }
+        let attempt = |limit| async move {
+            let cluster = self.cluster().ok_or(ClientError::NoReplica)?;
+            let locator = Locators::of(&self.node).get(&self.service, Some(cluster));
+            let node = locator.choose(&self.node, None).ok_or(ClientError::NoReplica)?;
+            let (to, payload) = ((&node, subject), payload.clone());
+            let bytes = locator.request(&self.node, to, payload, Kind::Repeatable, limit).await?;
+            Ok((node, bytes))
         };
         until.repeat(&mut attempts, attempt).await
     }
 
-    /// Picks the replica for an attempt: the leader first, then the other members in turn.
-    fn choose(&self, turn: usize) -> Option<NodeId> {
+    /// The cluster that the replicas announce. If they differ, one that has a leader.
+    fn cluster(&self) -> Option<Uuid> {
         let role = labels::role_label(&self.service);
-        let cluster = labels::cluster_label(&self.service);
-        let mut peers = self.node.peers();
-        peers.retain(|peer| peer.labels.contains_key(&cluster));
-        let leads = |peer: &PeerView| peer.labels.get(&role).is_some_and(|it| it == "leader");
-        peers.sort_by_key(|peer| !leads(peer));
-        let at = turn.checked_rem(peers.len())?;
-        peers.into_iter().nth(at).map(|peer| peer.node)
+        let (cluster, mut announced) = (labels::cluster_label(&self.service), Vec::new());
+        self.node.for_each_node(|_, labels| {
+            let leads = labels.get(&role).is_some_and(|role| role == "leader");
+            announced.extend(labels.get(&cluster).and_then(|id| Some((leads, id.parse().ok()?))));
+        });
+        announced.into_iter().min_by_key(|(leads, _)| !leads).map(|(_, cluster)| cluster)
     }
 }

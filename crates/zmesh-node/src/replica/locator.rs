@@ -37,7 +37,7 @@ const LINGER: Duration = Duration::from_secs(2);
 const TIMEOUT_MAX: Duration = Duration::from_secs(49 * 24 * 3_600);
 
 /// A service and its cluster.
-type Group = (&'static str, Option<Uuid>);
+type Group = (Box<str>, Option<Uuid>);
 
 /// The locators of one node.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ pub(crate) struct Locators {
 pub(super) struct Locator {
     /// The number in the marks of its requests.
     watcher: u32,
-    service: &'static str,
+    service: Box<str>,
     /// The label of the cluster's replicas; `None` for replicas whose cluster has not formed.
     announced: Option<RequiredLabel>,
     state: Mutex<State>,
@@ -83,16 +83,16 @@ impl Locators {
         node.attached().expect("every node gets its locators when it starts")
     }
 
-    pub(super) fn get(&self, service: &'static str, cluster: Option<Uuid>) -> Arc<Locator> {
-        let mut all = self.all.lock();
-        if let Some(locator) = all.get(&(service, cluster)) {
+    pub(super) fn get(&self, service: &str, cluster: Option<Uuid>) -> Arc<Locator> {
+        let (group, mut all) = ((service.into(), cluster), self.all.lock());
+        if let Some(locator) = all.get(&group) {
             return Arc::clone(locator);
         }
         // Forget the service's earlier clusters, unless they are still in use.
-        all.retain(|(of, _), locator| *of != service || Arc::strong_count(locator) > 1);
+        all.retain(|(of, _), locator| **of != *service || Arc::strong_count(locator) > 1);
         let locator = Arc::new(Locator {
             watcher: self.created.fetch_add(1, Ordering::Relaxed),
-            service,
+            service: service.into(),
             announced: cluster.map(|cluster| labels::of_cluster(service, cluster)),
             state: Mutex::default(),
             has_suspects: AtomicBool::new(false),
@@ -100,7 +100,7 @@ impl Locators {
             is_watching: AtomicBool::new(false),
             wake: Notify::new(),
         });
-        all.insert((service, cluster), Arc::clone(&locator));
+        all.insert(group, Arc::clone(&locator));
         locator
     }
 }
@@ -215,11 +215,11 @@ impl Locator {
         self.has_suspects.store(state.selector.has_suspects(), Ordering::Relaxed);
         drop(state);
         for (replica, until) in plan.abandon {
-            tracing::debug!(service = self.service, %replica, "abandoning requests to a suspect");
+            tracing::debug!(service = &*self.service, %replica, "abandoning requests to a suspect");
             node.abandon(self.watcher, &replica, until);
         }
         for replica in plan.probe {
-            let subject = Operation::Inquire.subject(self.service);
+            let subject = Operation::Inquire.subject(&self.service);
             let probe = node.system_request(&replica, &subject, Bytes::from_static(PROBE));
             let probe = probe.provided(self.announced.clone()).timeout(PROBE_TIMEOUT);
             probes.push((replica, probe.into_future()));
@@ -231,7 +231,7 @@ impl Locator {
     fn observe(&self, node: &Node, state: &mut State) -> bool {
         let [raft_id, cluster, role] =
             [labels::raft_id_label, labels::cluster_label, labels::role_label]
-                .map(|label| label(self.service));
+                .map(|label| label(&self.service));
         let ours = self.announced.as_ref().map(|announced| &*announced.value);
         let claims = |labels: &Labels| {
             let is_ours =
