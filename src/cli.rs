@@ -8,17 +8,15 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use anstream::ColorChoice;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
 use zmesh::Address;
 use zmesh::config::{LogFormat, LogSettings, Period};
 
 use failure::{Exit, Failure};
+use interrupt::interrupted;
 use output::Output;
 
 mod bench;
@@ -33,6 +31,7 @@ mod doc;
 mod dump;
 mod failure;
 mod headers;
+mod interrupt;
 mod key;
 mod keyring;
 mod kv;
@@ -379,36 +378,6 @@ fn wait(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failur
             Err(Failure::new(Exit::Refused, message).next("raise the open file limit"))
         }
     }
-}
-
-/// Waits for SIGINT or SIGTERM; never returns if the handlers cannot be installed.
-///
-/// Until this function is first called, a signal terminates the process. From then on, signals are
-/// remembered: if one has already arrived, the call returns immediately.
-async fn interrupted() {
-    static RECEIVED: OnceLock<watch::Receiver<bool>> = OnceLock::new();
-    let mut received = RECEIVED.get_or_init(listen).clone();
-    if received.wait_for(|received| *received).await.is_err() {
-        std::future::pending().await
-    }
-}
-
-/// Listens for signals for the lifetime of the runtime.
-fn listen() -> watch::Receiver<bool> {
-    let (sender, received) = watch::channel(false);
-    let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
-    if let (Ok(mut interrupt), Ok(mut terminate)) = signals {
-        tokio::spawn(async move {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-            sender.send_replace(true);
-            // Keep the sender alive, so that later callers see the signal too.
-            std::future::pending::<()>().await;
-        });
-    }
-    received
 }
 
 /// Reports a clap error. Help and version go to standard output and succeed; anything else is a

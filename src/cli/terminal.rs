@@ -10,9 +10,12 @@
 
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsRawFd;
 use std::sync::LazyLock;
 
 use anstream::{AutoStream, ColorChoice};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 /// Standard output.
 pub(super) fn stdout() -> Stream<io::Stdout> {
@@ -28,6 +31,16 @@ pub(super) fn stderr() -> Stream<io::Stderr> {
 /// Standard error for coloured text. The caller must pass other people's text through [`escaped`].
 pub(super) fn styled_stderr(color: ColorChoice) -> AutoStream<io::Stderr> {
     AutoStream::new(io::stderr(), color)
+}
+
+/// Waits until standard output and standard error accept more bytes.
+pub(super) async fn writable() {
+    for descriptor in [io::stdout().as_raw_fd(), io::stderr().as_raw_fd()] {
+        // A file cannot be registered, and is always writable.
+        if let Ok(stream) = AsyncFd::with_interest(descriptor, Interest::WRITABLE) {
+            drop(stream.writable().await);
+        }
+    }
 }
 
 /// A writer that escapes what a terminal would interpret, if it writes to one.

@@ -19,6 +19,7 @@ mod documents;
 mod escapes;
 mod expiry;
 mod keys;
+mod limits;
 mod log;
 mod members;
 #[cfg(all(target_os = "linux", feature = "http", feature = "tcp"))]
