@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use zmesh::TickError;
+use zmesh::{Effect, TickError};
 
 use super::client::Client;
 use super::failure::Failure;
@@ -21,7 +21,8 @@ pub(super) struct Args {
     connect: Connect,
 }
 
-/// Sends the tick. Success means that it was handed to the network, not that it arrived.
+/// Sends the tick, and prints the nodes that it was sent to, also if others were missed. Success
+/// means that it was handed to the network, not that it arrived.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let payload = args.message.payload()?;
     let client = Client::connect(&args.connect).await?;
@@ -29,17 +30,20 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     // Stopping the node flushes its queues.
     client.close().await;
     let outcomes = outcomes?;
+    let sent = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Ok(Ok(()))));
+    let sent: Vec<&str> = sent.map(|(node, _)| node.as_str()).collect();
+    if !sent.is_empty() {
+        match context.out.is_json() {
+            true => context.out.json(&json!({ "sent": sent }))?,
+            false => context.out.text(&format!("sent to {}", sent.join(", ")))?,
+        }
+    }
     if let Some(error) = outcomes.values().flatten().find_map(|sent| sent.as_ref().err()) {
-        return Err(Failure::from_code(error.code(), error.code().effect(), error));
+        // The exit code must not claim that nothing was changed.
+        let effect = if sent.is_empty() { error.code().effect() } else { Effect::Unknown };
+        return Err(Failure::from_code(error.code(), effect, error));
     }
-    if let Some(missed) = recipients::missed(&outcomes) {
-        return Err(missed);
-    }
-    let sent: Vec<&str> = outcomes.keys().map(|node| node.as_str()).collect();
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "sent": sent })),
-        false => context.out.text(&format!("sent to {}", sent.join(", "))),
-    }
+    recipients::missed(&outcomes).map_or(Ok(()), Err)
 }
 
 async fn send(

@@ -65,6 +65,8 @@ fn message_to_all_names_the_nodes_that_it_missed() {
     let run = first.run_within("3s", &["request", "zmesh.echo", "1", "--all", ""]);
     assert_eq!((run.exit, column(&run.stdout, "reply")), (4, json!([1, null])), "{run:?}");
     assert!(run.stderr.contains("sent to 1 of 2 matching nodes, but not to busy"), "{run:?}");
+    let run = first.run_within("3s", &["tick", "news", "--all", ""]);
+    assert_eq!((run.exit, run.stdout.as_str()), (4, "sent to a\n"), "{run:?}");
     busy.signal(Signal::CONT);
     assert_eq!(first.run(&["tick", "news", "--all", ""]), done("sent to a, busy\n"));
 }
