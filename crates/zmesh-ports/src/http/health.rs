@@ -9,6 +9,7 @@
 
 use serde::Serialize;
 
+use crate::id::NodeId;
 use crate::kv::Usage;
 use crate::replica::Role;
 use crate::status::{ReplicaStatus, Status};
@@ -59,7 +60,7 @@ pub(super) fn live(status: &Status) -> Health {
 /// Runs the readiness checks. `usage` is that of the node's store replica.
 pub(super) fn ready(status: &Status, usage: Option<&Usage>) -> Health {
     let check = |(name, replica): (&'static str, &ReplicaStatus)| {
-        let (ok, reason) = readiness(replica);
+        let (ok, reason) = readiness(replica, status);
         Check { name, ok, reason }
     };
     let checks = std::iter::once(node()).chain(replicas(status).map(check));
@@ -84,7 +85,7 @@ fn replicas(status: &Status) -> impl Iterator<Item = (&'static str, &ReplicaStat
     status.replicas().map(|(service, replica)| (service.name(), replica))
 }
 
-fn readiness(replica: &ReplicaStatus) -> (bool, String) {
+fn readiness(replica: &ReplicaStatus, status: &Status) -> (bool, String) {
     match replica {
         ReplicaStatus::Doubtful => {
             let reason = "may have lost writes; waiting for the other members to elect a leader";
@@ -94,7 +95,7 @@ fn readiness(replica: &ReplicaStatus) -> (bool, String) {
             (false, "waiting for a cluster to join".to_owned())
         }
         ReplicaStatus::Forming { missing } => {
-            let missing: Vec<_> = missing.iter().map(crate::id::NodeId::as_str).collect();
+            let missing: Vec<_> = missing.iter().map(NodeId::as_str).collect();
             (false, format!("waiting for the other members: {}", missing.join(", ")))
         }
         ReplicaStatus::Running(running) if !running.has_room => {
@@ -102,10 +103,42 @@ fn readiness(replica: &ReplicaStatus) -> (bool, String) {
             (true, "disk full: reads continue, writes are rejected".to_owned())
         }
         ReplicaStatus::Running(running) => match &running.leader {
-            None => (false, "no leader: a majority of the members must be up".to_owned()),
+            None => {
+                let peers = status.peers.iter().map(|peer| &peer.node);
+                let linked: Vec<_> = peers.chain([&status.node]).collect();
+                (false, why_no_leader(&running.voters, &linked))
+            }
             Some(_) if running.role == Role::Leader => (true, "leader".to_owned()),
             Some(leader) => (true, format!("following {leader}")),
         },
         ReplicaStatus::Stopped(stopped) => (false, format!("stopped: {}", stopped.reason)),
+    }
+}
+
+/// Explains why a replica knows no leader. `linked` includes its own node.
+fn why_no_leader(voters: &[NodeId], linked: &[&NodeId]) -> String {
+    let unlinked = voters.iter().filter(|voter| !linked.contains(voter));
+    let unlinked: Vec<_> = unlinked.map(NodeId::as_str).collect();
+    let cause = match unlinked.len() * 2 < voters.len() {
+        true => "this member does not hear from a leader, or an election is in progress",
+        false => "a majority of the members must be up and linked to this one",
+    };
+    match unlinked.is_empty() {
+        true => format!("no leader: {cause}"),
+        false => format!("no leader: {cause}; no link to {}", unlinked.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn majority_is_blamed_only_if_it_is_not_linked() {
+        let voters = ["a", "b", "c"].map(|id| id.parse::<NodeId>().unwrap());
+        let cut_off = why_no_leader(&voters, &[&voters[0], &voters[1]]);
+        assert!(!cut_off.contains("majority") && cut_off.ends_with("no link to c"), "{cut_off}");
+        let isolated = why_no_leader(&voters, &[&voters[0]]);
+        assert!(isolated.contains("majority") && isolated.ends_with("to b, c"), "{isolated}");
     }
 }
