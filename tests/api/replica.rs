@@ -219,6 +219,33 @@ async fn freeze_and_thaw(sync: SyncMode) {
     assert_eq!(read(&kv, "key").await.unwrap(), "thawed");
 }
 
+#[tokio::test]
+async fn watch_leaves_a_local_replica_whose_disk_hangs() {
+    let (dir, ids) = (tempfile::tempdir().unwrap(), ["a", "b", "c"]);
+    let mut members: Vec<(Node, Kv, FrozenDisk)> = Vec::new();
+    for id in ids {
+        let builder = Node::builder(id).bind("tcp://127.0.0.1:0");
+        let node = members.iter().fold(builder, |it, (to, ..)| it.connect(to.address().unwrap()));
+        let (node, disk) = (node.start().unwrap(), FrozenDisk::default());
+        let settings =
+            ReplicaSettings::new(dir.path().join(id), ids.map(|id| id.parse().unwrap()).into());
+        let shared = std::sync::Arc::new(disk.clone());
+        let replica = Replica::start_on(shared, &node, SERVICE, settings, KvMachine::new());
+        let kv = Kv::local(&node, &replica).with_timeout(Duration::MAX);
+        members.push((node, kv, disk));
+    }
+    let [(_, healthy, _), _, (_, hung, disk)] = &members[..] else { unreachable!() };
+    let moved = async {
+        let mut watch = hung.watch(zmesh::kv::KeyRange::all()).await?;
+        disk.freeze(true);
+        healthy.set("k", "v").await?;
+        watch.next().await
+    };
+    let event = tokio::time::timeout(DEADLINE, moved).await;
+    disk.freeze(false);
+    assert_eq!(event.unwrap().unwrap().key, "k");
+}
+
 // ---- failure and recovery ------------------------------------------------------------------
 
 /// Everything depends on the leader, and any member can become leader and then fail.

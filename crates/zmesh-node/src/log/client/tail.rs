@@ -404,7 +404,8 @@ impl Source {
         let client = self.topic.client_of(self.origin, self.clock.now()).await?;
         let query = self.topic.read_query(&client, self.origin, from, limits);
         let decode = |page: Page| Ok((origin(&client, page.id), records(&page, from)?));
-        let error = match page(client.wait(query.clone()).await?).and_then(decode) {
+        let answer = client.wait(query.clone()).await.map_err(Error::from);
+        let error = match answer.and_then(page).and_then(decode) {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
