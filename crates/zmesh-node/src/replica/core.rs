@@ -127,6 +127,8 @@ pub struct Core<M, T, L: Log = SharedLog> {
     persists: VecDeque<Persist>,
     /// Batches of committed entries, each with the write that must be persisted first, if any.
     to_apply: VecDeque<(Option<u64>, Vec<wal::Entry>)>,
+    /// The size of the commands in `to_apply`.
+    unapplied_bytes: usize,
     done: Vec<Done<T>>,
     events: Vec<Event>,
     seen: Event,
@@ -256,6 +258,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             expiry: None,
             persists: VecDeque::new(),
             to_apply: VecDeque::new(),
+            unapplied_bytes: 0,
             done: Vec::new(),
             events: Vec::new(),
             seen,

@@ -150,11 +150,13 @@ async fn serve_status_during<D>(
 }
 
 /// Caps commands and messages at the node's payload size. An entry too large for any message would
-/// never be committed, nor would any later entry. Also caps the waiting proposals at their part of
-/// the node's memory.
+/// never be committed, nor would any later entry. Also caps the entries that wait for a quorum or
+/// for the disk at their part of the node's memory.
 fn fit(options: &mut Options, node: &Node) {
     let proposal_bytes_max = node.memory().replication_bytes_max();
     options.proposal_bytes_max = options.proposal_bytes_max.min(proposal_bytes_max);
+    let unwritten = &mut options.consensus.uncommitted_bytes_max;
+    *unwritten = (*unwritten).min((proposal_bytes_max as u64).saturating_mul(2));
     let bytes = node.system_bytes_max().saturating_sub(FRAME_BYTES).max(1);
     options.command_bytes_max = options.command_bytes_max.min(bytes);
     let message_bytes_max = &mut options.consensus.message_bytes_max;

@@ -14,6 +14,8 @@ use crate::wal;
 
 /// The number of entries applied between two calls of the `pause` callback: about 0.1 ms of work.
 const PAUSE_AFTER: u64 = 128;
+/// The size of the committed entries in memory at which no more are read from the log.
+const UNAPPLIED_BYTES_MAX: usize = 8 << 20;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Applies the committed entries that are not blocked on a write, and returns whether there
@@ -39,6 +41,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                     let next = entries[position..].iter().take(PREFETCHED_MAX);
                     self.machine.prefetch_commands(&mut next.map(|it| it.data.clone()));
                 }
+                self.unapplied_bytes -= entry.data.len();
                 self.apply_entry(entry);
                 if (self.applied - self.applied_before).is_multiple_of(PAUSE_AFTER) {
                     pause();
@@ -56,13 +59,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Drains the consensus outputs until none are left or the apply backlog is full. The limit
     /// matters at startup, when a replica replays its whole log.
     pub(super) fn drain(&mut self) {
-        while self.unapplied() < APPLIED_MAX {
+        while self.unapplied() < APPLIED_MAX && self.unapplied_bytes < UNAPPLIED_BYTES_MAX {
             self.begin_round();
             let Some(output) = self.consensus.poll() else { break };
             let barrier = output.persist.as_ref().map(|persist| persist.number);
             self.persists.extend(output.persist);
             if !output.committed.is_empty() {
                 let barrier = barrier.filter(|_| output.apply_after_persist);
+                self.unapplied_bytes +=
+                    output.committed.iter().map(|it| it.data.len()).sum::<usize>();
                 self.to_apply.push_back((barrier, output.committed));
             }
             for (round, index) in output.reads {
