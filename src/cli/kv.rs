@@ -35,6 +35,7 @@ mod typed;
 mod watch;
 mod write;
 
+pub(super) use capacity::fitting_limits;
 use review::Review;
 
 /// The suggested next step when the outcome of a write is unknown.

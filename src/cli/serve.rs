@@ -51,6 +51,7 @@ use super::{Context, logging, print, process, version};
 use memory::Plan;
 
 mod memory;
+mod store_ceiling;
 
 /// The subject of the echo handler.
 const ECHO: &str = "zmesh.echo";
@@ -124,13 +125,17 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Some(keyring) => drop(tokio::spawn(keyring.follow(node.clone()))),
         None => warn_if_insecure(&config),
     }
+    let ceiling = plan.filter(|_| config.replica.is_some()).map(Plan::ceiling);
+    ceiling.into_iter().for_each(|own| store_ceiling::announce(&node, own));
     let host = config.replica.as_ref().map(|replica| host(&node, replica)).transpose()?;
     // Replicas open their directories when their tasks first run. Yield so that a node whose
     // directory is rejected never reports ready.
     tokio::task::yield_now().await;
     let ports = Ports::start(&node, host.as_ref(), &config, &build(&config))?;
     let addresses = ports.addresses();
+    let store = host.as_ref().map(Host::store).zip(ceiling);
     let running = async {
+        store_ceiling::check(&node, store).await?;
         serve(&node, host.as_ref(), &config, args.print.as_deref(), context.out, &addresses)?;
         notify_systemd(NotifyState::Ready);
         let reason = stop.requested().await;
@@ -142,7 +147,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         biased;
         ended = ended(&node, host.as_ref(), config.replica.as_ref()) => Err(ended),
         ended = running => ended,
-        never = memory::check_store(plan, host.as_ref()) => match never {},
+        never = store_ceiling::maintain(&node, store) => match never {},
     };
     ports.stop().await;
     if ended.is_ok() {

@@ -3,6 +3,7 @@
 use serde_json::json;
 use zmesh::config::Size;
 use zmesh::kv::{Eviction, Limits, State, Usage};
+use zmesh_node::kv::command::ceiling::Ceiling;
 
 use super::super::failure::{Exit, Failure};
 use super::super::{Connect, Context};
@@ -89,13 +90,22 @@ async fn set_limits(
     context: &Context,
 ) -> Result<(), Failure> {
     let usage = store.read(store.kv().usage()).await?;
-    let current = usage.state.limits;
+    let current = usage.configured();
     let size = |given: Option<Size>, current: u64| given.map_or(current, |size| size.0);
     let limits = Limits {
         bytes_max: size(args.bytes_max, current.bytes_max),
         history_changes_max: args.history_changes_max.unwrap_or(current.history_changes_max),
         history_bytes_max: size(args.history_bytes_max, current.history_bytes_max),
     };
+    if let Some(ceiling) = usage.ceiling.filter(|it| limits != current && it.contradicts(limits)) {
+        let message = format!(
+            "the limits do not fit into the --memory-max of every member, which leaves {} for keys \
+             and history; nothing was changed",
+            Size(ceiling.bytes),
+        );
+        let next = format!("raise --memory-max, or run: {}", fitting_limits(ceiling, limits));
+        return Err(Failure::new(Exit::Refused, message).next(next));
+    }
     let eviction = args.eviction.map_or(usage.eviction, |policy| match policy {
         Policy::Expiring => Eviction::Expiring,
         Policy::Off => Eviction::Off,
@@ -103,7 +113,7 @@ async fn set_limits(
     if eviction != usage.eviction {
         store.read(store.kv().require_level()).await.map_err(unchanged)?;
     }
-    let loss = loss(&usage, limits, eviction);
+    let loss = loss(&usage, usage.ceiling.map_or(limits, |it| it.fit(limits)), eviction);
     if args.review.dry_run {
         let facts = json!({ "limits": limits, "eviction": eviction });
         return preview(loss.as_deref().unwrap_or("deletes nothing"), facts, context);
@@ -128,6 +138,13 @@ async fn set_limits(
         written.map_err(|failure| after(limits != current, "the limits were set", failure))?;
     }
     print_usage(store, context).await
+}
+
+/// The command that lowers `limits` until they fit under `ceiling`.
+pub(in crate::cli) fn fitting_limits(ceiling: Ceiling, limits: Limits) -> String {
+    let Limits { bytes_max, history_bytes_max, .. } = ceiling.fit(limits);
+    let (bytes, history) = (Size(bytes_max), Size(history_bytes_max));
+    format!("zmesh kv limits --bytes-max {bytes} --history-bytes-max {history}")
 }
 
 /// Describes what new settings destroy or block, if anything.

@@ -115,13 +115,27 @@ pub(super) fn usage(usage: &Usage, context: &Context) -> Result<(), Failure> {
         (false, true) => context.out.text(&state(size)),
         (false, false) => context.out.text(&format!(
             "{}\nfull     {}\nreserve  {} for locks, leased keys and queue consumers\n\
-             expiring {expiring}\nleases   {leases}\neviction {}, {evicted} keys evicted",
+             expiring {expiring}\nleases   {leases}\neviction {}, {evicted} keys evicted{}",
             state(size),
             if usage.is_full { "yes" } else { "no" },
             Size(*reserve_bytes),
             if usage.eviction == Eviction::Off { "off" } else { "expiring" },
+            lowered(usage),
         )),
     }
+}
+
+/// A further line if the members' memory lowers the limits.
+fn lowered(usage: &Usage) -> String {
+    let limits = usage.configured();
+    if limits == usage.state.limits {
+        return String::new();
+    }
+    format!(
+        "\nmemory   a member has too little for the limits of {} and {}: see --memory-max",
+        Size(limits.bytes_max),
+        Size(limits.history_bytes_max),
+    )
 }
 
 fn state(state: &State) -> String {

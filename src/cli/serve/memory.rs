@@ -1,18 +1,9 @@
 //! Divides the memory of `zmesh serve` between the process, its messages and its store.
-//!
-//! The store's quota is replicated state. It can change while the node runs, a member cannot
-//! enforce a lower one by itself, and lowering it takes a running cluster. So a quota that does not
-//! fit is a warning, never a reason to stay down.
-
-use std::convert::Infallible;
-use std::time::Duration;
 
 use zmesh::Node;
 use zmesh::config::{Config, LimitsSettings, MemorySettings, Size};
-use zmesh::host::Host;
-use zmesh::kv::{Limits, Query, Usage};
-use zmesh::replica::{Progress, Replica};
 use zmesh_base::platform::memory::{Available, available};
+use zmesh_node::kv::command::ceiling::Ceiling;
 
 const MIB: u64 = 1 << 20;
 /// The memory for what no budget counts: the program, connections, WAL caches, and the response
@@ -23,9 +14,11 @@ const AMPLE_MESSAGE_BYTES: u64 = 512 * MIB;
 /// A member holds the store and its history twice while it installs a snapshot, and at worst also
 /// while it writes one.
 const STORE_COPIES: u64 = 2;
-/// The interval between checks of the store's quota, and of whether the store has been loaded.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-const LOAD_INTERVAL: Duration = Duration::from_millis(100);
+/// The store holds at least this many 32nds of the total. On a small node, its transient second
+/// copy then overlaps the part for messages, in which a write counts in several queues at once.
+const STORE_32NDS_MIN: u64 = 5;
+/// The [`Plan::source`] of a total that an operator has set.
+const SETTING: &str = "memory.max";
 
 /// How a node uses its memory, in bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -34,6 +27,7 @@ pub(super) struct Plan {
     /// Where the total comes from.
     source: &'static str,
     messages: u64,
+    /// For keys, values and history.
     store: u64,
 }
 
@@ -42,7 +36,7 @@ impl Plan {
     pub(super) fn of(config: &Config) -> Option<Self> {
         let system = available();
         let (total, source) = match (config.memory().max, system) {
-            (Some(Size(bytes)), _) => (bytes, "memory.max"),
+            (Some(Size(bytes)), _) => (bytes, SETTING),
             (None, Some(Available::Cgroup(bytes))) => (bytes, "cgroup"),
             (None, Some(Available::Machine(bytes))) => (bytes, "machine"),
             (None, None) => return None,
@@ -66,7 +60,8 @@ impl Plan {
             true => (total / 8 * 5).min(AMPLE_MESSAGE_BYTES).max(total / 5),
             false => usable,
         };
-        Self { total, source, messages, store: usable - messages }
+        let store = ((usable - messages) / STORE_COPIES).max(total / 32 * STORE_32NDS_MIN);
+        Self { total, source, messages, store: if has_store { store / MIB * MIB } else { 0 } }
     }
 
     /// The node's [memory for messages](zmesh::Builder::memory_max).
@@ -91,58 +86,10 @@ impl Plan {
         }
     }
 
-    fn warning(self, limits: Limits) -> Option<String> {
-        let Limits { bytes_max, history_bytes_max, .. } = limits;
-        let needed = bytes_max.saturating_add(history_bytes_max).saturating_mul(STORE_COPIES);
-        let history = history_bytes_max.min(self.store / STORE_COPIES / 4);
-        (needed > self.store).then(|| {
-            format!(
-                "the store's limit of {} and its history of {} need {} with a snapshot, but a \
-                 memory limit of {} ({}) leaves {}, so the node can run out of memory before \
-                 writes are refused: give it more (--memory-max), or run: zmesh kv limits \
-                 --bytes-max {} --history-bytes-max {}",
-                Size(bytes_max),
-                Size(history_bytes_max),
-                rounded(needed),
-                rounded(self.total),
-                self.source,
-                rounded(self.store),
-                rounded(self.store / STORE_COPIES - history),
-                rounded(history),
-            )
-        })
+    /// How large the store may get on this node.
+    pub(super) fn ceiling(self) -> Ceiling {
+        Ceiling { bytes: self.store, is_explicit: self.source == SETTING }
     }
-}
-
-/// Checks the store's limits once it is loaded, and again whenever they change.
-pub(super) async fn check_store(plan: Option<Plan>, host: Option<&Host>) -> Infallible {
-    let (Some(plan), Some(store)) = (plan, host.map(Host::store)) else {
-        return std::future::pending().await;
-    };
-    while !matches!(store.status().await, Progress::Running(status)
-            if status.leader.is_some() && status.applied >= status.commit)
-    {
-        tokio::time::sleep(LOAD_INTERVAL).await;
-    }
-    let mut warned = None;
-    loop {
-        if let Some(limits) = limits(store).await {
-            let warning = plan.warning(limits);
-            match &warning {
-                _ if warning == warned => {}
-                Some(warning) => tracing::warn!("{warning}"),
-                None => tracing::info!("the store's limits fit into the node's memory"),
-            }
-            warned = warning;
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// The limits in the local replica, which is read directly so that no message is sent.
-async fn limits(store: &Replica) -> Option<Limits> {
-    let response = store.read_stale(Query::State.encode().ok()?).await.ok()?.response;
-    Some(Usage::decode(&response).ok()?.state.limits)
 }
 
 /// Rounds down to whole MiB.
@@ -152,6 +99,8 @@ fn rounded(bytes: u64) -> Size {
 
 #[cfg(test)]
 mod tests {
+    use zmesh::kv::Limits;
+
     use super::*;
 
     #[test]
@@ -167,16 +116,13 @@ mod tests {
     /// The limit of deploy/kubernetes.yaml.
     #[test]
     fn default_store_fits_into_6_gib() {
-        assert_eq!(Plan::new(6_144 * MIB, "test", true).warning(Limits::default()), None);
+        let ceiling = Plan::new(6_144 * MIB, "test", true).ceiling();
+        assert_eq!(ceiling.fit(Limits::default()), Limits::default());
     }
 
     #[test]
-    fn warning_suggests_limits_that_fit() {
-        let plan = Plan::new(512 * MIB, "cgroup", true);
-        let warning = plan.warning(Limits::default()).unwrap();
-        assert!(warning.ends_with("--bytes-max 36MiB --history-bytes-max 12MiB"), "{warning}");
-        let fitting =
-            Limits { bytes_max: 36 * MIB, history_bytes_max: 12 * MIB, ..Limits::default() };
-        assert_eq!(plan.warning(fitting), None);
+    fn smallest_node_holds_the_largest_value() {
+        let limits = Plan::new(0, "test", true).ceiling().fit(Limits::default());
+        assert!(limits.bytes_max > 9 * MIB);
     }
 }

@@ -14,8 +14,9 @@ settings! {
         /// [default: the limit of its cgroup, otherwise the machine's memory; at least 128MiB].
         ///
         /// Queue limits are lowered to fit, and requests and replies that do not fit wait or are
-        /// refused. The node warns if the store's quota, which is set for the whole cluster, does
-        /// not fit. With smaller values, bursts of large messages are refused sooner.
+        /// refused. The store's limits are lowered to fit the smallest member; a limit from
+        /// `zmesh kv limits` that contradicts this setting is an error. With smaller values, the
+        /// store holds less, and bursts of large messages are refused sooner.
         #[arg(long = "memory-max", env = "ZMESH_MEMORY_MAX", value_name = "SIZE")]
         max: Size, where at_least(MemorySettings::MIN);
     }

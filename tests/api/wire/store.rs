@@ -8,6 +8,7 @@ use zmesh::kv::{
     InvalidCommand, KeyRange, Kind, Lease, Limits, Operation, Page, Position, Query, Response,
     Selection, Settled, State, StepResult, Transaction, Unmet, Usage,
 };
+use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_node::kv::command::edit::{Edit, Expiry, Shape, Step};
 use zmesh_node::kv::command::extension::{ExtendedCommand, ExtendedQuery, Pinned};
 use zmesh_node::kv::command::{Annotated, Annotation, LogTime};
@@ -184,6 +185,7 @@ fn kv_edits() -> Vec<Bytes> {
         ExtendedCommand::Pin { id: 7 },
         ExtendedCommand::Unpin { id: 7 },
         ExtendedCommand::Eviction(Eviction::Expiring),
+        ExtendedCommand::Ceiling(Some(Ceiling { bytes: 7, is_explicit: false })),
     ];
     commands.iter().map(|command| command.encode().unwrap()).collect()
 }

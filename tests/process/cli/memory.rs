@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use zmesh::kv::Kv;
+use zmesh::kv::{Kv, Limits};
 use zmesh::protocol::envelope::Format;
 use zmesh::route::Filter;
-use zmesh::{Call, Node};
+use zmesh::{Call, ErrorCode, Node};
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
@@ -22,11 +22,51 @@ const POSTERS: usize = 10;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test]
-async fn store_limit_that_does_not_fit_is_a_warning_with_a_remedy() {
-    let processes = Processes::start_with(1, &["--memory-max", "512MiB"]).await;
-    let remedy = "zmesh kv limits --bytes-max 36MiB --history-bytes-max 12MiB";
-    let log = || std::fs::read_to_string(processes.log(0)).unwrap();
-    until("the warning", async || log().contains(remedy).then_some(())).await;
+async fn store_limits_follow_the_memory_of_the_smallest_member() {
+    let mut processes = Processes::describe(2, &[]);
+    processes.set_environment(1, [("ZMESH_MEMORY_MAX", "512MiB".into())]);
+    for number in 0..2 {
+        processes.spawn(number).await;
+    }
+    let client = processes.client("client", 0).await;
+    let kv = Kv::new(&client);
+    let quota = async || kv.usage().await.ok().map(|usage| usage.state.limits.bytes_max >> 20);
+    until("a lower quota", async || quota().await.filter(|mib| *mib == 64)).await;
+    processes.stop(1).await;
+    processes.set_environment(1, [("ZMESH_MEMORY_MAX", "1GiB".into())]);
+    processes.spawn(1).await;
+    until("a higher quota", async || quota().await.filter(|mib| *mib > 64)).await;
+}
+
+#[tokio::test]
+async fn explicit_store_limit_that_contradicts_memory_max_is_an_error_at_the_start() {
+    let mut processes = Processes::start(1).await;
+    let client = processes.client("client", 0).await;
+    let kv = Kv::new(&client);
+    kv.limits(Limits { bytes_max: 100 << 20, ..Limits::default() }).await.unwrap();
+    processes.kill(0).await;
+    processes.set_environment(0, [("ZMESH_MEMORY_MAX", "512MiB".into())]);
+    let (code, log) = processes.spawn_in_vain(0).await;
+    assert_eq!(code, Some(2), "{log}");
+    assert!(log.contains("zmesh kv limits --bytes-max 64MiB --history-bytes-max 16MiB"), "{log}");
+}
+
+#[tokio::test]
+#[ignore = "full tier: writes a gigabyte"]
+async fn store_compacts_or_refuses_before_the_node_reaches_its_limit() {
+    let served = Served::start(&["--memory-max", "512MiB", "--data-dir", "data"]);
+    let socket = format!("ipc://{}", served.dir().join("socket").display());
+    let rust = Node::builder("rust").connect(socket).start().unwrap();
+    let kv = Kv::new(&rust).with_timeout(ANSWER_TIMEOUT);
+    let value = Bytes::from(vec![b'x'; 8_000_000]);
+    for number in 0..120_usize {
+        let set = kv.set(format!("k{}", number.saturating_sub(60)), value.clone()).await;
+        let is_full = set.as_ref().is_err_and(|it| it.code() == ErrorCode::QuotaExceeded);
+        assert!(if number < 68 { set.is_ok() } else { is_full }, "{number}: {set:?}");
+    }
+    assert!(peak_mib(served.pid()) < 512);
+    let raised = served.run(&["kv", "limits", "--bytes-max", "1GiB"]);
+    assert!(raised.stderr.contains("--memory-max"), "{raised:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

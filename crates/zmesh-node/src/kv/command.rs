@@ -25,6 +25,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 mod attributes;
 #[doc(hidden)]
+pub mod ceiling;
+#[doc(hidden)]
 pub mod edit;
 mod entry;
 #[doc(hidden)]
@@ -113,7 +115,8 @@ pub enum Command {
 /// The store's size limits. They are part of the replicated state, and so identical on all
 /// replicas.
 ///
-/// Sizes count keys and values, plus 100 bytes per value.
+/// Sizes count keys and values, plus 100 bytes per value. `zmesh serve` applies lower limits while
+/// these do not fit into the memory of every member: see [`Usage::configured`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct Limits {
     /// Maximum bytes of current keys and values [default: 2 GiB]. Writes that would exceed it are
@@ -235,11 +238,7 @@ impl Command {
             EXPIRE => Self::Expire { lease: input.u64()?, kept: input.u64()? },
             GRANT => Self::Grant { ttl: Duration::from_millis(input.u64()?) },
             KEEP => Self::Keep { lease: input.u64()? },
-            LIMITS => Self::Limits(Limits {
-                bytes_max: input.u64()?,
-                history_changes_max: input.u64()?,
-                history_bytes_max: input.u64()?,
-            }),
+            LIMITS => Self::Limits(Limits::read(&mut input)?),
             REVOKE => Self::Revoke { lease: input.u64()? },
             TRANSACTION => Self::Transaction(Transaction::read(&mut input)?),
             _ => return Err(InvalidCommand::Unknown),
@@ -276,6 +275,14 @@ impl Limits {
     #[doc(hidden)]
     pub fn numbers(&self) -> [u64; 3] {
         [self.bytes_max, self.history_changes_max, self.history_bytes_max]
+    }
+
+    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self {
+            bytes_max: input.u64()?,
+            history_changes_max: input.u64()?,
+            history_bytes_max: input.u64()?,
+        })
     }
 }
 

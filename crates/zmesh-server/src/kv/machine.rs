@@ -151,10 +151,7 @@ impl KvMachine {
                 let kept = self.leases.keep(revision, lease, timing).map_err(failed)?;
                 return Ok(Response::Leases { revision: self.revision(), leases: vec![kept] });
             }
-            Command::Limits(limits) => {
-                self.store.limits = limits;
-                self.store.trim();
-            }
+            Command::Limits(limits) => self.store.limit(limits, self.store.ceiling),
             Command::Revoke { lease } => self.end_lease(revision, lease, effects)?,
             Command::Set { key, value } => self.write_one(revision, key, Some(value), effects)?,
             Command::Transaction(transaction) => {
@@ -171,6 +168,10 @@ impl KvMachine {
         effects: &Effects,
     ) -> Bytes {
         match command {
+            ExtendedCommand::Ceiling(ceiling) => {
+                self.store.limit(self.store.configured, ceiling);
+                capacity::report_ceiling(&self.store);
+            }
             ExtendedCommand::Edit(edit) => {
                 return self.transact(revision, &edit, effects).unwrap_or_else(|it| it).encode();
             }

@@ -6,11 +6,14 @@
 //!           13 | id u64                                  PIN the current state, or renew the pin
 //!           14 | id u64                                  UNPIN
 //!           15 | eviction u8                             EVICTION
+//!           16 | ceiling                                 CEILING
 //! query     13 | events query without its number         ROW EVENTS of the keys in its range
 //!           14                                           USAGE
 //! response  13 | revision u64 | clock                    pinned
 //!           14 | clock | expiring u64 | leases u64 | evicted u64 | reserve u64 | is full u8
 //!              | eviction u8 | response to STATE         usage
+//!           15 | ceiling | configured limits | usage     usage under a ceiling
+//! ceiling   0 none, 1, or 2 explicit: u64 | bytes u64
 //! ```
 //!
 //! Pure. See the [parent module](super) for the encoding of lengths and numbers.
@@ -18,8 +21,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::attributes::LogTime;
+use super::ceiling::Ceiling;
 use super::edit::Edit;
-use super::{EventQuery, InvalidCommand, InvalidResponse, Response, State};
+use super::{EventQuery, InvalidCommand, InvalidResponse, Limits, Response, State};
 use crate::codec::{Malformed, Reader};
 
 /// The first [feature level](crate::replica::FEATURE_LEVEL) at which the store has a replicated
@@ -30,11 +34,13 @@ const EDIT: u8 = 12;
 const PIN: u8 = 13;
 const UNPIN: u8 = 14;
 const EVICTION: u8 = 15;
+const CEILING: u8 = 16;
 
 const ROW_EVENTS: u8 = 13;
 const USAGE: u8 = 14;
 
 const PINNED: u8 = 13;
+const CAPPED_USAGE: u8 = 15;
 
 /// A command of feature level 4.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -43,6 +49,7 @@ pub enum ExtendedCommand {
     Eviction(Eviction),
     Pin { id: u64 },
     Unpin { id: u64 },
+    Ceiling(Option<Ceiling>),
 }
 
 /// A query that members of earlier releases refuse.
@@ -87,6 +94,13 @@ pub struct Usage {
     #[doc(hidden)]
     #[serde(skip)]
     pub time: LogTime,
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub ceiling: Option<Ceiling>,
+    /// Set exactly if `ceiling` is.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub configured_limits: Option<Limits>,
 }
 
 /// The response to [`ExtendedCommand::Pin`].
@@ -99,12 +113,16 @@ pub struct Pinned {
 impl ExtendedCommand {
     /// Whether the bytes start like one of these commands.
     pub fn is_one(bytes: &[u8]) -> bool {
-        matches!(bytes.first(), Some(EDIT..=EVICTION))
+        matches!(bytes.first(), Some(EDIT..=CEILING))
     }
 
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
         let mut out = BytesMut::new();
         match self {
+            Self::Ceiling(ceiling) => {
+                out.put_u8(CEILING);
+                Ceiling::numbers(*ceiling).into_iter().for_each(|number| out.put_u64_le(number));
+            }
             Self::Edit(edit) => {
                 edit.check()?;
                 out.put_u8(EDIT);
@@ -126,6 +144,7 @@ impl ExtendedCommand {
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         let mut input = bytes.clone();
         let command = match input.u8()? {
+            CEILING => Self::Ceiling(Ceiling::from_numbers([input.u64()?, input.u64()?])?),
             EDIT => Self::Edit(Edit::read(&mut input)?),
             EVICTION => Self::Eviction(Eviction::from_number(input.u8()?)?),
             PIN => Self::Pin { id: input.u64()? },
@@ -170,6 +189,12 @@ impl Eviction {
 }
 
 impl Usage {
+    /// The limits as they were [set](crate::kv::Kv::limits). Those in [`state`](Self::state) are in
+    /// force, and are lower if a member has too little memory.
+    pub fn configured(&self) -> Limits {
+        self.configured_limits.unwrap_or(self.state.limits)
+    }
+
     /// Milliseconds since the Unix epoch on the store's replicated clock, or `None` while a member
     /// runs a release without that clock.
     pub fn unix_ms(&self) -> Option<u64> {
@@ -179,6 +204,11 @@ impl Usage {
     #[doc(hidden)]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
+        if self.ceiling.is_some() {
+            out.put_u8(CAPPED_USAGE);
+            let numbers = Ceiling::numbers(self.ceiling).into_iter();
+            numbers.chain(self.configured().numbers()).for_each(|number| out.put_u64_le(number));
+        }
         out.put_u8(USAGE);
         self.time.write(&mut out);
         for number in [self.expiring, self.leases, self.evicted, self.reserve_bytes] {
@@ -193,6 +223,12 @@ impl Usage {
     #[doc(hidden)]
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidResponse> {
         let (mut input, mut usage) = (bytes.clone(), Self::default());
+        if input.first() == Some(&CAPPED_USAGE) {
+            input.u8()?;
+            let ceiling = Ceiling::from_numbers([input.u64()?, input.u64()?])?;
+            usage.ceiling = Some(ceiling.ok_or(InvalidResponse)?);
+            usage.configured_limits = Some(Limits::read(&mut input)?);
+        }
         if input.first() == Some(&USAGE) {
             input.u8()?;
             usage.time = LogTime::read(&mut input)?;

@@ -76,6 +76,20 @@ impl Gauge {
     }
 }
 
+/// Logs the limits after a change of the ceiling.
+pub(super) fn report_ceiling(store: &Store) {
+    let Limits { bytes_max, history_bytes_max, .. } = store.limits;
+    match store.limits == store.configured {
+        true => tracing::info!("the store's limits fit into the memory of every member"),
+        false => tracing::warn!(
+            bytes_max,
+            history_bytes_max,
+            "the store's limits are lowered to fit into the memory of its smallest member; to \
+             raise them, give every member more (--memory-max)"
+        ),
+    }
+}
+
 /// The size of the reserve.
 pub(super) fn reserve(limits: Limits) -> u64 {
     (limits.bytes_max / 16).clamp(256 << 10, 64 << 20)

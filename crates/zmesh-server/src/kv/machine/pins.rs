@@ -35,10 +35,19 @@ impl Pins {
         Some(self.0.remove(position).store)
     }
 
-    /// Drops the pins that were not renewed. No timer is needed: until the next write, a pin shares
-    /// all of its memory with the store.
-    pub(super) fn expire(&mut self, now: u64) {
+    /// Drops the pins that were not renewed, and the oldest ones while together they may hold more
+    /// than the ceiling. No timer is needed: until the next write, a pin shares all of its memory
+    /// with the store.
+    pub(super) fn expire(&mut self, now: u64, current: &Store) {
         self.0.retain(|pin| pin.expiry >= now);
+        let Some(ceiling) = current.ceiling else { return };
+        while self.0.len() > 1
+            && let Some((oldest, dropped)) =
+                self.0.iter().map(|pin| pin.store.dropped_bytes).enumerate().min_by_key(|it| it.1)
+            && current.dropped_bytes.saturating_sub(dropped) > ceiling.bytes
+        {
+            self.0.remove(oldest);
+        }
     }
 
     /// The store from which to read a revision, where 0 is the current one.

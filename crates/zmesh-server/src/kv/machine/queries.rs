@@ -85,6 +85,8 @@ impl KvMachine {
         (usage.evicted, usage.is_full) = (self.gauge.evicted, self.gauge.is_full);
         usage.reserve_bytes =
             if moment.has_clock() { capacity::reserve(self.store.limits) } else { 0 };
+        usage.ceiling = self.store.ceiling;
+        usage.configured_limits = self.store.ceiling.map(|_| self.store.configured);
         usage.eviction = self.index.eviction();
         usage
     }

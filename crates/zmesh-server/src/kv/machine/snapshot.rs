@@ -3,9 +3,10 @@
 //!
 //! ```text
 //! snapshot  version u8 | revision u64 | first u64 | limits u64, three times
-//!           | in version 3: log time u64 | ahead u64 | eviction u64
+//!           | from version 3: log time u64 | ahead u64 | eviction u64
+//!           | in version 4: ceiling u64, twice
 //!           | leases u64 | lease... | versions u64 | version...
-//! lease     id u64 | time to live in ms u64 | kept u64 | in version 3: deadline u64
+//! lease     id u64 | time to live in ms u64 | kept u64 | from version 3: deadline u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
 //!           | key | value
 //! ```
@@ -14,12 +15,14 @@
 //! tombstone if its `version` is 0. The versions after `first` are the events.
 //!
 //! A store without a clock is written as version 2, so that its bytes are the same in every release.
+//! Version 4 is for a store with a ceiling. The limits are the configured ones.
 //!
 //! Pure. Allocations while reading are bounded by the input size.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
+use super::super::command::ceiling::Ceiling;
 use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, VALUE_BYTES_MAX};
 use super::KvMachine;
 use super::index::Index;
@@ -35,6 +38,7 @@ use crate::replica::{Image, InvalidSnapshot};
 /// The versions of the format.
 const UNTIMED: u8 = 2;
 const TIMED: u8 = 3;
+const CAPPED: u8 = 4;
 
 /// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(machine: &KvMachine) -> Image {
@@ -50,11 +54,15 @@ fn write(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let is_timed = time.now > 0;
-    out.write_all(&[if is_timed { TIMED } else { UNTIMED }])?;
+    let uncapped = if is_timed { TIMED } else { UNTIMED };
+    out.write_all(&[store.ceiling.map_or(uncapped, |_| CAPPED)])?;
     write_numbers(out, &[store.revision, store.first])?;
-    write_numbers(out, &store.limits.numbers())?;
+    write_numbers(out, &store.configured.numbers())?;
     if is_timed {
         write_numbers(out, &[time.now, time.ahead, eviction as u64])?;
+    }
+    if store.ceiling.is_some() {
+        write_numbers(out, &Ceiling::numbers(store.ceiling))?;
     }
     write_numbers(out, &[leases.len() as u64])?;
     for (id, terms) in leases.iter() {
@@ -87,7 +95,7 @@ fn write_numbers(out: &mut dyn Write, numbers: &[u64]) -> io::Result<()> {
 pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let mut format = [0];
     input.read_exact(&mut format)?;
-    let is_timed = format == [TIMED];
+    let is_timed = matches!(format, [TIMED | CAPPED]);
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
     }
@@ -98,7 +106,13 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
         history_bytes_max: number(input)?,
     };
     let (time, eviction) = if is_timed { read_settings(input)? } else { Default::default() };
-    let (store, leases) = (Store::at(revision, first, limits), read_leases(input, is_timed)?);
+    let mut store = Store::at(revision, first, limits);
+    if format == [CAPPED] {
+        let ceiling = Ceiling::from_numbers([number(input)?, number(input)?]).ok().flatten();
+        ensure(ceiling.is_some(), "invalid ceiling")?;
+        store.limit(limits, ceiling);
+    }
+    let leases = read_leases(input, is_timed)?;
     let mut machine = KvMachine { store, leases, time, ..KvMachine::default() };
     ensure(first <= revision, "the oldest revision is after the latest")?;
     read_versions(input, &mut machine)?;

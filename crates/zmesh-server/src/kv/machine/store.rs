@@ -14,6 +14,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::super::command::ceiling::Ceiling;
 use super::super::command::{Failure, KeyRange, Limits, State};
 use super::history::{Event, History, Latest};
 use super::key::Key;
@@ -21,8 +22,8 @@ use super::merge::{directed, merged};
 use super::version::{Numbers, Version};
 use crate::cow::Map;
 
-/// Maximum history changes that one command drops. This keeps a large reduction of the history
-/// limits from stalling other commands.
+/// Maximum history changes that one command drops, unless the store exceeds its ceiling. This keeps
+/// a large reduction of the history limits from stalling other commands.
 const FORGET_MAX: usize = 10_000;
 
 /// The key count from which prefetching pays off. Smaller stores mostly fit in the CPU cache.
@@ -38,12 +39,17 @@ pub(super) struct Store {
     pub(super) revision: u64,
     /// The oldest readable revision.
     pub(super) first: u64,
+    /// The limits in force: the configured ones, under the ceiling.
     pub(super) limits: Limits,
+    pub(super) configured: Limits,
+    pub(super) ceiling: Option<Ceiling>,
     /// The size of the current versions.
     live_bytes: u64,
     /// The number of old versions, and their size.
     past_count: u64,
     past_bytes: u64,
+    /// The size of all versions that this replica has dropped. It is not replicated.
+    pub(super) dropped_bytes: u64,
 }
 
 /// The new value of a key.
@@ -59,7 +65,14 @@ pub(super) struct NewValue {
 impl Store {
     /// Creates an empty store at the given revision.
     pub(super) fn at(revision: u64, first: u64, limits: Limits) -> Self {
-        Self { revision, first, limits, ..Self::default() }
+        Self { revision, first, limits, configured: limits, ..Self::default() }
+    }
+
+    /// Changes the limits, and starts to drop the history that exceeds them.
+    pub(super) fn limit(&mut self, configured: Limits, ceiling: Option<Ceiling>) {
+        (self.configured, self.ceiling) = (configured, ceiling);
+        self.limits = ceiling.map_or(configured, |ceiling| ceiling.fit(configured));
+        self.trim();
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Version> {
@@ -264,17 +277,23 @@ impl Store {
     fn uncount_past(&mut self, version: &Version) {
         self.past_count -= 1;
         self.past_bytes -= version.cost();
+        self.dropped_bytes += version.cost();
     }
 
     /// Drops the oldest changes that exceed the history limits, but never the latest revision.
-    pub(super) fn trim(&mut self) {
+    fn trim(&mut self) {
         let least = self.events.len().saturating_sub(FORGET_MAX);
-        while self.exceeds_history_limits() && self.events.len() > least {
+        while self.exceeds_history_limits() && (self.events.len() > least || self.exceeds_ceiling())
+        {
             match self.events.oldest() {
                 Some(event) if event.revision() < self.revision => self.compact(event.revision()),
                 _ => break,
             }
         }
+    }
+
+    fn exceeds_ceiling(&self) -> bool {
+        self.ceiling.is_some_and(|ceiling| self.live_bytes + self.past_bytes > ceiling.bytes)
     }
 
     fn exceeds_history_limits(&self) -> bool {
@@ -348,6 +367,7 @@ impl PartialEq for Store {
         let keys = |store: &Self| Vec::from_iter(store.live.values().map(|it| it.version.clone()));
         let changes = |event: &Event| (event.now.clone(), event.replaced().cloned());
         self.state() == other.state()
+            && (self.configured, self.ceiling) == (other.configured, other.ceiling)
             && keys(self) == keys(other)
             && self.events.newest().map(changes).eq(other.events.newest().map(changes))
     }

@@ -36,7 +36,7 @@ impl KvMachine {
         self.is_first_stamp = !self.has_clock();
         let is_step = stamp.step.is_some() || self.is_first_stamp;
         self.time.now = self.time.now.max(stamp.time);
-        self.pins.expire(self.time.now);
+        self.pins.expire(self.time.now, &self.store);
         if is_step {
             self.time.ahead = stamp.step.unwrap_or(0).min(self.time.now);
             self.leases.restart(Timing {

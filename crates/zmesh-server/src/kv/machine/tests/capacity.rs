@@ -3,6 +3,7 @@
 use super::timed::{Timed, numbers};
 use super::*;
 use crate::kv::command::Eviction;
+use crate::kv::command::ceiling::Ceiling;
 
 /// A store of 200 kB with two queues, which a cache has filled.
 fn full() -> Timed {
@@ -86,4 +87,45 @@ fn eviction_takes_the_oldest_keys_that_have_an_expiry() {
     assert!(world.redis(&format!("rpush huge {}", numbers(0..5_000))).starts_with("-OOM"));
     assert_eq!(world.usage().state.keys, usage.state.keys);
     world.restore();
+}
+
+fn set_ceiling(world: &mut Timed, bytes: Option<u64>) {
+    let ceiling = bytes.map(|bytes| Ceiling { bytes, is_explicit: false });
+    world.apply(&ExtendedCommand::Ceiling(ceiling).encode().unwrap());
+}
+
+#[test]
+fn ceiling_limits_keys_and_history_until_it_is_lifted() {
+    let mut world = Timed::new();
+    set_ceiling(&mut world, Some(100_000));
+    let value = "v".repeat(9_000);
+    for _ in 0..30 {
+        assert_eq!(world.redis(&format!("set k {value}")), "+OK");
+    }
+    world.restore();
+    fill(&mut world, "");
+    let usage = world.usage();
+    assert!(usage.state.bytes + usage.state.history_bytes <= 100_000, "{usage:?}");
+    assert_eq!((usage.state.limits.bytes_max, usage.configured()), (80_000, Limits::default()));
+    set_ceiling(&mut world, None);
+    assert_eq!(world.redis(&format!("set other {value}")), "+OK");
+    assert_eq!(world.usage().state.limits, Limits::default());
+}
+
+#[test]
+fn pins_together_hold_no_more_than_the_ceiling() {
+    let mut world = Timed::new();
+    set_ceiling(&mut world, Some(100_000));
+    let pinned = [1, 2].map(|id| {
+        world.redis("set k v");
+        world.apply(&ExtendedCommand::Pin { id }.encode().unwrap());
+        let revision = world.machine.revision();
+        for _ in 0..30 {
+            world.redis(&format!("set k {}", "v".repeat(9_000)));
+            world.pass(1);
+        }
+        revision
+    });
+    let KvMachine { pins, store, .. } = &world.machine;
+    assert_eq!(pinned.map(|it| pins.reader(store, it).readable(it).is_ok()), [false, true]);
 }
