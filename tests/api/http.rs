@@ -479,6 +479,10 @@ async fn probes_are_answered_when_all_connections_are_taken() {
     silent[0].set_read_timeout(Some(DEADLINE)).unwrap();
     silent[0].read_to_string(&mut refusal).unwrap();
     assert!(refusal.starts_with("HTTP/1.1 503") && refusal.contains("BUSY"), "{refusal}");
+    let metrics = get(&served, "/metrics").await.text();
+    let refused =
+        metrics.lines().find_map(|it| it.strip_prefix("zmesh_http_connections_refused_total "));
+    assert!(refused.is_some_and(|count| count != "0"), "{refused:?}");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 //!
 //! Each [`Priority`] has a fixed share of the budget, so no kind of load takes memory from another.
 //! A task that holds a request reservation can therefore wait for a reply reservation without a
-//! deadlock. It must not wait for a priority that it already holds: use [`Reservation::try_grow`].
+//! deadlock. It may wait for a priority that it already holds only with [`Reservation::grow`].
 //!
 //! Small reservations do not wait behind large ones, and the last part of each share is kept for
 //! them, so that a burst of large messages does not stop ordinary traffic.
@@ -10,9 +10,12 @@
 // Shell: waits on the runtime. Reserving and releasing take no lock unless a task is waiting.
 
 use std::fmt;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::task::Poll;
 
 use bytes::Bytes;
 use tokio::sync::{Mutex, Notify};
@@ -73,12 +76,31 @@ impl Budget {
         bytes: usize,
         priority: Priority,
     ) -> Result<Reservation, Exhausted> {
+        self.reserve_or_overtake(bytes, priority, pending()).await
+    }
+
+    /// Like [`reserve`](Self::reserve), but keeps its place only until `delay` completes. From then
+    /// on it takes the bytes as soon as they are free, even if a larger reservation waits before it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`reserve`](Self::reserve).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`reserve`](Self::reserve).
+    pub async fn reserve_or_overtake(
+        &self,
+        bytes: usize,
+        priority: Priority,
+        delay: impl Future<Output = ()>,
+    ) -> Result<Reservation, Exhausted> {
         let share = self.of(priority);
         if !share.take_in_turn(bytes) {
             if bytes > share.ceiling(bytes) {
                 return Err(share.refuse(bytes));
             }
-            share.wait_and_take(bytes).await;
+            share.wait_in_turn(bytes, delay).await;
         }
         Ok(Reservation { share: Arc::clone(share), bytes })
     }
@@ -176,6 +198,30 @@ impl Reservation {
         Ok(())
     }
 
+    /// Like [`try_grow`](Self::try_grow), but waits until the bytes are free. The caller adds a
+    /// deadline.
+    ///
+    /// # Errors
+    ///
+    /// [`Exhausted`], immediately: the bytes cannot become free while the other holders that wait
+    /// keep theirs. So the holder that waits last can always finish, and there is no deadlock.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the reservation unchanged, and counts as a refusal.
+    pub async fn grow(&mut self, additional: usize) -> Result<(), Exhausted> {
+        let (share, total) = (&self.share, self.bytes.saturating_add(additional));
+        if !share.take(additional, total) {
+            let (mut waiter, stalled) = Waiter::new(share, self.bytes);
+            if stalled.saturating_add(total) > share.ceiling(total) {
+                return Err(share.exhausted(total));
+            }
+            waiter.take(additional).await;
+        }
+        self.bytes = total;
+        Ok(())
+    }
+
     /// Releases all but `bytes`. A smaller reservation is unchanged.
     pub fn shrink_to(&mut self, bytes: usize) {
         let released = self.bytes.saturating_sub(bytes);
@@ -263,6 +309,8 @@ struct Share {
     limit: usize,
     used: AtomicUsize,
     waiting: AtomicUsize,
+    /// The bytes that the waiting tasks hold.
+    stalled: AtomicUsize,
     refused: AtomicU64,
     /// The queues of large and of small reservations. The lock is fair, and its holder is next.
     queues: [Mutex<()>; 2],
@@ -276,6 +324,7 @@ impl Share {
             limit,
             used: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
+            stalled: AtomicUsize::new(0),
             refused: AtomicU64::new(0),
             queues: Default::default(),
             released: Notify::new(),
@@ -302,18 +351,18 @@ impl Share {
         (bytes <= SMALL_BYTES_MAX || self.waiting.load(SeqCst) == 0) && self.take(bytes, bytes)
     }
 
-    async fn wait_and_take(&self, bytes: usize) {
-        self.waiting.fetch_add(1, SeqCst);
-        let mut waiter = Waiter { share: self, is_served: false };
-        let _first = self.queues[usize::from(bytes <= SMALL_BYTES_MAX)].lock().await;
-        while !waiter.is_served {
-            // Created before the attempt, so that no release is missed.
-            let released = self.released.notified();
-            waiter.is_served = self.take(bytes, bytes);
-            if !waiter.is_served {
-                released.await;
-            }
-        }
+    async fn wait_in_turn(&self, bytes: usize, delay: impl Future<Output = ()>) {
+        let (mut waiter, _) = Waiter::new(self, 0);
+        let _first = {
+            let mut turn = pin!(self.queues[usize::from(bytes <= SMALL_BYTES_MAX)].lock());
+            let mut delay = pin!(delay);
+            poll_fn(|cx| match turn.as_mut().poll(cx) {
+                Poll::Ready(first) => Poll::Ready(Some(first)),
+                Poll::Pending => delay.as_mut().poll(cx).map(|()| None),
+            })
+            .await
+        };
+        waiter.take(bytes).await;
     }
 
     fn release(&self, bytes: usize) {
@@ -329,6 +378,10 @@ impl Share {
 
     fn refuse(&self, wanted: usize) -> Exhausted {
         self.refused.fetch_add(1, Relaxed);
+        self.exhausted(wanted)
+    }
+
+    fn exhausted(&self, wanted: usize) -> Exhausted {
         Exhausted { wanted, largest: self.largest(), priority: self.priority }
     }
 }
@@ -336,11 +389,33 @@ impl Share {
 /// Counts a task as waiting, and as refused if it gives up.
 struct Waiter<'a> {
     share: &'a Share,
+    /// The size of the reservation that the task wants to grow.
+    held: usize,
     is_served: bool,
+}
+
+impl<'a> Waiter<'a> {
+    /// Also returns the bytes that the earlier waiters hold.
+    fn new(share: &'a Share, held: usize) -> (Self, usize) {
+        share.waiting.fetch_add(1, SeqCst);
+        (Self { share, held, is_served: false }, share.stalled.fetch_add(held, SeqCst))
+    }
+
+    async fn take(&mut self, bytes: usize) {
+        while !self.is_served {
+            // Created before the attempt, so that no release is missed.
+            let released = self.share.released.notified();
+            self.is_served = self.share.take(bytes, self.held + bytes);
+            if !self.is_served {
+                released.await;
+            }
+        }
+    }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
+        self.share.stalled.fetch_sub(self.held, SeqCst);
         self.share.waiting.fetch_sub(1, SeqCst);
         self.share.refused.fetch_add(u64::from(!self.is_served), Relaxed);
     }

@@ -113,7 +113,7 @@ impl Gateway {
         let certificate = tls.map(|files| Certificate::open(files, clock));
         let certificate = certificate.transpose().map_err(GatewayError::Certificate)?;
         let mesh = Mesh::new(node, host, build, data_dir);
-        let tcp = Arc::clone(&mesh.tcp);
+        let (tcp, connections) = (Arc::clone(&mesh.tcp), Arc::clone(&mesh.connections));
         let server = Server::new(mesh, certificate);
         let listening = Listening::start(server, node, &address, tokens.transpose()?);
         let listening = listening.map_err(|error| match error {
@@ -122,6 +122,7 @@ impl Gateway {
             }
             ListenError::Start(source) => GatewayError::Start(source),
         })?;
+        connections.get_or_init(|| listening.traffic().clone());
         Ok(Self { listening, tcp })
     }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
+mod backlog;
 pub(crate) mod caller;
 pub(crate) mod charge;
 mod input;

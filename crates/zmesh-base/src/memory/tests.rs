@@ -111,3 +111,26 @@ fn similar_buffers_are_not_confused() {
     let second = budget.share(other.into(), Reply).unwrap();
     assert_eq!((second[1_000], budget.usage(Reply).used), (8, 2 * MIB));
 }
+
+#[test]
+fn reservation_that_fits_overtakes_a_larger_one_after_its_delay() {
+    let budget = budget();
+    let _held = budget.try_reserve(budget.largest(Reply) - MIB, Reply).unwrap();
+    let mut first = pin!(budget.reserve(4 * MIB, Reply));
+    assert!(poll(first.as_mut()).is_pending());
+    let second = pin!(budget.reserve_or_overtake(MIB, Reply, std::future::ready(())));
+    assert!(matches!(poll(second), Poll::Ready(Ok(_))));
+}
+
+#[test]
+fn holder_waits_to_grow_unless_that_would_deadlock() {
+    let budget = budget();
+    let half = budget.largest(Reply) / 2;
+    let [mut first, mut second] = [half; 2].map(|it| budget.try_reserve(it, Reply).unwrap());
+    let mut growing = pin!(first.grow(MIB));
+    assert!(poll(growing.as_mut()).is_pending());
+    assert!(matches!(poll(pin!(second.grow(MIB))), Poll::Ready(Err(it)) if it.is_temporary()));
+    drop(second);
+    assert_eq!(poll(growing), Poll::Ready(Ok(())));
+    assert_eq!((budget.usage(Reply).used, budget.usage(Reply).refused), (half + MIB, 1));
+}

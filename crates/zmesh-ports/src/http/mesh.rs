@@ -4,7 +4,7 @@
 //! therefore do what any program on the node could, and no more.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Semaphore;
 
@@ -47,6 +47,8 @@ pub(super) struct Mesh {
     pub(super) streams: Arc<Semaphore>,
     pub(super) tails: Arc<Semaphore>,
     pub(super) catching_up: Arc<Semaphore>,
+    /// The counters of the gateway's own connections, once it listens.
+    pub(super) connections: Arc<OnceLock<traffic::Traffic>>,
     /// The counters of this node's TCP servers.
     pub(super) tcp: Arc<parking_lot::Mutex<Vec<traffic::Traffic>>>,
 }
@@ -75,6 +77,7 @@ impl Mesh {
             streams,
             tails,
             catching_up,
+            connections: Arc::default(),
             tcp: Arc::default(),
         }
     }

@@ -17,6 +17,7 @@ use crate::kv::Usage;
 use crate::log::groups::GroupStatus;
 use crate::mirror;
 use crate::node::Direction;
+use crate::port::traffic::Traffic as Connections;
 use crate::replica::Role;
 use crate::service::Service;
 use crate::status::{Running, Status};
@@ -68,7 +69,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     numbers.consumers(&mut text);
     mirrors::mirrors(&numbers.mirrors, &mut text);
     durations(mesh, &mut text);
-    requests(traffic, &mut text);
+    requests(mesh, traffic, &mut text);
     tcp(&mesh.tcp.lock(), &mut text);
     text.finish()
 }
@@ -283,7 +284,13 @@ fn durations(mesh: &Mesh, text: &mut Text) {
     }
 }
 
-fn requests(traffic: &Traffic, text: &mut Text) {
+fn requests(mesh: &Mesh, traffic: &Traffic, text: &mut Text) {
+    let connections = mesh.connections.get();
+    text.gauge("zmesh_http_connections", "Open HTTP connections.")
+        .value(connections.map_or(0, Connections::connections));
+    let help = "HTTP connections rejected at the connection limit.";
+    text.counter("zmesh_http_connections_refused_total", help)
+        .value(connections.map_or(0, Connections::refused));
     let help = "Time from an HTTP request to its response.";
     let mut times = text.histogram("zmesh_http_request_duration_seconds", help);
     for ((method, route, status), found) in traffic.totals() {
@@ -294,7 +301,7 @@ fn requests(traffic: &Traffic, text: &mut Text) {
 }
 
 /// Writes the metrics of the plain TCP servers.
-fn tcp(servers: &[crate::port::traffic::Traffic], text: &mut Text) {
+fn tcp(servers: &[Connections], text: &mut Text) {
     if servers.is_empty() {
         return;
     }

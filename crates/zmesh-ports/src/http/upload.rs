@@ -1,7 +1,7 @@
 //! Shell: Reads a request body into reserved memory.
 //!
 //! A body of known length waits briefly for its memory, including the part that its parsed form
-//! usually needs, so that concurrent uploads take turns instead of all failing halfway.
+//! usually needs. While it is [slow](charge::slow_at), it holds only what has arrived.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -11,17 +11,18 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{EXPECT, HeaderMap};
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use super::contract;
 use super::half_close::HalfClose;
 use super::input::COPIES;
 use super::problem::Problem;
 use crate::error::{Effect, ErrorCode};
-use crate::memory::{Priority, Reservation};
+use crate::memory::{Priority, Reservation, SMALL_BYTES_MAX};
 use crate::port::REQUEST_TIMEOUT;
 use crate::port::caller::Caller;
 use crate::port::charge::{self, FREE_BYTES};
+use crate::time::Clock;
 
 /// The maximum size of a request body: the largest value in base64, plus a margin.
 const BODY_BYTES_MAX: usize = 16 << 20;
@@ -69,19 +70,43 @@ impl Upload<'_> {
         };
         let mut memory = charge::wait(caller, Priority::Request, usual).await?;
         let mut whole = Vec::with_capacity(declared);
+        if usual > SMALL_BYTES_MAX && !self.read_while_fast(&mut whole, caller.clock()).await? {
+            whole.shrink_to_fit();
+            memory.shrink_to(whole.capacity());
+        }
         while let Some(part) = self.next().await? {
             if self.received > whole.capacity() {
                 let size = self.received.next_power_of_two();
-                memory.try_grow(size.saturating_sub(memory.bytes()))?;
+                let size = if self.received <= declared { size.min(declared) } else { size };
+                charge::grow(&mut memory, size).await?;
                 whole.reserve_exact(size - whole.len());
             }
             whole.extend_from_slice(&part);
         }
         whole.shrink_to_fit();
+        if memory.bytes() < usual {
+            charge::grow(&mut memory, usual).await?;
+        }
         Ok((whole.into(), memory))
     }
 
-    /// Returns the next part of the body.
+    /// Reads a body of known length into `whole`. Returns `false` as soon as it is slow.
+    async fn read_while_fast(
+        &mut self,
+        whole: &mut Vec<u8>,
+        clock: Clock,
+    ) -> Result<bool, Problem> {
+        let reserved_at = clock.now();
+        while !self.body.is_end_stream() {
+            let slow_at = clock.instant(charge::slow_at(reserved_at, self.received));
+            let Ok(part) = timeout_at(slow_at, self.next()).await else { return Ok(false) };
+            let Some(part) = part? else { break };
+            whole.extend_from_slice(&part);
+        }
+        Ok(true)
+    }
+
+    /// Returns the next part of the body. Cancel safe.
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
         self.length()?;
         let frame = poll_fn(|cx| match Pin::new(&mut self.body).poll_frame(cx) {

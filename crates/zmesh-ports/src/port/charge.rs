@@ -5,16 +5,22 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::caller::Caller;
 use super::problem::Problem;
-use crate::memory::{Priority, Reservation};
+use crate::memory::{Exhausted, Priority, Reservation};
+use crate::time::Time;
 
 /// The memory that needs no reservation, which is also the size of a connection's own buffers.
 pub(crate) const FREE_BYTES: usize = 4 << 10;
 /// How long a request waits for memory before it is refused.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long it lets larger requests that came earlier go first.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
+/// A request is slow if it is this far behind that rate.
+const SLOW_LAG: Duration = Duration::from_millis(100);
+const SLOW_BYTES_PER_MILLI: u64 = 4 << 10;
 
 /// Reserved memory of varying size. Dropping it releases the memory.
 #[derive(Debug, Default)]
@@ -46,6 +52,20 @@ impl Charge {
         Ok(())
     }
 
+    /// Like [`set`](Self::set), but a charge that holds memory waits a few seconds for more. Cancel
+    /// safe.
+    pub(super) async fn grow(
+        &mut self,
+        caller: &Caller,
+        purpose: Priority,
+        bytes: usize,
+    ) -> Result<(), Problem> {
+        if let Some((_, held)) = self.0.as_mut().filter(|it| it.0 == caller.priority(purpose)) {
+            grow(held, bytes.next_multiple_of(FREE_BYTES)).await?;
+        }
+        self.set(caller, purpose, bytes)
+    }
+
     /// Reserves `bytes`, and waits a few seconds for them if necessary. Cancel safe.
     pub(crate) async fn wait(
         caller: &Caller,
@@ -62,7 +82,28 @@ pub(crate) async fn wait(
     purpose: Priority,
     bytes: usize,
 ) -> Result<Reservation, Problem> {
-    match timeout(WAIT_MAX, caller.budget().reserve(bytes, caller.priority(purpose))).await {
+    let delay = async { sleep(TURN_WAIT_MAX).await };
+    briefly(bytes, caller.budget().reserve_or_overtake(bytes, caller.priority(purpose), delay))
+        .await
+}
+
+/// Grows a reservation to at least `bytes`, and waits a few seconds for them if necessary.
+pub(crate) async fn grow(held: &mut Reservation, bytes: usize) -> Result<(), Problem> {
+    briefly(bytes, held.grow(bytes.saturating_sub(held.bytes()))).await
+}
+
+/// When a large request becomes slow, unless more than `received` bytes have arrived. A fast request
+/// reserves all of its memory first, so that concurrent ones take turns instead of all failing
+/// halfway. A slow one would block the others that way, so it holds only what has arrived.
+pub(crate) fn slow_at(reserved_at: Time, received: usize) -> Time {
+    reserved_at + SLOW_LAG + Duration::from_millis(received as u64 / SLOW_BYTES_PER_MILLI)
+}
+
+async fn briefly<T>(
+    bytes: usize,
+    reserving: impl Future<Output = Result<T, Exhausted>>,
+) -> Result<T, Problem> {
+    match timeout(WAIT_MAX, reserving).await {
         Ok(held) => Ok(held?),
         Err(_late) => Err(Problem::busy(format!(
             "the node's memory budget did not have {bytes} bytes free within {WAIT_MAX:?}: \

@@ -6,9 +6,10 @@
 use bytes::BytesMut;
 
 use super::caller::Caller;
-use super::charge::{Charge, FREE_BYTES};
+use super::charge::{self, Charge, FREE_BYTES};
 use super::problem::Problem;
 use crate::memory::Priority;
+use crate::time::Time;
 
 /// The buffer size for a pipeline of small requests.
 const PIPELINE_BYTES: usize = 64 << 10;
@@ -20,6 +21,19 @@ pub(super) struct Input {
     /// The size of the allocation, including the part that is already decoded.
     size: usize,
     charge: Charge,
+    pub(super) arrival: Arrival,
+}
+
+/// How the current request arrives.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) enum Arrival {
+    /// It has not needed a large buffer.
+    #[default]
+    Small,
+    /// Its whole size is reserved.
+    Fast { reserved_at: Time },
+    /// It is [slow](charge::slow_at), so the buffer follows what has arrived.
+    Slow,
 }
 
 impl Input {
@@ -27,7 +41,7 @@ impl Input {
     /// because their memory is released. Cancel safe.
     pub(super) async fn fit(&mut self, caller: &Caller, wants: usize) -> Result<(), Problem> {
         let received = self.bytes.len();
-        let needed = wants.max(received + 1);
+        let needed = if self.arrival == Arrival::Slow { 0 } else { wants }.max(received + 1);
         if needed <= FREE_BYTES {
             return self.resize(caller, FREE_BYTES);
         }
@@ -35,12 +49,26 @@ impl Input {
             return self.resize(caller, self.size);
         }
         let size = (needed + FREE_BYTES).max(2 * received);
+        // Doubling must not take the buffer far beyond a large value.
+        let end = wants.max(received + received / 8) + FREE_BYTES;
+        let size = if self.arrival == Arrival::Slow { size.min(end) } else { size };
         if received <= FREE_BYTES {
-            // Only a connection that holds no memory may wait for some, or waiters could deadlock.
+            // A connection that holds no memory waits in order of arrival.
             self.resize(caller, FREE_BYTES)?;
             self.charge = Charge::wait(caller, Priority::Request, cost(size)).await?;
+        } else {
+            self.charge.grow(caller, Priority::Request, cost(size)).await?;
+        }
+        if self.arrival == Arrival::Small && size > PIPELINE_BYTES {
+            self.arrival = Arrival::Fast { reserved_at: caller.clock().now() };
         }
         self.resize(caller, size)
+    }
+
+    /// When the current request becomes slow, if it is large and still fast.
+    pub(super) fn slow_at(&self) -> Option<Time> {
+        let Arrival::Fast { reserved_at } = self.arrival else { return None };
+        Some(charge::slow_at(reserved_at, self.bytes.len()))
     }
 
     /// Enlarges a small buffer that the last read has filled. Returns whether it did.

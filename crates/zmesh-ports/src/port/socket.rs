@@ -11,17 +11,16 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout_at;
 
+use super::backlog::Backlog;
 use super::caller::Caller;
-use super::input::Input;
+use super::input::{Arrival, Input};
 use super::output::Output;
 use super::problem::Problem;
 use super::{REQUEST_TIMEOUT, Stream};
 use crate::codec::Sink;
 use crate::time::Time;
 
-/// The largest buffer for requests that arrive while the client does not read its replies.
-const BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// The largest buffer for requests that are read only to see a disconnect behind them.
+/// The largest input buffer for requests that are read before the earlier ones are done.
 const LOOKAHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// A client's stream and its buffers.
@@ -29,6 +28,7 @@ pub(crate) struct Socket<'a, S = Stream> {
     stream: &'a mut S,
     caller: &'a Caller,
     input: Input,
+    backlog: Backlog,
     output: Output,
     /// The deadline for receiving the rest of a partial request.
     deadline: Option<Time>,
@@ -36,7 +36,8 @@ pub(crate) struct Socket<'a, S = Stream> {
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     pub(crate) fn new(stream: &'a mut S, caller: &'a Caller) -> Self {
-        Self { stream, caller, input: Input::default(), output: Output::default(), deadline: None }
+        let (input, backlog, output) = Default::default();
+        Self { stream, caller, input, backlog, output, deadline: None }
     }
 
     /// Returns the received bytes. A decoder removes only complete requests from them.
@@ -46,7 +47,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
 
     /// Notes that a request is complete, so that the next one gets its own timeout.
     pub(crate) fn end_request(&mut self) {
-        self.deadline = None;
+        (self.deadline, self.input.arrival) = (None, Arrival::Small);
     }
 
     /// Waits for more of a request of at least `wants` bytes. Earlier requests must be done.
@@ -73,6 +74,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     /// meanwhile are buffered; behind more than can be buffered, the end is not seen. Cancel safe.
     pub(crate) async fn closed(&mut self) {
         while self.input.grow_for_backlog(self.caller, LOOKAHEAD_BYTES_MAX) {
+            if self.backlog.overflow().is_some() {
+                // The rest of the input is discarded anyway.
+                let _ended = tokio::io::copy(self.stream, &mut tokio::io::sink()).await;
+                return;
+            }
             if !poll_fn(|cx| self.poll_read(cx)).await {
                 return;
             }
@@ -94,25 +100,48 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     /// Sends the buffered replies. Keeps reading, because some clients read nothing until their
     /// whole pipeline is sent. Only progress in writing defers the stream's write timeout.
     pub(crate) async fn flush(&mut self) -> Result<(), Ended> {
-        let mut may_read = true;
-        poll_fn(|cx| {
+        let (mut may_read, mut has_backlog) = (true, false);
+        let flushed = poll_fn(|cx| {
             let flushed = self.poll_flush(cx);
             while flushed.is_pending() && may_read {
-                may_read = self.input.grow_for_backlog(self.caller, BACKLOG_BYTES_MAX)
-                    && ready!(self.poll_read(cx));
+                let fits = !self.backlog.is_next()
+                    && self.input.grow_for_backlog(self.caller, LOOKAHEAD_BYTES_MAX);
+                has_backlog |= !fits;
+                may_read = ready!(match fits {
+                    true => self.poll_read(cx),
+                    false => self.backlog.poll_fill(cx, self.stream, self.caller),
+                });
             }
             flushed.map_err(|_| Ended::Gone)
         })
-        .await
+        .await;
+        if has_backlog {
+            self.backlog.trim(self.caller);
+        }
+        flushed
     }
 
     async fn read(&mut self, wants: usize) -> Result<(), Ended> {
-        self.input.fit(self.caller, wants).await?;
-        if poll_fn(|cx| self.poll_read(cx)).await { Ok(()) } else { Err(Ended::Gone) }
+        self.backlog.overflow().map_or(Ok(()), Err)?;
+        let has_more = loop {
+            self.input.fit(self.caller, wants).await?;
+            let slow_at = self.input.slow_at().map(|time| self.caller.clock().instant(time));
+            let read = poll_fn(|cx| self.poll_read(cx));
+            let Some(slow_at) = slow_at else { break read.await };
+            let read = timeout_at(slow_at, read).await;
+            match read {
+                Ok(has_more) => break has_more,
+                Err(_slow) => self.input.arrival = Arrival::Slow,
+            }
+        };
+        if has_more { Ok(()) } else { Err(Ended::Gone) }
     }
 
-    /// Reads into the free part of the buffer. Returns `false` at the end of the stream.
+    /// Reads into the free part of the buffer. Returns `false` at the end of the input.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        if self.backlog.is_next() {
+            return Poll::Ready(self.backlog.take(self.caller, &mut self.input.bytes));
+        }
         pin!(self.stream.read_buf(&mut self.input.bytes)).poll(cx).map(|it| matches!(it, Ok(1..)))
     }
 
@@ -127,6 +156,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.output.advance(sent);
+            self.backlog.end_stall();
         }
         Pin::new(&mut *self.stream).poll_flush(cx)
     }

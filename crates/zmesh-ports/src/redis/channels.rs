@@ -20,7 +20,7 @@ use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::problem::Problem;
 use crate::protocol::envelope::Format;
-use crate::publish::{Message, OnSlow, PatternId, SubscribeError, Subscription};
+use crate::publish::{Loss, Message, OnSlow, PatternId, SubscribeError, Subscription};
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
 /// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
@@ -102,6 +102,14 @@ impl Channels {
                 Ok(None) => return Err("ERR the node has stopped".into()),
                 // A publisher vanished. Redis does not report that either.
                 Err(loss) if loss.is_possible_gap() => {}
+                Err(loss @ Loss::TooSlow { .. }) => {
+                    let limit = format!(
+                        "a subscriber may lag by {} MiB, within the node's memory budget for \
+                         subscriptions (--memory-max)",
+                        LAG_BYTES_MAX >> 20,
+                    );
+                    return Err(format!("ERR {loss}; {limit}").into());
+                }
                 Err(loss) => return Err(format!("ERR {loss}").into()),
             }
         }

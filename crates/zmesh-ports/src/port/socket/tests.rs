@@ -120,3 +120,52 @@ async fn a_disconnect_is_seen_behind_buffered_requests() {
     socket.closed().await;
     assert_eq!(socket.input().len(), 100_000);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_request_holds_only_the_memory_of_what_has_arrived() {
+    let (caller, mut stream, mut client) = connect();
+    caller.authenticate(b"").unwrap();
+    let mut socket = Socket::new(&mut stream, &caller);
+    client.write_all(&[1; 10_000]).await.unwrap();
+    socket.fill(MIB).await.unwrap();
+    assert!(tokio::time::timeout(Duration::from_secs(1), socket.fill(MIB)).await.is_err());
+    assert!(used(&caller, Priority::Request) < 50_000);
+    tokio::spawn(async move { client.write_all(&vec![1; MIB - 10_000]).await });
+    while socket.input().len() < MIB {
+        socket.fill(MIB).await.unwrap();
+    }
+    assert!(socket.input().iter().all(|byte| *byte == 1));
+}
+
+/// Sends `bytes` before it reads a reply. Returns how many the port got in order, and the end.
+async fn pipeline(bytes: usize) -> (usize, Result<(), Ended>) {
+    let (caller, mut stream, mut client) = connect();
+    caller.authenticate(b"").unwrap();
+    let sent = Bytes::from_iter((0..251).cycle().take(bytes));
+    let mut socket = Socket::new(&mut stream, &caller);
+    socket.put(|out| out.copy(&[0; 20_000])).unwrap();
+    let client = async {
+        client.write_all(&sent).await.unwrap();
+        client.read_exact(&mut vec![0; 20_000]).await.unwrap();
+        client.shutdown().await.unwrap();
+    };
+    assert_eq!(tokio::join!(socket.flush(), client).0, Ok(()));
+    let mut received = 0;
+    loop {
+        assert!(sent[received..].starts_with(socket.input()));
+        received += socket.input().len();
+        socket.input().clear();
+        if let ended @ Err(_) = socket.fill(1).await {
+            assert_eq!(socket.backlog.overflow().is_some(), received < bytes);
+            return (received, ended);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_is_kept_in_order_or_refused_but_never_left_waiting() {
+    assert_eq!(pipeline(MIB + 200_000).await, (MIB + 200_000, Err(Ended::Gone)));
+    let (received, ended) = pipeline(4 * MIB).await;
+    assert!((MIB..4 * MIB).contains(&received));
+    assert_eq!(code(ended), ErrorCode::Busy);
+}
