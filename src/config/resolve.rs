@@ -9,9 +9,8 @@ use std::num::NonZeroU32;
 
 use super::{
     Config, ConfigError, HeartbeatConfig, HeartbeatSettings, LimitsConfig, LimitsSettings,
-    LogConfig, Origin, Origins, Period, Preset, Size, Written,
+    LogConfig, Origin, Origins, Period, Size, Written,
 };
-use crate::link::greeting::Heartbeat;
 
 mod gateway;
 pub(super) mod node;
@@ -24,7 +23,7 @@ const PINGS_PER_GHOST_TIMEOUT_MIN: u32 = 2;
 type Result<T> = std::result::Result<T, ConfigError>;
 
 pub(super) fn resolve(written: Written) -> Result<Config> {
-    let Written { mut settings, mut memory, origins } = written;
+    let Written { mut settings, mut memory, mut ports, origins } = written;
     let mut resolver = Resolver { origins, warnings: Vec::new() };
     let node = resolver.node(&mut settings.node, settings.replica.data_dir.as_deref())?;
     let heartbeat = resolver.heartbeat(&mut settings.heartbeat)?;
@@ -33,6 +32,7 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
     let replica = resolver.replica(&mut settings.replica, &node)?;
     let gateway = resolver.gateway(&mut settings.gateway, &node)?;
     resolver.tcp(&mut settings.tcp, &node)?;
+    resolver.ports(&mut ports, &node)?;
     settings.log.complete(&resolver.origins)?;
     let log = LogConfig { level: settings.log.level(), format: settings.log.format() };
     let Resolver { origins, warnings } = resolver;
@@ -46,6 +46,7 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
         warnings,
         settings,
         memory,
+        ports,
         origins,
     })
 }
@@ -60,11 +61,7 @@ impl Resolver {
         let named = given.preset;
         given.complete(&self.origins)?;
         let preset = given.preset();
-        let default = match preset {
-            Preset::Balanced => Heartbeat::balanced(),
-            Preset::Efficient => Heartbeat::efficient(),
-            Preset::LowLatency => Heartbeat::low_latency(),
-        };
+        let default = preset.heartbeat();
         let [ping_interval, health_check_interval, ghost_timeout] = [
             ("ping_interval", &mut given.ping_interval, default.ping_interval),
             (
