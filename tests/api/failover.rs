@@ -269,6 +269,12 @@ async fn calls_and_readers_end_with_their_node() {
         for error in errors.into_iter().chain([event.unwrap_err()]) {
             assert_eq!((error.code(), error.is_retryable()), is_final, "{error}");
         }
+        let admin = Admin::new(&node, kv::SERVICE);
+        let calls = async { tokio::join!(admin.mark(DEADLINE), admin.hashes(node.id(), DEADLINE)) };
+        let (mark, hashes) = timeout(MARGIN, calls).await.unwrap();
+        for error in [mark.unwrap_err(), hashes.unwrap_err()] {
+            assert_eq!((error.code(), error.is_retryable()), is_final, "{error}");
+        }
         for error in [record.unwrap_err(), append] {
             assert_eq!((error.code(), error.is_retryable()), is_final, "{error}");
         }

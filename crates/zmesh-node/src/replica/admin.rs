@@ -16,7 +16,7 @@ use super::labels;
 use super::locator::Locators;
 use super::operation::{self, Operation, Verb};
 use super::roster::{HashReport, Roster};
-use crate::error::ErrorCode;
+use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::mark::Kind;
@@ -211,7 +211,10 @@ impl Admin {
     ) -> Result<HashReport, ClientError> {
         let subject = operation::hash_subject(&self.service);
         let request = self.node.system_request(node, &subject, Bytes::new()).timeout(timeout);
-        let bytes = request.await.map_err(|error| ClientError::from(error).without_effect())?;
+        let bytes = request.await.map_err(|error| match self.node.is_stopped() {
+            true => ClientError::Stopped { effect: Effect::None },
+            false => ClientError::from(error).without_effect(),
+        })?;
         let report: Option<HashReport> = serde_json::from_slice(&bytes).ok();
         report.ok_or_else(|| ClientError::InvalidAnswer { node: node.clone() })
     }
