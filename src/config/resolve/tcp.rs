@@ -85,7 +85,7 @@ impl Resolver {
         if !address.is_local() && node.keys.is_none() {
             let reason = "other machines can reach it, which requires CURVE: set node.key_file \
                           (--key-file) and node.allow_list (--allow-list)";
-            return Err(self.origins.refuse("ports.zmq", reason));
+            return Err(self.origins.refuse("ports.zmq", reason.to_owned()));
         }
         *text = address.to_string().trim_start_matches("tcp://").to_owned();
         Ok(())
