@@ -181,6 +181,27 @@ async fn queue_group_stays_in_the_site_while_it_has_a_member_there() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stalled_subscriber_blocks_the_publisher_once() {
+    let world = World::new();
+    let ((sleeper, _), (other, _)) = (world.peer("sleeper").await, world.peer("other").await);
+    let subscribe = sleeper.subscribe("n").on_slow(OnSlow::Block(SECOND));
+    let mut sleeper = subscribe.queue(4, 1 << 20).await.unwrap();
+    let mut other = other.subscribe("n").await.unwrap();
+    let (began, mut sent) = (Instant::now(), 0);
+    for n in 0..1_000 {
+        sent += world.hub.publish("n", &n).await.unwrap();
+    }
+    assert_eq!((sent, began.elapsed().as_secs()), (1_004, 1));
+    let all = Vec::from_iter((0..1_000).map(|n| n.to_string()));
+    assert_eq!(read(&mut other).await, all.join(" "));
+    assert_eq!(read(&mut sleeper).await, "0 1 2 3");
+    let counts = Vec::from_iter(world.hub.subscribers().iter().map(|it| (it.sent, it.lost)));
+    assert_eq!(counts, [(1_000, 0), (4, 996)]);
+    assert_eq!(world.hub.publish("n", &1_000).await, Ok(2));
+    assert_eq!(read(&mut sleeper).await, "-996 1000");
+}
+
+#[tokio::test(start_paused = true)]
 async fn drained_members_of_a_queue_group_lose_nothing() {
     let world = World::new();
     let (mut workers, mut readers) = (Vec::new(), Vec::new());
@@ -233,6 +254,34 @@ async fn drain_counts_the_unread_messages_of_queue_groups() {
     assert!(matches!(worker.subscribe("n").group("g").await, Err(SubscribeError::Stopped)));
     assert_eq!(world.hub.publish("n", &3).await, Ok(1), "only the plain subscription is left");
     assert_eq!(worker.drain(SECOND).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_waits_for_the_last_message_of_a_queue_group_and_counts_it_if_time_runs_out() {
+    for (limit, unfinished) in [(60 * SECOND, 0), (5 * SECOND, 1)] {
+        let world = World::new();
+        let (worker, _) = world.peer("worker").await;
+        let mut jobs = worker.subscribe("job").group("pool").await.unwrap();
+        world.hub.publish("job", &0).await.unwrap();
+        jobs.next().await.unwrap().unwrap();
+        let work = async {
+            sleep(10 * SECOND).await;
+            let interrupted = usize::from(worker.is_stopped());
+            assert_eq!(jobs.next().await, Ok(None));
+            interrupted
+        };
+        assert_eq!(tokio::join!(worker.drain(limit), work), (unfinished, unfinished));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_does_not_wait_for_a_reader_that_gave_up_on_an_empty_queue() {
+    let world = World::new();
+    let (worker, _) = world.peer("worker").await;
+    let mut jobs = worker.subscribe("job").group("pool").await.unwrap();
+    world.hub.publish("job", &7).await.unwrap();
+    assert_eq!(read(&mut jobs).await, "7");
+    assert_eq!(timeout(SECOND, worker.drain(Duration::MAX)).await, Ok(0));
 }
 
 #[tokio::test(start_paused = true)]
