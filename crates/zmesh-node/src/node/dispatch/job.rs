@@ -118,7 +118,7 @@ pub(super) struct Receipt {
 }
 
 impl Drop for Receipt {
-    pub(super) fn drop(&mut self) {
+    fn drop(&mut self) {
         let outcome = match self.dropped.load(Ordering::Relaxed) {
             true => Err(HandlerError::new(ErrorCode::Busy, "the handler queue is full")),
             false => Ok((Format::Raw, Bytes::new())),
