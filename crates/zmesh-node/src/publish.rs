@@ -44,6 +44,7 @@
 //! Each [added pattern](Subscription::add) counts as one.
 
 mod allowance;
+mod bridge;
 mod counters;
 mod error;
 mod inbox;
@@ -61,6 +62,8 @@ mod wire;
 use bytes::Bytes;
 use serde::Serialize;
 
+#[doc(hidden)]
+pub use bridge::{Bridge, Revision};
 pub use counters::Publications;
 pub use error::{PublishError, SubscribeError};
 pub use inbox::OnSlow;

@@ -287,6 +287,11 @@ impl Inbox {
         self.sources.retain(|feed, _| !is_over(*feed));
     }
 
+    /// The feeds of which messages are missing, but may still arrive.
+    pub(super) fn incomplete(&self) -> impl Iterator<Item = Feed> {
+        self.sources.iter().filter(|(_, it)| it.incomplete.is_some()).map(|(feed, _)| *feed)
+    }
+
     /// When a publisher's missing messages are declared lost.
     pub(super) fn due(&self, feed: Feed) -> Option<Time> {
         self.sources.get(&feed)?.due()

@@ -12,6 +12,9 @@ use std::ptr;
 
 use crate::protocol::handlers::Pattern;
 
+/// The start of the subjects that only an exact pattern matches: the mailboxes of bridges.
+pub(super) const MAILBOX_PREFIX: &str = "%port.";
+
 /// Subscriptions by pattern; `K` identifies a subscription.
 #[derive(Debug)]
 pub(crate) struct Index<K> {
@@ -57,7 +60,9 @@ impl<K: Ord> Index<K> {
     /// The keys of each matching pattern, the most specific pattern first.
     pub(crate) fn by_pattern(&self, subject: &str) -> impl Iterator<Item = &BTreeSet<K>> {
         let mut found = Vec::new();
-        self.search(&mut String::new(), subject, &mut found);
+        if !subject.starts_with(MAILBOX_PREFIX) {
+            self.search(&mut String::new(), subject, &mut found);
+        }
         self.exact.get(subject).into_iter().chain(found.into_iter().rev())
     }
 

@@ -328,8 +328,33 @@ impl Publisher {
 
     // ---- messages --------------------------------------------------------------------------
 
-    /// Finds the recipients of a message of `bytes` bytes that `from` has published.
+    /// Whether [`offer_except`](Self::offer_except) would find a recipient, or has to wait.
+    pub(super) fn has_recipients(
+        &self,
+        now: impl FnOnce() -> Time,
+        from: &NodeId,
+        subject: &str,
+        is_skipped: impl Fn(u64) -> bool,
+    ) -> bool {
+        self.index.matching(subject).any(|(node, id)| node != from || !is_skipped(*id))
+            || !self.expected.is_empty() && self.expects_until(now()).is_some()
+    }
+
+    #[cfg(test)]
     pub(super) fn offer(&mut self, now: Time, from: &NodeId, subject: &str, bytes: usize) -> Offer {
+        self.offer_except(now, from, subject, bytes, |_| false)
+    }
+
+    /// Finds the recipients of a message of `bytes` bytes that `from` has published, without those
+    /// subscriptions of `from` whose id `is_skipped`.
+    pub(super) fn offer_except(
+        &mut self,
+        now: Time,
+        from: &NodeId,
+        subject: &str,
+        bytes: usize,
+        is_skipped: impl Fn(u64) -> bool,
+    ) -> Offer {
         self.totals.published += 1;
         self.last_published = Some(now);
         let mut open = Vec::new();
@@ -337,7 +362,7 @@ impl Publisher {
         for key in self.index.matching(subject) {
             let Some(peer) = self.peers.get_mut(&key.0) else { continue };
             let Some(subscription) = peer.subscriptions.get_mut(&key.1) else { continue };
-            if key.0 == *from && !subscription.echo {
+            if key.0 == *from && (!subscription.echo || is_skipped(key.1)) {
                 continue;
             }
             match (&*subscription.group, peer.disconnected) {

@@ -104,13 +104,23 @@ pub(super) async fn publish(
     from: &NodeId,
     content: &Content,
 ) -> Result<usize, PublishError> {
+    publish_except(node, from, content, |_| false).await
+}
+
+/// Like [`publish`], but not to those subscriptions of `from` whose id `is_skipped`.
+pub(super) async fn publish_except(
+    node: &Node,
+    from: &NodeId,
+    content: &Content,
+    is_skipped: impl Fn(u64) -> bool,
+) -> Result<usize, PublishError> {
     if node.is_stopped() {
         return Err(PublishError::Stopped);
     }
     // Yield periodically, so that the node can send while a task publishes in a loop.
     tokio::task::consume_budget().await;
     let service = Service::of(node);
-    let try_offer = || service.offer(node, from, content);
+    let try_offer = || service.offer(node, from, content, &is_skipped);
     let offer = match try_offer() {
         Ok(offer) => offer,
         Err(_until) => service.wait(try_offer).await,

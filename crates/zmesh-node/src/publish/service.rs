@@ -1,7 +1,7 @@
 //! Shell: Pub/sub on a node: feeds messages from other nodes into the publisher and subscriber
 //! state machines, and sends their output.
 //!
-//! This file has the publishing side; `subscribing` and `drain` have the rest.
+//! This file has the publishing side; `subscribing`, `bridging` and `drain` have the rest.
 //!
 //! Lock order: publisher, subscriber, node.
 
@@ -27,6 +27,7 @@ use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
 use crate::time::{Clock, Time};
 
+mod bridging;
 mod drain;
 mod subscribing;
 
@@ -104,6 +105,7 @@ impl Service {
         node: &Node,
         from: &NodeId,
         content: &Content,
+        is_skipped: impl Fn(u64) -> bool,
     ) -> Result<Offer, Time> {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
@@ -112,7 +114,7 @@ impl Service {
             Some(until) => Err(until),
             None => {
                 let (subject, bytes) = (content.subject.as_str(), content.payload.len());
-                Ok(publishing.table.offer(now, from, subject, bytes))
+                Ok(publishing.table.offer_except(now, from, subject, bytes, is_skipped))
             }
         }
     }

@@ -24,6 +24,7 @@ use crate::memory::Budget;
 use crate::node::journal::Journal;
 use crate::time::{Time, earliest};
 
+mod bridging;
 mod drain;
 mod publishers;
 
@@ -96,6 +97,10 @@ struct Registered {
     pattern: Box<str>,
     /// From when the application relies on the pattern.
     established: Option<Time>,
+    /// The queue group, if it differs from the subscription's.
+    group: Option<Box<str>>,
+    /// Whether it is withdrawn, but its messages in transit are still accepted.
+    is_retired: bool,
 }
 
 /// An interest update for one publisher.
@@ -136,7 +141,13 @@ impl Subscriber {
             return None;
         }
         let id = self.journal.add();
-        let registered = Registered { subscription, pattern: pattern.into(), established: None };
+        let registered = Registered {
+            subscription,
+            pattern: pattern.into(),
+            established: None,
+            group: None,
+            is_retired: false,
+        };
         self.patterns.insert(id, registered);
         Some(id)
     }
@@ -165,8 +176,9 @@ impl Subscriber {
         let Ok(position) = ids.binary_search(&id) else { return };
         ids.remove(position);
         inbox.forget(|feed| feed.id == id);
-        self.patterns.remove(&id);
-        self.withdraw(id);
+        if self.patterns.remove(&id).is_some_and(|it| !it.is_retired) {
+            self.withdraw(id);
+        }
     }
 
     pub(super) fn unsubscribe(&mut self, subscription: u64) {
@@ -331,7 +343,7 @@ impl Subscriber {
         self.soonest.is_some_and(|soonest| time.is_none_or(|time| soonest < time))
     }
 
-    /// What a publisher needs to know of a pattern; `None` if a drain has withdrawn it.
+    /// What a publisher needs to know of a pattern; `None` if it is withdrawn.
     fn wanted(&self, feed: Feed, registered: &Registered) -> Option<Wanted> {
         let Subscription { options, inbox, stage, .. } =
             self.subscriptions.get(&registered.subscription)?;
@@ -339,10 +351,10 @@ impl Subscriber {
             OnSlow::Block(wait) => wait.max(Duration::from_millis(1)),
             OnSlow::DropOldest | OnSlow::Fail | OnSlow::KeepLatest => Duration::ZERO,
         };
-        (*stage == Stage::Open).then(|| Wanted {
+        (*stage == Stage::Open && !registered.is_retired).then(|| Wanted {
             id: feed.id,
             pattern: registered.pattern.clone(),
-            group: options.group.clone(),
+            group: registered.group.as_ref().unwrap_or(&options.group).clone(),
             echo: options.echo,
             wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
             messages_max: u32::try_from(options.messages_max).unwrap_or(u32::MAX),

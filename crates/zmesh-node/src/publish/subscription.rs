@@ -127,7 +127,7 @@ impl Subscribe {
 }
 
 /// Whether a program may subscribe to this pattern.
-fn check(pattern: &str) -> Result<(), SubscribeError> {
+pub(super) fn check(pattern: &str) -> Result<(), SubscribeError> {
     Pattern::new(pattern)?;
     match pattern.starts_with('_') {
         true => Err(SubscribeError::System { pattern: pattern.to_owned() }),

@@ -1,0 +1,209 @@
+//! Shell: Pub/sub for a port that routes messages between its own clients itself.
+//!
+//! A bridge registers the patterns of the port's clients, all with one queue, so each publisher's
+//! order holds across patterns and queue groups. What it publishes goes to everybody else, and to
+//! those of its own queue group members whose turn it is.
+//!
+//! The bridges of one protocol also reach each other through *mailboxes*: subjects that no wildcard
+//! matches. Each has one for its node, and one that all share.
+//!
+//! Lock order: publisher, `patterns`, subscriber.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::error::{PublishError, SubscribeError};
+use super::inbox::OnSlow;
+use super::index::MAILBOX_PREFIX;
+use super::message::{Loss, Message, PatternId};
+use super::sending::publish_except;
+use super::service::Service;
+use super::subscriber::Options;
+use super::subscription::{GROUP_BYTES_MAX, check};
+use super::wire::Content;
+use crate::id::NodeId;
+use crate::node::route::sticky_weight;
+use crate::node::{InvalidMessage, Node};
+use crate::protocol::envelope::{Format, Subject};
+use crate::protocol::headers::Headers;
+
+/// How long a publisher waits for a bridge that does not read its queue.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The flow control window of each publisher and pattern.
+const WINDOW_MESSAGES: usize = 8_192;
+const WINDOW_BYTES: usize = 16 << 20;
+
+/// A port's subscriptions and publications. Dropping it ends the subscriptions.
+pub struct Bridge {
+    node: Node,
+    service: Arc<Service>,
+    protocol: &'static str,
+    /// The id of the subscription.
+    id: u64,
+    /// The ids of all patterns, and whether each is a queue group member that has not left.
+    patterns: Mutex<BTreeMap<u64, bool>>,
+}
+
+/// A state of a node's subscriptions. The default precedes all others.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Revision(u64);
+
+impl Bridge {
+    /// Opens the mailboxes of `protocol`, which is one word.
+    ///
+    /// # Errors
+    ///
+    /// [`SubscribeError::TooMany`]: the node is at its subscription limit.
+    pub fn open(node: &Node, protocol: &'static str) -> Result<Self, SubscribeError> {
+        let options = Options {
+            pattern: mailbox(protocol, None).into(),
+            group: "".into(),
+            echo: true,
+            on_slow: OnSlow::Block(BLOCK_TIMEOUT),
+            messages_max: WINDOW_MESSAGES,
+            bytes_max: WINDOW_BYTES,
+        };
+        let service = Service::of(node);
+        let id = service.subscribe(node, options)?;
+        let patterns = Mutex::new(BTreeMap::from([(id, false)]));
+        let bridge = Self { node: node.clone(), service, protocol, id, patterns };
+        bridge.add(&mailbox(protocol, Some(node.id())), None)?;
+        Ok(bridge)
+    }
+
+    /// Adds a pattern, or one member of a queue group. It is in effect once the returned revision
+    /// is [confirmed](Self::confirmed).
+    ///
+    /// # Errors
+    ///
+    /// [`SubscribeError`]: nothing was added.
+    pub fn add(
+        &self,
+        pattern: &str,
+        group: Option<&str>,
+    ) -> Result<(PatternId, Revision), SubscribeError> {
+        check(pattern)?;
+        if let Some(bytes) = group.map(str::len).filter(|it| !(1..=GROUP_BYTES_MAX).contains(it)) {
+            return Err(SubscribeError::Group { bytes });
+        }
+        let mut patterns = self.patterns.lock();
+        let id = self.service.add_in_group(self.id, pattern, group)?;
+        patterns.insert(id, group.is_some());
+        Ok((PatternId(id - self.id), Revision(id)))
+    }
+
+    /// Asks the publishers to stop sending for a pattern. Its messages in transit still arrive,
+    /// until the returned revision is [confirmed](Self::confirmed).
+    pub fn withdraw(&self, pattern: PatternId) -> Revision {
+        let id = self.id + pattern.0;
+        self.patterns.lock().entry(id).and_modify(|is_member| *is_member = false);
+        Revision(self.service.withdraw(id))
+    }
+
+    /// Forgets a pattern whose withdrawal is confirmed.
+    pub fn remove(&self, pattern: PatternId) {
+        self.patterns.lock().remove(&(self.id + pattern.0));
+        self.service.remove(self.id, self.id + pattern.0);
+    }
+
+    /// Waits until the responsive publishers have applied a revision, and until what they sent for
+    /// withdrawn patterns is in the queue.
+    pub async fn confirmed(&self, revision: Revision) {
+        self.service.settled(&self.node, self.id, revision.0).await;
+    }
+
+    /// Returns whether anybody but this bridge may be subscribed to a subject.
+    pub fn has_others(&self, subject: &str) -> bool {
+        self.service
+            .has_recipients(&self.node, subject, |id| self.patterns.lock().contains_key(&id))
+    }
+
+    /// Publishes raw bytes, and returns the number of recipients. Of this bridge's patterns, only
+    /// queue group members that are not `excluded` can be among them.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: the message is invalid, or the node has stopped.
+    pub async fn publish(
+        &self,
+        subject: &str,
+        payload: Bytes,
+        headers: Headers,
+        excluded: &[PatternId],
+    ) -> Result<usize, PublishError> {
+        self.node.check(subject, &payload)?;
+        self.emit(subject, payload, headers, excluded).await
+    }
+
+    /// Sends a message to the mailbox of the bridge on `node`, or of all other bridges. Returns the
+    /// number of recipients.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: the message is too large, or the node has stopped.
+    pub async fn send(&self, node: Option<&NodeId>, payload: Bytes) -> Result<usize, PublishError> {
+        self.emit(&mailbox(self.protocol, node), payload, Headers::new(), &[]).await
+    }
+
+    /// Takes the next message or loss, or wakes the task of `cx` when there is one. `None` means
+    /// that the node has stopped.
+    pub fn poll(&self, cx: &Context<'_>) -> Poll<Option<Result<Message, Loss>>> {
+        self.service.poll(cx, self.id)
+    }
+
+    /// Like [`poll`](Self::poll), but leaves the task that is waiting in place.
+    pub fn take(&self) -> Option<Result<Message, Loss>> {
+        self.service.take(self.id)
+    }
+
+    /// Returns whether a message came through a mailbox.
+    pub fn is_mail(message: &Message) -> bool {
+        message.subject().starts_with(MAILBOX_PREFIX)
+    }
+
+    async fn emit(
+        &self,
+        subject: &str,
+        payload: Bytes,
+        headers: Headers,
+        excluded: &[PatternId],
+    ) -> Result<usize, PublishError> {
+        let subject =
+            Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()))?;
+        let content = Content { format: Format::Raw, subject, payload, headers };
+        if let Some((sent, _)) = self.service.extend_burst(&self.node, &content) {
+            return Ok(sent);
+        }
+        let is_skipped = |id: u64| {
+            let is_member = self.patterns.lock().get(&id).copied();
+            is_member.is_some_and(|it| !it || excluded.contains(&PatternId(id - self.id)))
+        };
+        Box::pin(publish_except(&self.node, self.node.id(), &content, is_skipped)).await
+    }
+}
+
+impl Drop for Bridge {
+    fn drop(&mut self) {
+        self.service.unsubscribe(self.id);
+    }
+}
+
+impl fmt::Debug for Bridge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bridge").field("protocol", &self.protocol).finish_non_exhaustive()
+    }
+}
+
+/// The subject of a node's mailbox, or of the shared one. A node's name may not fit into a subject.
+fn mailbox(protocol: &str, node: Option<&NodeId>) -> String {
+    match node {
+        Some(node) => format!("{MAILBOX_PREFIX}{protocol}.{:016x}", sticky_weight(&[], node)),
+        None => format!("{MAILBOX_PREFIX}{protocol}"),
+    }
+}

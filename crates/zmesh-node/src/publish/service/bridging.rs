@@ -1,0 +1,68 @@
+//! Shell: What a [`Bridge`](crate::publish::Bridge) needs from the service, beyond a subscription.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{CONFIRM_TIMEOUT, Service};
+use crate::node::Node;
+use crate::publish::error::SubscribeError;
+use crate::publish::message::{Loss, Message};
+
+impl Service {
+    /// Adds a pattern that may have a queue group of its own, and returns its id.
+    pub(in crate::publish) fn add_in_group(
+        &self,
+        subscription: u64,
+        pattern: &str,
+        group: Option<&str>,
+    ) -> Result<u64, SubscribeError> {
+        let added = self.subscribing.lock().table.add_in_group(subscription, pattern, group);
+        self.work.notify_one();
+        added.ok_or(SubscribeError::TooMany)
+    }
+
+    /// Withdraws a pattern but continues to receive for it. Returns the revision of the change.
+    pub(in crate::publish) fn withdraw(&self, id: u64) -> u64 {
+        let revision = self.subscribing.lock().table.retire(id);
+        self.work.notify_one();
+        revision
+    }
+
+    /// Waits until the publishers have confirmed a revision, and the messages that they announced
+    /// for the subscription's withdrawn patterns have arrived or are lost.
+    pub(in crate::publish) async fn settled(
+        self: &Arc<Self>,
+        node: &Node,
+        subscription: u64,
+        revision: u64,
+    ) {
+        self.send_updates(node);
+        self.confirmed(revision, CONFIRM_TIMEOUT).await;
+        // An arrival notifies nobody, and is rarely later than the confirmation.
+        let poll = Duration::from_millis(5);
+        self.wait_for(|table| table.awaits_retired(subscription).then_some(poll)).await;
+    }
+
+    /// Whether a message may have recipients, other than the local patterns that `is_skipped`.
+    pub(in crate::publish) fn has_recipients(
+        &self,
+        node: &Node,
+        subject: &str,
+        is_skipped: impl Fn(u64) -> bool,
+    ) -> bool {
+        let mut publishing = self.publishing.lock();
+        // A refresh would end the current burst.
+        if publishing.links.revision != Some(node.peers_revision()) {
+            self.refresh(node, self.clock.now(), &mut publishing);
+        }
+        publishing.table.has_recipients(|| self.clock.now(), &self.own, subject, is_skipped)
+    }
+
+    /// The next message or loss of a subscription, if one is queued.
+    pub(in crate::publish) fn take(&self, id: u64) -> Option<Result<Message, Loss>> {
+        let mut subscribing = self.subscribing.lock();
+        let taken = subscribing.table.take(|| self.clock.now(), id);
+        self.release(subscribing, &[]);
+        taken
+    }
+}
