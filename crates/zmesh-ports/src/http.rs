@@ -36,7 +36,6 @@ mod request;
 mod response;
 mod routes;
 mod server;
-mod tls;
 mod ttl_leases;
 mod upload;
 mod watchers;
@@ -44,10 +43,10 @@ mod watchers;
 #[doc(hidden)]
 pub use fuzz::parse_request;
 
+use crate::port::tls::Certificate;
 use crate::port::tokens::Tokens;
 use mesh::Mesh;
 use server::Server;
-use tls::Certificate;
 
 /// The configuration of a [`Gateway`].
 #[derive(Clone, Debug)]
@@ -110,7 +109,7 @@ impl Gateway {
         let tokens = token_file.map(|path| {
             Tokens::open(&path, clock).map_err(|source| GatewayError::Tokens { path, source })
         });
-        let certificate = tls.map(|files| Certificate::open(files, clock));
+        let certificate = tls.map(|files| Certificate::open(files, &[b"http/1.1"], clock));
         let certificate = certificate.transpose().map_err(GatewayError::Certificate)?;
         let mesh = Mesh::new(node, host, build, data_dir);
         let (tcp, connections) = (Arc::clone(&mesh.tcp), Arc::clone(&mesh.connections));

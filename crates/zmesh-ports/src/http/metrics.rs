@@ -314,6 +314,7 @@ fn tcp(servers: &[Connections], text: &mut Text) {
     for server in servers {
         refused.with(&[("protocol", server.protocol())], server.refused());
     }
+    messaging::routed(servers, text);
     let help = "Time from a plain TCP request to its response.";
     let mut times = text.histogram("zmesh_tcp_request_duration_seconds", help);
     for server in servers {

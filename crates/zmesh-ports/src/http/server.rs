@@ -30,12 +30,12 @@ use super::problem::Problem;
 use super::request::{self, Request};
 use super::response::{Body, JSON};
 use super::routes::Route;
-use super::tls::Certificate;
 use super::upload;
 use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
 use crate::node::trace::Span;
 use crate::port::caller::{Caller, Denied};
+use crate::port::tls::{Certificate, HANDSHAKE_TIMEOUT};
 use crate::port::tokens::Credentials;
 use crate::port::{self, Connection, Port};
 
@@ -43,8 +43,6 @@ use crate::port::{self, Connection, Port};
 const HEADER_BYTES_MAX: usize = 32 << 10;
 /// The timeout for reading request headers, which is also the idle timeout.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for the TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state shared by all connections.
 pub(super) struct Server {

@@ -13,6 +13,9 @@ use super::traffic::Traffic;
 use crate::memory::{Budget, Priority};
 use crate::time::Clock;
 
+/// The id of the caller that stands for the port itself. No connection has it.
+const PORT_ID: u64 = 0;
+
 /// The client of one connection. Dropping it frees the connection's slot.
 #[derive(Debug)]
 pub(crate) struct Caller {
@@ -40,6 +43,11 @@ impl Caller {
         Ok(credentials)
     }
 
+    /// Returns the number of the connection, which is unique within the port.
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Returns whether the port requires a token.
     pub(crate) fn needs_token(&self) -> bool {
         self.gate.tokens.is_some()
@@ -47,7 +55,11 @@ impl Caller {
 
     /// Returns the priority at which this client reserves memory that is meant for `purpose`.
     pub(crate) fn priority(&self, purpose: Priority) -> Priority {
-        if self.is_admitted() { purpose } else { Priority::Anonymous }
+        match self.is_admitted() {
+            true => purpose,
+            false if self.id == PORT_ID => Priority::Subscription,
+            false => Priority::Anonymous,
+        }
     }
 
     /// Returns the node's memory budget.
@@ -72,8 +84,10 @@ impl Caller {
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        self.gate.slots.lock().close(self.id, self.is_admitted());
-        self.gate.traffic.count_closed();
+        if self.id != PORT_ID {
+            self.gate.slots.lock().close(self.id, self.is_admitted());
+            self.gate.traffic.count_closed();
+        }
     }
 }
 
@@ -115,6 +129,12 @@ impl Gate {
         self.dismiss(replaced);
         self.traffic.count_opened();
         (Caller { gate: Arc::clone(self), id, is_admitted: AtomicBool::new(false) }, evicted)
+    }
+
+    /// Returns a caller without a connection, for messages that the port routes to its subscribers.
+    /// It reserves all memory from the share of subscriptions.
+    pub(super) fn of_port(self: &Arc<Self>) -> Caller {
+        Caller { gate: Arc::clone(self), id: PORT_ID, is_admitted: AtomicBool::new(false) }
     }
 
     /// Evicts the oldest unauthenticated connection. Returns whether there was one.

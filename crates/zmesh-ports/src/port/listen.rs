@@ -61,6 +61,16 @@ impl Listening {
         address: &Address,
         tokens: Option<Tokens>,
     ) -> Result<Self, ListenError> {
+        Self::start_with(|_, _| port, node, address, tokens)
+    }
+
+    /// Like [`start`](Self::start), for a port that needs its bound address and its own [`Caller`].
+    pub(crate) fn start_with<P: Port>(
+        port: impl FnOnce(SocketAddr, Caller) -> P,
+        node: &Node,
+        address: &Address,
+        tokens: Option<Tokens>,
+    ) -> Result<Self, ListenError> {
         let bound = addresses(address).and_then(|all| TcpListener::bind(&*all));
         let listener = bound.map_err(ListenError::Bind)?;
         rustix::net::listen(&listener, BACKLOG).map_err(|error| ListenError::Bind(error.into()))?;
@@ -68,9 +78,9 @@ impl Listening {
         let address = listener.local_addr().map_err(ListenError::Bind)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(ListenError::Start)?;
-        let (port, traffic, budget) =
-            (Arc::new(port), Traffic::new(P::NAME), node.budget().clone());
+        let (traffic, budget) = (Traffic::new(P::NAME), node.budget().clone());
         let gate = Gate::new(P::CONNECTIONS_MAX, tokens, budget, node.clock(), traffic.clone());
+        let port = Arc::new(port(address, gate.of_port()));
         let background = Arc::clone(&port).background(address);
         let (stop, stopping) = watch::channel(());
         let (ended, stopped) = oneshot::channel();

@@ -19,7 +19,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 
 /// Encoded replies, in order.
 #[derive(Debug, Default)]
-pub(super) struct Output {
+pub(crate) struct Output {
     parts: VecDeque<Bytes>,
     /// The buffer that is being filled. Its contents follow `parts`.
     tail: BytesMut,
@@ -30,7 +30,7 @@ pub(super) struct Output {
 
 impl Output {
     /// Appends a reply, or nothing at all. `encode` runs twice: to measure, and to write.
-    pub(super) fn put(
+    pub(crate) fn put(
         &mut self,
         caller: &Caller,
         encode: impl Fn(&mut dyn Sink),
@@ -65,7 +65,7 @@ impl Output {
     }
 
     /// Returns the number of unsent bytes.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 

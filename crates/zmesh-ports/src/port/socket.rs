@@ -92,6 +92,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
         Ok(self.output.put(self.caller, encode)?)
     }
 
+    /// Returns the buffered replies, so that a port can exchange them for a buffer of its own.
+    pub(crate) fn output(&mut self) -> &mut Output {
+        &mut self.output
+    }
+
     /// Returns the size of the buffered replies.
     pub(crate) fn unsent(&self) -> usize {
         self.output.len()

@@ -20,14 +20,15 @@ struct Counters {
     protocol: &'static str,
     open: AtomicU64,
     refused: AtomicU64,
+    messages: Mutex<Option<Messages>>,
     /// By request name and outcome.
     requests: Latencies<(&'static str, &'static str)>,
 }
 
 impl Traffic {
     pub(super) fn new(protocol: &'static str) -> Self {
-        let (open, refused, requests) = Default::default();
-        Self(Arc::new(Counters { protocol, open, refused, requests }))
+        let (open, refused, messages, requests) = Default::default();
+        Self(Arc::new(Counters { protocol, open, refused, messages, requests }))
     }
 
     pub(super) fn count_opened(&self) {
@@ -44,6 +45,16 @@ impl Traffic {
 
     pub(crate) fn count(&self, request: &'static str, outcome: &'static str, took: Duration) {
         self.0.requests.count((request, outcome), took);
+    }
+
+    /// Publishes the totals of a port that routes messages.
+    pub(crate) fn set_messages(&self, totals: Messages) {
+        *self.0.messages.lock() = Some(totals);
+    }
+
+    /// Returns the totals, if the port routes messages.
+    pub(crate) fn messages(&self) -> Option<Messages> {
+        *self.0.messages.lock()
     }
 
     /// Returns the name of the protocol.
@@ -65,6 +76,16 @@ impl Traffic {
     pub(crate) fn requests(&self) -> BTreeMap<(&'static str, &'static str), Durations> {
         self.0.requests.totals()
     }
+}
+
+/// The totals of a port that routes messages between its clients.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Messages {
+    pub(crate) received: u64,
+    pub(crate) sent: u64,
+    /// Messages that were meant for a client, but did not get into its buffer.
+    pub(crate) dropped: u64,
+    pub(crate) slow_consumers: u64,
 }
 
 /// A latency histogram per kind of request, since startup.

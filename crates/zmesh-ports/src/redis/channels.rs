@@ -1,13 +1,10 @@
 //! Shell: Redis publish/subscribe. A channel maps to the mesh subject of the same name.
-//!
-//! Bytes that are invalid in a subject are percent-encoded, and an empty word becomes `%`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 
 use crate::error::Effect;
 use crate::kv::redis::args::Args;
@@ -19,9 +16,9 @@ use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::payload;
 use crate::port::problem::Problem;
+use crate::port::subject::{escape, unescape};
 use crate::publish::{Loss, Message, OnSlow, PatternId, SubscribeError, Subscription};
 
-const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'>');
 /// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
 /// the overhead that the queue counts for each message.
 const LAG_BYTES_MAX: usize = 40 << 20;
@@ -65,7 +62,9 @@ impl Channels {
         let glob = is_pattern.then(|| Glob::new(name)).transpose()?;
         let memory = self.memory + memory_of(name);
         self.charge.set(caller, Priority::Subscription, memory)?;
-        let added = self.add(node, &glob.as_ref().map_or_else(|| subject(name), subjects)).await;
+        let added = self
+            .add(node, &glob.as_ref().map_or_else(|| escape(name).into_owned(), subjects))
+            .await;
         if added.is_ok() {
             self.memory = memory;
         }
@@ -142,7 +141,7 @@ impl Channels {
             (name, None) => vec![Bytes::from_static(b"message").into(), name.into()],
             (name, Some(glob)) => {
                 let channel =
-                    Some(channel(message.subject())).filter(|it| glob.matches(it, &mut 0));
+                    Some(unescape(message.subject())).filter(|it| glob.matches(it, &mut 0));
                 vec![Bytes::from_static(b"pmessage").into(), name.into(), channel?.into()]
             }
         };
@@ -161,7 +160,7 @@ fn memory_of(name: &[u8]) -> usize {
 
 /// Runs `PUBLISH`.
 pub(super) async fn publish(node: &Node, args: &mut Args<'_>) -> Answer {
-    let sent = node.publish_raw(&subject(args.word()?), Bytes::copy_from_slice(args.word()?)).await;
+    let sent = node.publish_raw(&escape(args.word()?), Bytes::copy_from_slice(args.word()?)).await;
     Ok(sent.map_err(|error| Problem::new(error.code(), error.effect(), error.to_string()))?.into())
 }
 
@@ -171,7 +170,7 @@ pub(super) fn describe(node: &Node, args: &mut Args<'_>) -> Answer {
     for subscriber in node.subscribers().into_iter().filter(|it| it.linked) {
         match subscriber.pattern.contains(['*', '>']) {
             true => patterns.extend([subscriber.pattern]),
-            false => *channels.entry(channel(&subscriber.pattern)).or_default() += 1,
+            false => *channels.entry(unescape(&subscriber.pattern)).or_default() += 1,
         }
     }
     Ok(
@@ -191,40 +190,11 @@ pub(super) fn describe(node: &Node, args: &mut Args<'_>) -> Answer {
     )
 }
 
-fn subject(channel: &[u8]) -> String {
-    let word = |word: &[u8]| {
-        if word.is_empty() { "%".to_owned() } else { percent_encode(word, ESCAPED).to_string() }
-    };
-    let subject = channel.split(|byte| *byte == b'.').map(word).collect::<Vec<_>>().join(".");
-    // Subjects that start with `_` are reserved for the system.
-    subject.strip_prefix('_').map(|rest| format!("%5F{rest}")).unwrap_or(subject)
-}
-
-fn channel(subject: &str) -> Bytes {
-    let words: Vec<&str> =
-        subject.split('.').map(|word| if word == "%" { "" } else { word }).collect();
-    percent_decode_str(&words.join(".")).collect()
-}
-
 /// Returns a subject pattern that covers every channel that `glob` matches.
 fn subjects(glob: &Glob) -> String {
     let prefix = glob.prefix();
     prefix
         .iter()
         .rposition(|byte| *byte == b'.')
-        .map_or_else(|| ">".to_owned(), |dot| subject(&prefix[..dot]) + ".>")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    proptest::proptest! {
-        #[test]
-        fn every_channel_has_a_subject(name in "[a_.%*> é\n25]{0,8}") {
-            let subject = subject(name.as_bytes());
-            assert!(crate::protocol::envelope::Subject::new(&subject).is_ok() && !subject.starts_with('_'));
-            assert_eq!(channel(&subject), name);
-        }
-    }
+        .map_or_else(|| ">".to_owned(), |dot| escape(&prefix[..dot]).into_owned() + ".>")
 }

@@ -2,6 +2,7 @@
 
 use super::text::Text;
 use crate::node::Node;
+use crate::port::traffic::{Messages, Traffic};
 
 /// Writes the node's totals of published, received and lost messages.
 pub(super) fn publications(node: &Node, text: &mut Text) {
@@ -45,4 +46,21 @@ pub(super) fn sites(node: &Node, text: &mut Text) {
         .value(sites.uplink.is_some_and(|uplink| !uplink.reaches_hub()));
     text.counter("zmesh_site_uplink_outages_total", "Times that the node has lost its hub.")
         .value(sites.uplink_outages);
+}
+
+/// Writes the totals of the ports that route messages between their clients.
+pub(super) fn routed(ports: &[Traffic], text: &mut Text) {
+    let totals = || ports.iter().filter_map(|port| Some((port.protocol(), port.messages()?)));
+    let help = "Messages received from, sent to, or dropped for the clients of a port.";
+    let mut messages = text.counter("zmesh_tcp_messages_total", help);
+    for (protocol, Messages { received, sent, dropped, .. }) in totals() {
+        for (outcome, count) in [("received", received), ("sent", sent), ("dropped", dropped)] {
+            messages.with(&[("protocol", protocol), ("outcome", outcome)], count);
+        }
+    }
+    let help = "Clients that were disconnected because they read their messages too slowly.";
+    let mut slow = text.counter("zmesh_tcp_slow_consumers_total", help);
+    for (protocol, totals) in totals() {
+        slow.with(&[("protocol", protocol)], totals.slow_consumers);
+    }
 }

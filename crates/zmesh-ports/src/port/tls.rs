@@ -1,4 +1,4 @@
-//! Shell: The gateway's TLS certificate, reloaded periodically to pick up renewals.
+//! Shell: A port's TLS certificate, reloaded periodically to pick up renewals.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,32 +17,42 @@ use crate::time::{Clock, Time};
 
 /// How long the certificate is cached.
 const AGE_MAX: Duration = Duration::from_secs(60);
+/// The timeout for the TLS handshake.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The application protocols that a port offers in the handshake (ALPN).
+type Protocols = &'static [&'static [u8]];
 
 /// A certificate and its private key.
-pub(super) struct Certificate {
+pub(crate) struct Certificate {
     files: (PathBuf, PathBuf),
+    protocols: Protocols,
     clock: Clock,
     cached: Mutex<(Time, TlsAcceptor)>,
 }
 
 impl Certificate {
     /// Loads the certificate file and the key file.
-    pub(super) fn open(files: (PathBuf, PathBuf), clock: Clock) -> Result<Self, io::Error> {
-        let cached = Mutex::new((clock.now(), read(&files.0, &files.1)?));
-        Ok(Self { files, clock, cached })
+    pub(crate) fn open(
+        files: (PathBuf, PathBuf),
+        protocols: Protocols,
+        clock: Clock,
+    ) -> Result<Self, io::Error> {
+        let cached = Mutex::new((clock.now(), read(&files.0, &files.1, protocols)?));
+        Ok(Self { files, protocols, clock, cached })
     }
 
     /// Returns an acceptor for the current certificate, or for the last valid one if reloading
     /// fails.
-    pub(super) fn acceptor(&self) -> TlsAcceptor {
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
         let mut cached = self.cached.lock();
         let now = self.clock.now();
         if now.saturating_since(cached.0) >= AGE_MAX {
             cached.0 = now;
-            match read(&self.files.0, &self.files.1) {
+            match read(&self.files.0, &self.files.1, self.protocols) {
                 Ok(acceptor) => cached.1 = acceptor,
                 Err(error) => {
-                    tracing::warn!(%error, "HTTP: cannot reload the certificate; keeping the previous one")
+                    tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one")
                 }
             }
         }
@@ -50,7 +60,7 @@ impl Certificate {
     }
 }
 
-fn read(cert: &Path, key: &Path) -> Result<TlsAcceptor, io::Error> {
+fn read(cert: &Path, key: &Path, protocols: Protocols) -> Result<TlsAcceptor, io::Error> {
     let file_error = |path: &Path, error: &dyn std::fmt::Display| {
         io::Error::other(format!("{}: {error}", path.display()))
     };
@@ -68,6 +78,6 @@ fn read(cert: &Path, key: &Path) -> Result<TlsAcceptor, io::Error> {
         .with_no_client_auth()
         .with_single_cert(chain, secret);
     let mut config = config.map_err(|error| file_error(cert, &error))?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
