@@ -29,7 +29,7 @@ const LAYERS: &[&[&str]] = &[
     &["status"],
     &["host", "start"],
     &["dump", "mirror", "port"],
-    &["redis", "simple", "zeromq"],
+    &["nats", "redis", "simple", "zeromq"],
     &["tcp"],
     &["values"],
     &["testing", "config", "env", "http", "report"],

@@ -6,6 +6,8 @@
 
 #[cfg(feature = "http")]
 pub mod http;
+#[cfg(all(test, feature = "tcp"))]
+mod nats;
 #[cfg_attr(
     not(all(feature = "http", feature = "tcp")),
     allow(dead_code, unreachable_pub, reason = "no port uses all of it")
@@ -22,15 +24,12 @@ mod zeromq;
 
 pub use port::listen::Listening;
 
-use zmesh_base::{error, memory, text, time};
+use zmesh_base::{error, id, memory, text, time};
 use zmesh_node::{node, publish, replica};
 use zmesh_protocol::{codec, protocol};
 use zmesh_server::{host, kv, log};
 use zmesh_transport::transport;
-#[cfg(feature = "http")]
-use {
-    zmesh_base::id, zmesh_node::service, zmesh_node::status, zmesh_server::mirror,
-    zmesh_storage::wal,
-};
 #[cfg(feature = "tcp")]
 use {zmesh_node::call, zmesh_transport::keys};
+#[cfg(feature = "http")]
+use {zmesh_node::service, zmesh_node::status, zmesh_server::mirror, zmesh_storage::wal};

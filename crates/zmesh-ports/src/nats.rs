@@ -1,0 +1,27 @@
+//! Shell: The NATS port. docs/guide/nats.md describes what it supports, and docs/internals/nats.md
+//! how it maps to the mesh.
+//!
+//! A [`session`] decodes the operations of one client. The [`hub`] delivers messages between the
+//! port's clients directly, by its subscription [`table`] and into their [`outboxes`]. The
+//! [`router`] exchanges messages with the rest of the mesh, and [`calls`] connects NATS requests
+//! with calls in both directions.
+
+mod calls;
+mod decoder;
+mod frame;
+mod headers;
+mod hub;
+mod inboxes;
+mod info;
+mod options;
+mod outboxes;
+mod port;
+mod router;
+mod service_error;
+mod session;
+mod table;
+mod trie;
+
+pub use decoder::fuzz;
+pub use options::Options;
+pub(crate) use port::Nats;

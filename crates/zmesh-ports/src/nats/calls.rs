@@ -1,0 +1,190 @@
+//! Shell: Connects NATS requests with calls, in both directions.
+//!
+//! A request also calls one server of its subject that is not a NATS client. A subscription is
+//! offered to callers: a member of a queue group as a server, and a plain one as a fallback.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::decoder::Message;
+use super::headers;
+use super::hub::decoded;
+use super::router::Router;
+use super::service_error;
+use super::table::{Audience, InterestId};
+use crate::call::{Answer, Context, Format, Offer, OfferOptions};
+use crate::error::ErrorCode;
+use crate::memory::Priority;
+use crate::node::{Call, HandlerError, RequestError};
+use crate::port::caller::Caller;
+use crate::port::payload::for_client;
+use crate::port::problem::Problem;
+use crate::port::subject::escape;
+use crate::protocol::headers::Headers;
+
+/// The tag of the offers of NATS subscriptions, which a NATS request reaches as a publication.
+const TAG: &str = "nats";
+/// The deadline of a call for a NATS request, which has none of its own.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The memory of a call in flight, apart from the message.
+const CALL_BYTES: usize = 4 << 10;
+
+/// Calls a server of a request's subject, if there is one. `wants_status` says whether to report
+/// "no responders" if that server turns out to be gone.
+pub(super) fn request(
+    router: &Arc<Router>,
+    caller: &Caller,
+    message: &Message<'_>,
+    wants_status: bool,
+) -> bool {
+    if !router.node.is_served(&escape(message.subject), Some(TAG)) {
+        return false;
+    }
+    let Message { subject, reply, headers, payload } = *message;
+    let bytes = CALL_BYTES + subject.len() + reply.len() + headers.len() + payload.len();
+    let held = caller.budget().try_reserve(bytes, Priority::Request).map_err(Problem::from);
+    let admitted = held.and_then(|held| {
+        let headers = headers::of_call(headers).map_err(|it| Problem::invalid(it.to_string()))?;
+        Ok((held, headers, Bytes::copy_from_slice(payload)))
+    });
+    let (router, subject, reply) = (Arc::clone(router), subject.to_vec(), reply.to_vec());
+    // The port's own runtime starts its tasks in order, and ends them with the port.
+    tokio::spawn(async move {
+        let request = Request { router: &router, subject: &subject, reply: &reply, wants_status };
+        let result = match admitted {
+            Ok((_held, headers, payload)) => request.call(headers, payload).await,
+            Err(problem) => Err(problem),
+        };
+        if let Err(problem) = result {
+            let _undeliverable = request.respond(&service_error::block(&problem), b"").await;
+        }
+    });
+    true
+}
+
+/// A NATS request that has become a call.
+struct Request<'a> {
+    router: &'a Router,
+    subject: &'a [u8],
+    reply: &'a [u8],
+    wants_status: bool,
+}
+
+impl Request<'_> {
+    /// Sends each reply of the call to the reply subject, while somebody subscribes to it.
+    async fn call(&self, headers: Headers, payload: Bytes) -> Result<(), Problem> {
+        let context = Context::new(Some(REQUEST_TIMEOUT), Headers::new());
+        let calling = self.router.node.call_raw(&escape(self.subject), Format::Raw, payload);
+        let mut replies = match calling.headers(headers).except(TAG).context(context).stream().await
+        {
+            Ok(replies) => replies,
+            Err(error) => return self.fail(error).await,
+        };
+        loop {
+            let reply = match replies.next().await {
+                Ok(Some(reply)) => reply,
+                Ok(None) => return Ok(()),
+                Err(error) => return self.fail(error).await,
+            };
+            let payload = self
+                .router
+                .with(|hub| for_client(hub.outboxes.caller(), reply.format, reply.payload));
+            let payload = payload.map_err(Problem::in_part)?;
+            if self.respond(&headers::block(&reply.headers), &payload).await? == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn fail(&self, error: RequestError) -> Result<(), Problem> {
+        match error {
+            RequestError::Handler { code, message, .. } if code != ErrorCode::NoHandler => {
+                Err(Problem::new(code, code.effect(), message))
+            }
+            RequestError::Handler { .. } | RequestError::NotServed { .. } if self.wants_status => {
+                self.respond(&headers::no_responders(self.subject), b"").await.map(drop)
+            }
+            RequestError::Handler { .. } | RequestError::NotServed { .. } => Ok(()),
+            error => Err(error.into()),
+        }
+    }
+
+    /// Sends one reply, and returns the number of its recipients.
+    async fn respond(&self, headers: &[u8], payload: &[u8]) -> Result<usize, Problem> {
+        let message = Message { subject: self.reply, reply: b"", headers, payload };
+        let published = self.router.publish(&message, Audience::All, self.router.reach(self.reply));
+        let delivered = published.await.map_err(Problem::in_part)?;
+        if let Some(pause) = delivered.pause {
+            self.router.pause(pause).await;
+        }
+        Ok(delivered.count)
+    }
+}
+
+/// Offers an interest to callers.
+pub(super) fn offer(
+    router: &Arc<Router>,
+    id: InterestId,
+    pattern: &str,
+    is_member: bool,
+) -> Result<Offer, Problem> {
+    let options = OfferOptions::new().tag(TAG);
+    let options = if is_member { options } else { options.fallback() };
+    let weak = Arc::downgrade(router);
+    let offer =
+        router.node.offer(pattern, options, move |call| serve(Weak::clone(&weak), id, call));
+    offer.map_err(|error| Problem::invalid(error.to_string()))
+}
+
+/// Sends a call to NATS clients as a request, and waits for the first reply.
+async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answer, HandlerError> {
+    let gone = || HandlerError::declined("the NATS client has unsubscribed");
+    let failed = |problem: Problem| HandlerError::new(problem.code, problem.message);
+    let (router, Call { peer, format, payload, .. }) = (router.upgrade().ok_or_else(gone)?, call);
+    let (payload, member, (inbox, replied)) = router.with(|hub| {
+        let member = hub.table.interest(id).filter(|it| !it.is_retired).ok_or_else(gone)?.member();
+        let payload = for_client(hub.outboxes.caller(), format, payload).map_err(failed)?;
+        Ok::<_, HandlerError>((payload, member, hub.awaited.open(member)))
+    })?;
+    let inbox = Inbox { router: &router, subject: inbox };
+    let (subject, headers) = (decoded(peer.subject()), headers::block(peer.headers()));
+    let subject = subject.as_deref().unwrap_or_else(|| peer.subject().as_bytes());
+    let request = Message { subject, reply: &inbox.subject, headers: &headers, payload: &payload };
+    let delivered = match member {
+        Some(_) => router.with(|hub| hub.deliver(id, &request)),
+        // One plain subscriber may be a monitor, so all of them get the request.
+        None => {
+            router.publish(&request, Audience::All, router.reach(subject)).await.map_err(failed)?
+        }
+    };
+    if delivered.count == 0 {
+        return Err(gone());
+    }
+    let (headers, payload) = tokio::select! {
+        reply = replied => reply.map_err(|_| {
+            HandlerError::new(ErrorCode::PeerLost, "the NATS client disconnected before it replied")
+        })?,
+        () = peer.cancelled() => {
+            return Err(HandlerError::new(ErrorCode::RequestTimeout, "no NATS client has replied"));
+        }
+    };
+    service_error::check(&headers)?;
+    let headers = headers::of_call(&headers).map_err(|error| {
+        HandlerError::new(ErrorCode::HandlerError, format!("the NATS client's reply: {error}"))
+    })?;
+    Ok(Answer::new(Format::Raw, payload).with_headers(headers))
+}
+
+/// The inbox of a call. Dropping it closes the inbox.
+struct Inbox<'a> {
+    router: &'a Router,
+    subject: Vec<u8>,
+}
+
+impl Drop for Inbox<'_> {
+    fn drop(&mut self) {
+        self.router.with(|hub| hub.awaited.close(&self.subject));
+    }
+}

@@ -1,0 +1,140 @@
+//! Shell: Delivers messages to the clients of one port. It never waits, and never calls the mesh.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::decoder::{self, Decoded, Message, Operation, is_space};
+use super::headers;
+use super::inboxes::{self, Awaited, Origins};
+use super::outboxes::{Outboxes, Pause};
+use super::table::{Audience, ClientId, InterestId, Table};
+use super::trie::is_subject;
+use crate::port::caller::Caller;
+use crate::port::payload::for_client;
+use crate::port::subject::unescape;
+use crate::publish::{self, Bridge, PatternId};
+
+/// The state that the sessions of a port share.
+#[derive(Debug)]
+pub(super) struct Hub {
+    pub(super) table: Table,
+    pub(super) outboxes: Outboxes,
+    pub(super) origins: Origins,
+    pub(super) awaited: Awaited,
+    /// The interest of each pattern that the mesh may send messages for.
+    pub(super) by_pattern: BTreeMap<PatternId, InterestId>,
+    /// The interests of the current message. The buffer is reused.
+    found: Vec<InterestId>,
+}
+
+/// The outcome of a message.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Delivered {
+    /// The number of recipients.
+    pub(super) count: usize,
+    /// Whether the subject is an inbox whose owner is at this port.
+    pub(super) is_owned: bool,
+    /// Whether queue group members of this port match, but the mesh is to choose among them.
+    pub(super) has_members: bool,
+    pub(super) pause: Option<Pause>,
+}
+
+/// Who chooses the members of queue groups.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Chooser {
+    Hub,
+    Mesh,
+}
+
+impl Hub {
+    /// Creates a hub. `id` distinguishes its inboxes from those of all other ports.
+    pub(super) fn new(caller: Caller, id: u64) -> Self {
+        let (table, origins, by_pattern, found) = Default::default();
+        let (outboxes, awaited) = (Outboxes::new(caller), Awaited::new(id));
+        Self { table, outboxes, origins, awaited, by_pattern, found }
+    }
+
+    /// Delivers a message to the matching subscriptions.
+    pub(super) fn publish(
+        &mut self,
+        message: &Message<'_>,
+        audience: Audience,
+        chooser: Chooser,
+    ) -> Delivered {
+        let Self { table, outboxes, awaited, found, .. } = self;
+        let mut delivered = Delivered::default();
+        if awaited.owns(message.subject) {
+            (delivered.count, delivered.is_owned) = (awaited.complete(message).into(), true);
+        }
+        table.choose(message.subject, audience, found);
+        delivered.pause = outboxes.with_message(message, |send| {
+            for &id in found.iter() {
+                let Some(interest) = table.interest(id) else { continue };
+                delivered.is_owned |= inboxes::is_owner(&interest.pattern);
+                match chooser == Chooser::Mesh && interest.group.is_some() {
+                    true => delivered.has_members = true,
+                    false => delivered.count += table.deliver(id, audience, &mut *send),
+                }
+            }
+        });
+        delivered
+    }
+
+    /// Delivers a message for which the mesh has chosen an interest. If that is a member who has
+    /// left its queue group, another member takes its place.
+    pub(super) fn deliver(&mut self, mut id: InterestId, message: &Message<'_>) -> Delivered {
+        let Self { table, outboxes, found, .. } = self;
+        let left = table.interest(id).filter(|it| it.is_retired && it.group.is_some());
+        if let Some(left) = left {
+            table.choose(message.subject, Audience::All, found);
+            let is_peer =
+                |id: &InterestId| table.interest(*id).is_some_and(|it| it.group == left.group);
+            id = found.iter().copied().find(is_peer).unwrap_or(id);
+        }
+        let (was_for_member, mut delivered) = (left.is_some(), Delivered::default());
+        delivered.pause = outboxes.with_message(message, |send| {
+            delivered.count = table.deliver(id, Audience::All, send);
+        });
+        outboxes.totals.dropped += u64::from(was_for_member && delivered.count == 0);
+        delivered
+    }
+
+    /// Delivers a message from the mesh.
+    pub(super) fn receive(&mut self, received: &publish::Message) -> Option<Pause> {
+        if Bridge::is_mail(received) {
+            let Ok(Decoded::Complete(Operation::Publish(message), _)) =
+                decoder::decode(&received.payload, usize::MAX)
+            else {
+                return None;
+            };
+            self.origins.remember(message.reply, &received.from);
+            return self.publish(&message, Audience::All, Chooser::Hub).pause;
+        }
+        let id = *self.by_pattern.get(&received.pattern)?;
+        let payload = for_client(self.outboxes.caller(), received.format, received.payload.clone());
+        let Ok(payload) = payload else {
+            self.outboxes.totals.dropped += 1;
+            return None;
+        };
+        let (reply, headers) =
+            (headers::reply(&received.headers), headers::block(&received.headers));
+        self.origins.remember(&reply, &received.from);
+        let decoded = decoded(received.subject());
+        let subject = decoded.as_deref().unwrap_or_else(|| received.subject().as_bytes());
+        self.deliver(id, &Message { subject, reply: &reply, headers: &headers, payload: &payload })
+            .pause
+    }
+
+    /// Ends the subscriptions of a client, and fails the calls that wait for it.
+    pub(super) fn dismiss(&mut self, client: ClientId) {
+        self.table.unsubscribe_all(client, |_| true);
+        self.awaited.abandon(client);
+    }
+}
+
+/// Returns the NATS subject of a mesh subject, if it differs. One that NATS forbids stays encoded.
+pub(super) fn decoded(subject: &str) -> Option<Bytes> {
+    let name = subject.contains('%').then(|| unescape(subject));
+    name.filter(|name| is_subject(name) && !name.iter().any(is_space))
+}

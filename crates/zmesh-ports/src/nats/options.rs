@@ -1,0 +1,37 @@
+//! The options of a NATS port.
+//!
+//! Pure.
+
+use std::path::PathBuf;
+
+/// The options of [`Server::nats`](crate::tcp::Server::nats).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// A file with the accepted tokens: one per line, each at least 16 characters long. A client
+    /// presents one as its token, or as the password of any user. Without it, every client is
+    /// accepted.
+    pub token_file: Option<PathBuf>,
+    /// The PEM files with the certificate chain and its private key. With them, TLS is required.
+    pub tls: Option<(PathBuf, PathBuf)>,
+    /// Whether the TLS handshake precedes the server's `INFO`. Clients must be configured likewise.
+    pub tls_first: bool,
+    /// The `host:port` at which the clients of other nodes may reconnect [default: the listen
+    /// address].
+    pub advertise: Option<String>,
+    /// The maximum size of a message with its headers, in bytes [default: 1 MiB]. It should not
+    /// exceed the node's payload limit.
+    pub payload_max: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            token_file: None,
+            tls: None,
+            tls_first: false,
+            advertise: None,
+            payload_max: 1 << 20,
+        }
+    }
+}

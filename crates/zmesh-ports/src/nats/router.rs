@@ -1,0 +1,315 @@
+//! Shell: Connects the [`Hub`] with the mesh: announces its interests, and exchanges messages.
+//!
+//! A message that nobody outside the port subscribes to never leaves the hub.
+//!
+//! Lock order: hub, bridge.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use super::decoder::Message;
+use super::hub::{Chooser, Delivered, Hub};
+use super::inboxes::is_inbox;
+use super::outboxes::Pause;
+use super::table::{Audience, ClientId, InterestId};
+use super::{calls, frame, headers};
+use crate::call::Offer;
+use crate::error::Effect;
+use crate::node::Node;
+use crate::port::output::Output;
+use crate::port::problem::Problem;
+use crate::port::subject::{escape, escape_pattern};
+use crate::publish::{self, Bridge, Loss, PatternId, Revision};
+
+/// How long a publisher waits for a congested client. It waits again only after the client has
+/// caught up with its previous output.
+const STALL_TIMEOUT: Duration = Duration::from_millis(250);
+/// The most messages that are taken from the mesh's queue to empty it, which may never happen.
+const DRAIN_MAX: usize = 1 << 16;
+/// The number of messages from the mesh after which clients get a turn.
+const BATCH_MAX: usize = 512;
+
+pub(super) struct Router {
+    pub(super) node: Node,
+    bridge: Bridge,
+    state: Mutex<State>,
+    /// Notified when an interest is withdrawn.
+    withdrawn: Notify,
+    /// Notified when a congested client takes its outbox, or disconnects.
+    relieved: Notify,
+}
+
+struct State {
+    hub: Hub,
+    announced: BTreeMap<InterestId, Announced>,
+    /// The interests whose withdrawal is not confirmed yet.
+    withdrawn: Vec<(InterestId, PatternId)>,
+    /// The revision of the latest announcement or withdrawal.
+    revision: Revision,
+}
+
+/// An interest as the mesh knows it: a pattern for publications, and an offer for calls.
+struct Announced {
+    pattern: PatternId,
+    offer: Offer,
+}
+
+/// Where a message has to go, apart from the port's own clients.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Reach {
+    /// To the port of the inbox's owner.
+    Inbox,
+    Mesh,
+    Port,
+}
+
+impl Router {
+    pub(super) fn new(node: &Node, bridge: Bridge, hub: Hub) -> Self {
+        let (announced, withdrawn, revision) = Default::default();
+        let state = Mutex::new(State { hub, announced, withdrawn, revision });
+        Self {
+            node: node.clone(),
+            bridge,
+            state,
+            withdrawn: Notify::new(),
+            relieved: Notify::new(),
+        }
+    }
+
+    /// Runs `act` on the hub, and then withdraws the interests that have ended.
+    pub(super) fn with<T>(&self, act: impl FnOnce(&mut Hub) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = act(&mut state.hub);
+        if !(state.hub.outboxes.evicted.is_empty() && state.hub.table.retired.is_empty()) {
+            let offers = self.withdraw(&mut state);
+            drop(state);
+            drop(offers);
+        }
+        result
+    }
+
+    /// Adds a subscription with a valid pattern. It is in effect after [`settle`](Self::settle).
+    pub(super) fn subscribe(
+        self: &Arc<Self>,
+        client: ClientId,
+        sid: &[u8],
+        pattern: &[u8],
+        group: Option<&[u8]>,
+    ) -> Result<(), Problem> {
+        let added = self.with(|hub| hub.table.subscribe(client, sid, pattern, group));
+        let Some((id, true)) = added.filter(|_| !is_inbox(pattern)) else { return Ok(()) };
+        let (pattern, group) = (escape_pattern(pattern), group.map(String::from_utf8_lossy));
+        let announced = calls::offer(self, id, &pattern, group.is_some()).and_then(|offer| {
+            // Messages for the pattern must not arrive before the hub knows it.
+            let state = &mut *self.state.lock();
+            let added = self.bridge.add(&pattern, group.as_deref());
+            let (pattern, revision) =
+                added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
+            state.hub.by_pattern.insert(pattern, id);
+            state.announced.insert(id, Announced { pattern, offer });
+            state.revision = revision;
+            Ok(())
+        });
+        announced.inspect_err(|_| self.with(|hub| hub.table.unsubscribe(client, sid, 0)))
+    }
+
+    /// Ends a subscription. Returns whether the mesh has to be told.
+    pub(super) fn unsubscribe(&self, client: ClientId, sid: &[u8], after: u64) -> bool {
+        let before = self.state.lock().revision;
+        self.with(|hub| hub.table.unsubscribe(client, sid, after));
+        self.state.lock().revision != before
+    }
+
+    /// Waits until the mesh knows the current subscriptions and the port knows the served subjects,
+    /// and delivers what the mesh has sent so far.
+    pub(super) async fn settle(&self) {
+        let revision = self.state.lock().revision;
+        tokio::join!(
+            self.bridge.confirmed(revision),
+            self.node.announced(),
+            self.node.learn_subjects()
+        );
+        self.deliver_queued(DRAIN_MAX).await;
+    }
+
+    /// Finds out where the messages of a valid subject have to go.
+    pub(super) fn reach(&self, subject: &[u8]) -> Reach {
+        match is_inbox(subject) {
+            true => Reach::Inbox,
+            false if self.bridge.has_others(&escape(subject)) => Reach::Mesh,
+            false => Reach::Port,
+        }
+    }
+
+    /// Sends a message to all its subscribers. After an error, those at this port may have it.
+    pub(super) async fn publish(
+        &self,
+        message: &Message<'_>,
+        audience: Audience,
+        reach: Reach,
+    ) -> Result<Delivered, Problem> {
+        if reach == Reach::Mesh {
+            return self.publish_to_mesh(message, audience).await;
+        }
+        let mut delivered = self.with(|hub| hub.publish(message, audience, Chooser::Hub));
+        if reach == Reach::Inbox && !delivered.is_owned {
+            delivered.count += self.mail(message).await?;
+        }
+        Ok(delivered)
+    }
+
+    /// Exchanges a client's outbox for `empty`. Returns whether the client was evicted.
+    pub(super) fn exchange(&self, client: ClientId, empty: &mut Output) -> bool {
+        self.with(|hub| {
+            if hub.outboxes.get(client).is_some_and(|it| it.is_congested()) {
+                self.relieved.notify_waiters();
+            }
+            hub.outboxes.exchange(client, empty)
+        })
+    }
+
+    /// Removes a client whose connection has ended.
+    pub(super) fn disconnect(&self, client: ClientId) {
+        self.with(|hub| {
+            hub.dismiss(client);
+            hub.outboxes.close(client);
+        });
+        self.relieved.notify_waiters();
+    }
+
+    /// Lets the clients write what a publisher has given them.
+    pub(super) async fn pause(&self, pause: Pause) {
+        let Pause::For(client) = pause else { return yield_now().await };
+        let relieved = async {
+            loop {
+                let mut relieved = pin!(self.relieved.notified());
+                // Register before checking, so that no notification is missed.
+                relieved.as_mut().enable();
+                if !self.with(|hub| hub.outboxes.get(client).is_some_and(|it| it.is_congested())) {
+                    return;
+                }
+                relieved.await;
+            }
+        };
+        if timeout(STALL_TIMEOUT, relieved).await.is_err() {
+            self.with(|hub| {
+                hub.outboxes.get(client).into_iter().for_each(|it| it.is_stalled = true)
+            });
+        }
+    }
+
+    /// Delivers the messages from the mesh until the node stops.
+    pub(super) async fn receive(&self) {
+        let next = || {
+            poll_fn(|cx| self.with(|hub| self.bridge.poll(cx).map(|it| Some(receive(hub, it?)))))
+        };
+        while let Some(pause) = next().await {
+            if let Some(pause) = pause {
+                self.pause(pause).await;
+            }
+            if !self.deliver_queued(BATCH_MAX).await {
+                yield_now().await;
+            }
+        }
+    }
+
+    /// Forgets the withdrawn interests once nothing is in transit for them.
+    pub(super) async fn forget_withdrawn(&self) {
+        loop {
+            self.withdrawn.notified().await;
+            let withdrawn = std::mem::take(&mut self.state.lock().withdrawn);
+            self.settle().await;
+            for (id, pattern) in withdrawn {
+                self.bridge.remove(pattern);
+                self.with(|hub| {
+                    hub.by_pattern.remove(&pattern);
+                    hub.table.forget(id);
+                });
+            }
+        }
+    }
+
+    /// Delivers up to `limit` messages from the mesh. Returns whether that emptied its queue.
+    async fn deliver_queued(&self, limit: usize) -> bool {
+        for _ in 0..limit {
+            // Taking and delivering are one step, so that concurrent callers keep the order.
+            match self.with(|hub| self.bridge.take().map(|it| receive(hub, it))) {
+                Some(Some(pause)) => self.pause(pause).await,
+                Some(None) => {}
+                None => return true,
+            }
+        }
+        false
+    }
+
+    async fn publish_to_mesh(
+        &self,
+        message: &Message<'_>,
+        audience: Audience,
+    ) -> Result<Delivered, Problem> {
+        let headers = headers::of_publication(message);
+        let chooser = if headers.is_ok() { Chooser::Mesh } else { Chooser::Hub };
+        let mut delivered = self.with(|hub| hub.publish(message, audience, chooser));
+        let headers = headers.map_err(|error| {
+            Problem::invalid(format!("only this port's clients got the message: {error}")).in_part()
+        })?;
+        let excluded = match audience {
+            Audience::Except(client) if delivered.has_members => self.patterns_of(client),
+            Audience::All | Audience::Except(_) | Audience::Only(_) => Vec::new(),
+        };
+        let (subject, payload) = (escape(message.subject), Bytes::copy_from_slice(message.payload));
+        delivered.count += self.bridge.publish(&subject, payload, headers, &excluded).await?;
+        Ok(delivered)
+    }
+
+    /// Sends a message to the port from which its inbox came, or else to all other ports.
+    async fn mail(&self, message: &Message<'_>) -> Result<usize, Problem> {
+        let origin = self.with(|hub| hub.origins.get(message.subject).cloned());
+        let letter = frame::publication(message);
+        if let Some(origin) = origin
+            && self.bridge.send(Some(&origin), letter.clone()).await? > 0
+        {
+            return Ok(1);
+        }
+        Ok(self.bridge.send(None, letter).await?)
+    }
+
+    fn patterns_of(&self, client: ClientId) -> Vec<PatternId> {
+        let state = self.state.lock();
+        let announced = |id| state.announced.get(&id).map(|it| it.pattern);
+        state.hub.table.interests_of(client).filter_map(announced).collect()
+    }
+
+    /// Withdraws the retired interests, and returns their offers to be dropped outside the lock.
+    fn withdraw(&self, state: &mut State) -> Vec<Offer> {
+        while let Some(client) = state.hub.outboxes.evicted.pop() {
+            state.hub.dismiss(client);
+        }
+        let mut offers = Vec::new();
+        while let Some(id) = state.hub.table.retired.pop() {
+            let Some(Announced { pattern, offer }) = state.announced.remove(&id) else {
+                state.hub.table.forget(id);
+                continue;
+            };
+            state.revision = self.bridge.withdraw(pattern);
+            state.withdrawn.push((id, pattern));
+            self.withdrawn.notify_one();
+            offers.push(offer);
+        }
+        offers
+    }
+}
+
+/// Delivers a message. NATS cannot report a loss, which the node has counted.
+fn receive(hub: &mut Hub, received: Result<publish::Message, Loss>) -> Option<Pause> {
+    hub.receive(&received.ok()?)
+}

@@ -1,0 +1,412 @@
+//! Shell: One NATS connection: runs the client's operations in order, and writes its outbox.
+//!
+//! An operation waits for the client's earlier subscriptions to take effect in the mesh. So a
+//! `PONG` confirms them, and no reply can overtake the subscription to its subject.
+
+use std::future::poll_fn;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Buf;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::decoder::{self, Decoded, Message, Operation};
+use super::hub::{Chooser, Delivered};
+use super::inboxes::is_inbox;
+use super::info::{Connect, Notice};
+use super::outboxes::Pause;
+use super::port::Nats;
+use super::router::Reach;
+use super::table::{self, Audience, ClientId};
+use super::trie::{is_pattern, is_subject, is_wildcard, words};
+use super::{calls, frame, headers};
+use crate::memory::Priority;
+use crate::port::caller::{Caller, Denied};
+use crate::port::charge::Charge;
+use crate::port::problem::Problem;
+use crate::port::socket::{Ended, Socket};
+use crate::port::tokens::Credentials;
+
+/// How long a client may take to send its first operation.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time between the port's pings, and how many may be unanswered, as in `nats-server`.
+const PING_INTERVAL: Duration = Duration::from_secs(120);
+const PINGS_UNANSWERED_MAX: u8 = 2;
+/// How long a stopping port continues to serve, so that requests in flight get their replies.
+const LAME_DUCK: Duration = Duration::from_millis(800);
+/// The input after which other connections get a turn.
+const TURN_BYTES: usize = 32 << 10;
+
+const UNAUTHORIZED: &str = "Authorization Violation";
+pub(super) const NO_SLOT: &str = "maximum connections exceeded";
+
+pub(super) struct Session<'a, S> {
+    port: &'a Nats,
+    caller: &'a Caller,
+    socket: Socket<'a, S>,
+    client: ClientId,
+    ip: Option<IpAddr>,
+    options: Connect,
+    /// `None` until the client has authenticated.
+    credentials: Option<Credentials>,
+    /// The ports that the first `INFO` has listed, until the first `PING`.
+    greeted_with: Option<Vec<String>>,
+    /// The memory of the subscriptions.
+    charge: Charge,
+    /// Whether the router has to settle: at first, and after the subscriptions have changed.
+    has_changes: bool,
+    /// Whether a message of the client may be queued for a queue group member of this port.
+    has_queued: bool,
+    /// The last subject and its reach. That holds for everything that was received before.
+    last: (Vec<u8>, Option<Reach>),
+    pings: u8,
+    is_stopping: bool,
+}
+
+/// Why a connection closes: the error for the client, if any.
+struct Closed(Option<String>);
+
+impl Closed {
+    fn with(error: impl ToString) -> Self {
+        Self(Some(error.to_string()))
+    }
+}
+
+impl From<Ended> for Closed {
+    fn from(ended: Ended) -> Self {
+        match ended {
+            Ended::Gone => Self(None),
+            Ended::Refused(problem) => Self::with(problem),
+        }
+    }
+}
+
+/// What the next operation has to wait for.
+enum Wait {
+    /// The rest of an operation of at least this size.
+    Input(usize),
+    Mesh,
+    Subscribers(Pause),
+}
+
+impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
+    pub(super) fn new(
+        port: &'a Nats,
+        stream: &'a mut S,
+        caller: &'a Caller,
+        notice: &Notice<'_>,
+    ) -> Self {
+        Self {
+            port,
+            caller,
+            socket: Socket::new(stream, caller),
+            client: port.router.with(|hub| hub.outboxes.open(caller.id())),
+            ip: notice.client_ip,
+            options: Connect::default(),
+            credentials: None,
+            greeted_with: Some(notice.urls.to_vec()),
+            charge: Charge::default(),
+            has_changes: true,
+            has_queued: false,
+            last: (Vec::new(), None),
+            pings: 0,
+            is_stopping: false,
+        }
+    }
+
+    /// Serves the client until the connection should close.
+    pub(super) async fn run(mut self, stop: watch::Receiver<()>) {
+        let Err(Closed(error)) = self.serve(stop).await;
+        self.port.router.with(|hub| hub.dismiss(self.client));
+        if let Some(error) = error {
+            tracing::debug!(error, "NATS: closing a connection");
+            self.send(&frame::error(error));
+            let _gone = self.flush().await;
+        }
+    }
+
+    async fn serve(
+        &mut self,
+        mut stop: watch::Receiver<()>,
+    ) -> Result<std::convert::Infallible, Closed> {
+        let (port, client, clock) = (self.port, self.client, self.caller.clock());
+        let (mut stopped, mut timer) = (pin!(stop.changed()), pin!(sleep(CONNECT_TIMEOUT)));
+        loop {
+            let wants = self.run_received().await?;
+            let delay = tokio::select! {
+                biased;
+                _ = &mut stopped, if !self.is_stopping => self.begin_stop(),
+                () = &mut timer => self.time_out()?,
+                filled = self.socket.fill(wants) => { filled?; continue }
+                () = ready(port, client) => continue,
+            };
+            timer.as_mut().reset(clock.instant(clock.now() + delay));
+        }
+    }
+
+    /// Runs the complete operations and writes the outbox. Returns the least size of the next one.
+    async fn run_received(&mut self) -> Result<usize, Closed> {
+        let (router, mut turn_bytes) = (&self.port.router, 0);
+        loop {
+            if self.credentials.as_ref().is_some_and(|it| !it.is_valid()) {
+                return Err(Closed::with("User Authentication Revoked"));
+            }
+            let mut input = std::mem::take(self.socket.input());
+            let mut rest = &input[..];
+            let wait = self.run_operations(&mut rest).await?;
+            let size = input.len() - rest.len();
+            input.advance(size);
+            *self.socket.input() = input;
+            turn_bytes += size;
+            match wait {
+                Wait::Input(wants) if self.socket.fill_now(wants) => {}
+                Wait::Input(wants) => {
+                    let received = self.socket.input().len();
+                    match turn_bytes > TURN_BYTES {
+                        true => self.flush_during(router.pause(Pause::Yield)).await?,
+                        false => self.flush().await?,
+                    }
+                    // A flush that has to wait also reads.
+                    if self.socket.input().len() == received {
+                        return Ok(wants);
+                    }
+                    turn_bytes = 0;
+                }
+                Wait::Mesh => {
+                    self.flush_during(router.settle()).await?;
+                    (self.has_changes, self.has_queued) = (false, false);
+                }
+                Wait::Subscribers(pause) => self.flush_during(router.pause(pause)).await?,
+            }
+        }
+    }
+
+    /// Runs operations and removes them from `input`, until one has to wait.
+    async fn run_operations(&mut self, input: &mut &[u8]) -> Result<Wait, Closed> {
+        self.last.1 = None;
+        loop {
+            let decoded =
+                decoder::decode(input, self.port.info.payload_max).map_err(Closed::with)?;
+            let (operation, size) = match decoded {
+                Decoded::Complete(operation, size) => (operation, size),
+                Decoded::Wants(size) => return Ok(Wait::Input(size)),
+            };
+            if self.credentials.is_none() && !matches!(operation, Operation::Connect(_)) {
+                self.authenticate("")?;
+            }
+            let mut pause = None;
+            match operation {
+                Operation::Connect(json) => self.connect(json)?,
+                Operation::Ping if self.has_changes || self.has_queued => return Ok(Wait::Mesh),
+                Operation::Ping => self.pong(),
+                Operation::Pong => {}
+                Operation::Publish(_) if self.has_changes => return Ok(Wait::Mesh),
+                Operation::Publish(message) => pause = self.publish(&message).await,
+                Operation::Subscribe { pattern, group, sid } => self.subscribe(sid, pattern, group),
+                Operation::Unsubscribe { sid, after } => self.unsubscribe(sid, after),
+            }
+            *input = &input[size..];
+            self.pings = 0;
+            self.socket.end_request();
+            if let Some(pause) = pause {
+                return Ok(Wait::Subscribers(pause));
+            }
+        }
+    }
+
+    fn authenticate(&mut self, secret: &str) -> Result<(), Closed> {
+        let credentials = self.caller.authenticate(secret.as_bytes());
+        self.credentials = Some(credentials.map_err(|denied| match denied {
+            Denied::Full(_) => Closed::with(NO_SLOT),
+            Denied::Token => Closed::with(UNAUTHORIZED),
+        })?);
+        Ok(())
+    }
+
+    fn connect(&mut self, json: &[u8]) -> Result<(), Closed> {
+        let mut options = Connect::decode(json).map_err(Closed::with)?;
+        self.authenticate(&options.take_secret())?;
+        self.port.router.with(|hub| {
+            hub.outboxes.get(self.client).into_iter().for_each(|outbox| {
+                outbox.supports_headers = options.headers;
+            });
+        });
+        self.options = options;
+        self.acknowledge();
+        Ok(())
+    }
+
+    /// Answers a `PING`. Until the first `PONG`, clients accept no further `INFO`.
+    fn pong(&mut self) {
+        self.send(b"PONG\r\n");
+        let Some(greeted_with) = self.greeted_with.take() else { return };
+        if self.options.protocol > 0 {
+            self.port.router.with(|hub| {
+                hub.outboxes.get(self.client).into_iter().for_each(|it| it.accepts_info = true);
+            });
+            if self.is_stopping || greeted_with != self.port.urls() {
+                self.inform();
+            }
+        }
+    }
+
+    async fn publish(&mut self, message: &Message<'_>) -> Option<Pause> {
+        let (router, Message { subject, reply, .. }) = (&self.port.router, *message);
+        self.acknowledge();
+        router.with(|hub| hub.outboxes.totals.received += 1);
+        let audience =
+            if self.options.echo { Audience::All } else { Audience::Except(self.client) };
+        let mut delivered = Delivered::default();
+        if let Some(reach) = self.reach(subject) {
+            match router.publish(message, audience, reach).await {
+                Ok(outcome) => delivered = outcome,
+                Err(problem) => {
+                    self.send(&frame::refusal("Publish", subject, problem));
+                    return None;
+                }
+            }
+            self.has_queued |= delivered.has_members;
+            if reach != Reach::Inbox && is_subject(reply) {
+                let wants_status = delivered.count == 0 && self.options.no_responders;
+                delivered.count +=
+                    usize::from(calls::request(router, self.caller, message, wants_status));
+            }
+        }
+        if delivered.count == 0 && self.options.no_responders && is_subject(reply) {
+            let headers = headers::no_responders(subject);
+            let status = Message { subject: reply, headers: &headers, ..Message::default() };
+            router.with(|hub| hub.publish(&status, Audience::Only(self.client), Chooser::Hub));
+        }
+        delivered.pause
+    }
+
+    /// Returns where the messages of a subject have to go, or reports that it is invalid.
+    fn reach(&mut self, subject: &[u8]) -> Option<Reach> {
+        if self.last.1.is_none() || self.last.0 != subject {
+            let is_valid = is_subject(subject);
+            if !is_valid || self.options.pedantic && words(subject).any(is_wildcard) {
+                self.send(&frame::error("Invalid Publish Subject"));
+            }
+            subject.clone_into(&mut self.last.0);
+            self.last.1 = is_valid.then(|| self.port.router.reach(subject));
+        }
+        self.last.1
+    }
+
+    fn subscribe(&mut self, sid: &[u8], pattern: &[u8], group: Option<&[u8]>) {
+        if !is_pattern(pattern) {
+            return self.send(&frame::error("Invalid Subject"));
+        }
+        match self.try_subscribe(sid, pattern, group) {
+            Ok(()) => self.acknowledge(),
+            Err(problem) => self.send(&frame::refusal("Subscription", pattern, problem)),
+        }
+    }
+
+    fn try_subscribe(
+        &mut self,
+        sid: &[u8],
+        pattern: &[u8],
+        group: Option<&[u8]>,
+    ) -> Result<(), Problem> {
+        // A stopping port attracts no work. The client joins again when it has reconnected.
+        if self.is_stopping && group.is_some() {
+            return Ok(());
+        }
+        self.reserve(table::memory_of(sid, pattern))?;
+        self.has_changes |= !is_inbox(pattern);
+        self.port.router.subscribe(self.client, sid, pattern, group)
+    }
+
+    fn unsubscribe(&mut self, sid: &[u8], after: u64) {
+        self.has_changes |= self.port.router.unsubscribe(self.client, sid, after);
+        let _shrinks = self.reserve(0);
+        self.acknowledge();
+    }
+
+    /// Reserves the memory of the subscriptions, and `more` bytes.
+    fn reserve(&mut self, more: usize) -> Result<(), Problem> {
+        let memory = self.port.router.with(|hub| hub.table.memory(self.client));
+        self.charge.set(self.caller, Priority::Subscription, memory + more)
+    }
+
+    /// Enters lame duck mode. Returns the time until the connection closes.
+    fn begin_stop(&mut self) -> Duration {
+        self.is_stopping = true;
+        let accepts_info = self.port.router.with(|hub| {
+            hub.table.unsubscribe_all(self.client, |interest| interest.group.is_some());
+            hub.outboxes.get(self.client).is_some_and(|it| it.accepts_info)
+        });
+        if accepts_info {
+            self.inform();
+        }
+        if self.credentials.is_some() { LAME_DUCK } else { Duration::ZERO }
+    }
+
+    /// Handles the timer, and returns the time until it fires again.
+    fn time_out(&mut self) -> Result<Duration, Closed> {
+        match self.credentials {
+            _ if self.is_stopping => return Err(Closed(None)),
+            None if self.caller.needs_token() => {
+                return Err(Closed::with("Authentication Timeout"));
+            }
+            _ if self.pings >= PINGS_UNANSWERED_MAX => {
+                return Err(Closed::with("Stale Connection"));
+            }
+            None | Some(_) => self.send(b"PING\r\n"),
+        }
+        self.pings += 1;
+        Ok(PING_INTERVAL)
+    }
+
+    fn inform(&self) {
+        let (urls, is_stopping) = (&self.port.urls(), self.is_stopping);
+        let notice =
+            Notice { client_id: self.client.serial, client_ip: self.ip, urls, is_stopping };
+        self.send(&self.port.info.line(&notice));
+    }
+
+    fn acknowledge(&self) {
+        if self.options.verbose {
+            self.send(b"+OK\r\n");
+        }
+    }
+
+    fn send(&self, line: &[u8]) {
+        self.port.router.with(|hub| hub.outboxes.send_line(self.client, line));
+    }
+
+    /// Writes the outbox.
+    async fn flush(&mut self) -> Result<(), Closed> {
+        let is_evicted = self.port.router.exchange(self.client, self.socket.output());
+        self.socket.flush().await?;
+        if is_evicted { Err(Closed(None)) } else { Ok(()) }
+    }
+
+    /// Waits for `future`, and writes the outbox meanwhile.
+    async fn flush_during(&mut self, future: impl Future<Output = ()>) -> Result<(), Closed> {
+        let mut future = pin!(future);
+        loop {
+            self.flush().await?;
+            tokio::select! {
+                biased;
+                () = &mut future => return Ok(()),
+                () = ready(self.port, self.client) => {}
+            }
+        }
+    }
+}
+
+impl<S> Drop for Session<'_, S> {
+    fn drop(&mut self) {
+        self.port.router.disconnect(self.client);
+    }
+}
+
+/// Waits until a client's outbox has something to write.
+async fn ready(port: &Nats, client: ClientId) {
+    poll_fn(|cx| port.router.with(|hub| hub.outboxes.poll_ready(client, cx))).await;
+}
