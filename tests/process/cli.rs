@@ -19,6 +19,7 @@ mod documents;
 mod escapes;
 mod expiry;
 mod keys;
+mod limits;
 mod log;
 mod members;
 #[cfg(all(target_os = "linux", feature = "http", feature = "tcp"))]
@@ -34,6 +35,8 @@ mod tcp;
 mod terminal;
 #[cfg(all(feature = "http", feature = "tcp"))]
 mod values;
+#[cfg(feature = "tcp")]
+mod zeromq;
 
 /// Time limit for a command, far above what any needs even on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
