@@ -98,3 +98,25 @@ async fn sequential_handlers_keep_their_order_when_some_block() {
         assert_eq!(bounded(recorded.recv()).await, Some(number));
     }
 }
+
+/// To the node, a preempted worker looks like this.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn brief_stall_of_a_quick_handler_drops_no_ticks() {
+    let (client, server) = pair().await;
+    let (record, mut recorded) = mpsc::unbounded_channel();
+    let handle = move |_: Peer, number: u32| {
+        if number == 100 {
+            let (_open, never) = std::sync::mpsc::channel::<()>();
+            never.recv_timeout(Duration::from_millis(40)).unwrap_err();
+        }
+        record.send(number).unwrap();
+        std::future::ready(())
+    };
+    server.on("step").backlog(64).tick(handle).unwrap();
+    for number in 0..2_000 {
+        client.tick("server", "step", &number).unwrap();
+    }
+    for number in 0..2_000 {
+        assert_eq!(bounded(recorded.recv()).await, Some(number));
+    }
+}

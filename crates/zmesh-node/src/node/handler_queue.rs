@@ -176,6 +176,16 @@ impl<J> HandlerQueue<J> {
         self.state.lock().running > 0
     }
 
+    /// Whether a further message of `sender` would be refused.
+    pub(crate) fn is_full(&self, sender: &NodeId, bytes: usize) -> bool {
+        let state = self.state.lock();
+        let is_full = |queued: &Sender<J>| {
+            queued.waiting.len() >= self.limits.messages_max
+                || queued.bytes + bytes > self.limits.bytes_max
+        };
+        self.limits.keep == Keep::Oldest && state.senders.get(sender).is_some_and(is_full)
+    }
+
     /// Queues a message that found no free slot. First checks for a free slot again: another thread
     /// may have released the last busy slot since, and nothing would then pop the message.
     pub(crate) fn push(&self, sender: &NodeId, message: Waiting<J>) -> Pushed<J> {

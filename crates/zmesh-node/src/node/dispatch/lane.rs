@@ -35,6 +35,9 @@ const SLOW: Duration = Duration::from_micros(500);
 const AVERAGE_OF: u32 = 8;
 /// A reply that has waited this long is sent without waiting for the next handler.
 const LINGER: Duration = Duration::from_micros(100);
+/// How long after a quick handler a full queue applies backpressure to ticks instead of dropping
+/// them. A thread that the system has preempted looks like a blocked handler, but resumes soon.
+const PREEMPTION_MAX: Duration = Duration::from_millis(500);
 /// The driver stops reading while the messages in all lanes weigh more than this many bytes.
 const WEIGHT_MAX: usize = 1 << 20;
 /// The weight of a message in addition to its payload.
@@ -63,6 +66,8 @@ struct State {
     in_handler: bool,
     /// The moving average of the time until a handler's first await.
     average: Duration,
+    /// When a handler last completed quickly, unless another has awaited since.
+    quick_at: Option<Time>,
     /// The replies that wait for the rest of their burst, oldest first.
     replies: Vec<Reply>,
 }
@@ -117,8 +122,12 @@ impl Lane {
                 self.flush();
                 worker::requeue().await;
             }
+            let has_slot = self.queue.enter();
+            while !has_slot && self.must_wait(&message) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
             self.arrivals.remove(weight(&message));
-            let entered = match self.queue.enter() {
+            let entered = match has_slot {
                 true => Some(message),
                 false => self.backlog.push(self.order, &self.queue, message),
             };
@@ -142,6 +151,14 @@ impl Lane {
         let mut state = self.state.lock();
         state.is_running = !state.messages.is_empty();
         state.messages.pop_front()
+    }
+
+    /// Whether a tick would be dropped although its handler is quick.
+    fn must_wait(&self, Queued { job, .. }: &Queued) -> bool {
+        let quick_at = self.state.lock().quick_at;
+        job.reply_to.request == RequestId::NONE
+            && quick_at.is_some_and(|at| self.backlog.shared.clock.now() < at + PREEMPTION_MAX)
+            && self.queue.is_full(&job.call.peer.node, job.call.payload.len())
     }
 
     /// Records that the lane's task enters a handler, unless the handlers are too slow for that.
@@ -192,6 +209,9 @@ impl Lane {
                 let reply = is_answered.then(|| Reply { began, to: reply_to, outcome, hold });
                 let mut state = self.state.lock();
                 state.record(now - began);
+                if now - began <= SLOW {
+                    state.quick_at = Some(now);
+                }
                 state.replies.extend(reply);
                 let is_due = state.replies.first().is_some_and(|first| now - first.began > LINGER);
                 drop(state);
@@ -200,7 +220,10 @@ impl Lane {
                 self.start_in_task(next);
             }
             Some((started, Poll::Pending)) => {
-                self.state.lock().record(now - began);
+                let mut state = self.state.lock();
+                state.record(now - began);
+                state.quick_at = None;
+                drop(state);
                 self.flush();
                 tokio::spawn(run_queue(Arc::clone(shared), Arc::clone(queue), started, true));
             }
