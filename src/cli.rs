@@ -20,6 +20,7 @@ use interrupt::interrupted;
 use output::Output;
 
 mod bench;
+mod call;
 mod check;
 mod client;
 mod cluster;
@@ -192,7 +193,9 @@ enum Command {
     /// Generate keys and manage the allow-list.
     #[command(subcommand)]
     Key(key::Command),
-    /// Send a request and print the reply.
+    /// Send a request to whichever node serves its subject, and print the reply.
+    Call(call::Args),
+    /// Send a request to a chosen node, and print the reply.
     Request(request::Args),
     /// Send a one-way message.
     Tick(tick::Args),
@@ -330,6 +333,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         | Command::Publish(_)
         | Command::Recover(_)
         | Command::Repair(_)
+        | Command::Call(_)
         | Command::Request(_)
         | Command::Restore(_)
         | Command::Status(_)
@@ -358,6 +362,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Publish(args) => wait(publish::run(args, context)),
         Command::Recover(args) => recover::run(args, context),
         Command::Repair(args) => repair::run(args, context),
+        Command::Call(args) => wait(call::run(args, context)),
         Command::Request(args) => wait(request::run(args, context)),
         Command::Serve(args) => wait(serve::run(args, context)),
         Command::Status(args) => wait(status::run(args, context)),

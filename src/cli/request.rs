@@ -28,6 +28,15 @@ pub(super) struct Args {
 /// A message and its recipients, shared by requests and ticks.
 #[derive(Debug, clap::Args)]
 pub(super) struct Message {
+    #[command(flatten)]
+    pub(super) content: Content,
+    #[command(flatten)]
+    pub(super) recipients: Recipients,
+}
+
+/// A subject, a payload and headers.
+#[derive(Debug, clap::Args)]
+pub(super) struct Content {
     /// Subject, such as math.sum.
     pub(super) subject: String,
     /// JSON payload, sent as MessagePack [default: null]; `-` reads it from standard input.
@@ -36,8 +45,6 @@ pub(super) struct Message {
     /// Send the payload as raw bytes.
     #[arg(long)]
     raw: bool,
-    #[command(flatten)]
-    pub(super) recipients: Recipients,
     #[command(flatten)]
     headers: HeaderArgs,
 }
@@ -79,7 +86,7 @@ pub(super) enum Payload {
     Raw(Bytes),
 }
 
-impl Message {
+impl Content {
     /// Reads and parses the payload. Called before connecting.
     pub(super) fn payload(&self) -> Result<Payload, Failure> {
         let text = match self.payload.as_deref() {
@@ -102,7 +109,7 @@ impl Message {
 
 /// Sends the request and prints the reply. With `--all`, prints one JSON line per node.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let payload = args.message.payload()?;
+    let payload = args.message.content.payload()?;
     let client = Client::connect(&args.connect).await?;
     let replies = send(&args.message, payload, &client).await;
     client.close().await;
@@ -110,13 +117,17 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if args.message.recipients.all.is_some() {
         return print_all(replies, context.out);
     }
-    replies.into_values().flatten().try_for_each(|reply| print(&reply?, context.out))
+    replies.into_values().flatten().try_for_each(|reply| {
+        let Undecoded { format, payload, .. } = reply?;
+        print(format, &payload, context.out)
+    })
 }
 
 type Replies = Outcomes<Result<Undecoded, RequestError>>;
 
 async fn send(message: &Message, payload: Payload, client: &Client) -> Result<Replies, Failure> {
-    let shared = Arc::new((message.sender(client)?, message.subject.clone(), payload));
+    let shared =
+        Arc::new((message.content.sender(client)?, message.content.subject.clone(), payload));
     let request = move |node, within| {
         let (sender, subject, payload) = &*shared;
         let request = match payload {
@@ -131,15 +142,15 @@ async fn send(message: &Message, payload: Payload, client: &Client) -> Result<Re
 }
 
 /// Prints MessagePack as JSON, and raw bytes verbatim unless `--json` is given.
-fn print(reply: &Undecoded, out: Output) -> Result<(), Failure> {
-    if reply.format == Format::Raw && !out.is_json() {
-        return out.bytes(&reply.payload);
+pub(super) fn print(format: Format, payload: &[u8], out: Output) -> Result<(), Failure> {
+    if format == Format::Raw && !out.is_json() {
+        return out.bytes(payload);
     }
-    match try_to_json(reply.format, &reply.payload) {
+    match try_to_json(format, payload) {
         Ok(value) => out.json(&value),
         Err(error) => {
             // The request may not be repeatable, so its reply must not be lost.
-            out.json(&to_json(reply.format, &reply.payload))?;
+            out.json(&to_json(format, payload))?;
             Err(no_json_form(&error))
         }
     }

@@ -24,7 +24,7 @@ pub(super) struct Args {
 /// Sends the tick, and prints the nodes that it was sent to, also if others were missed. Success
 /// means that it was handed to the network, not that it arrived.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let payload = args.message.payload()?;
+    let payload = args.message.content.payload()?;
     let client = Client::connect(&args.connect).await?;
     let outcomes = send(&args.message, payload, &client).await;
     // Stopping the node flushes its queues.
@@ -51,7 +51,8 @@ async fn send(
     payload: Payload,
     client: &Client,
 ) -> Result<Outcomes<Result<(), TickError>>, Failure> {
-    let shared = Arc::new((message.sender(client)?, message.subject.clone(), payload));
+    let shared =
+        Arc::new((message.content.sender(client)?, message.content.subject.clone(), payload));
     let tick = move |node, _within| {
         let (sender, subject, payload) = &*shared;
         std::future::ready(match payload {

@@ -21,6 +21,7 @@ use zmesh::status::Build;
 use zmesh::{HandlerError, Headers, Node, Peer};
 use zmesh_testkit::rerun_in_own_process;
 
+mod calls;
 mod conditions;
 mod framing;
 mod keys;

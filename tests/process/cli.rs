@@ -12,6 +12,7 @@ use serde_json::Value;
 use zmesh::config::Settings;
 
 mod bench;
+mod call;
 mod destructive;
 mod directories;
 mod documents;

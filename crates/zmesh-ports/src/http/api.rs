@@ -40,6 +40,7 @@ pub(super) async fn handle(
 ) -> Result<Response<Body>, Problem> {
     contract::check(route, request)?;
     let result = match route {
+        Route::Call { subject } => messages::call(mesh, request, subject).await,
         Route::Deliveries { topic, group } => {
             groups::fetch(mesh, request, groups::named(mesh, topic, group)?).await
         }

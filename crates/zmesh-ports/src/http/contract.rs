@@ -81,6 +81,7 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
             get(&["from", "limit"]).stream(&["from"]),
             post(&["key", "at"]).guards(IDEMPOTENT).body(),
         ],
+        Route::Call { .. } => vec![post(&["idempotent", "timeout"]).body()],
         Route::Request { .. } => vec![post(&["to", "any", "timeout"]).body()],
         Route::Status => vec![get(&["all"])],
         Route::Tick { .. } => vec![post(&["to", "any", "all"]).body()],

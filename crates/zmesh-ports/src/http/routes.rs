@@ -7,6 +7,7 @@ use super::problem::Problem;
 /// A route. Its path parameters are still percent-encoded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Route<'a> {
+    Call { subject: &'a str },
     Deliveries { topic: &'a str, group: &'a str },
     Delivery { topic: &'a str, group: &'a str, delivery: &'a str },
     Group { topic: &'a str, group: &'a str },
@@ -56,6 +57,7 @@ impl<'a> Route<'a> {
             ["metrics"] => Self::Metrics,
             ["openapi.json"] => Self::OpenApi,
             ["readyz"] => Self::Readyz,
+            ["v1", "calls", subject] => Self::Call { subject },
             ["v1", "keys"] => Self::Keys,
             ["v1", "leases", lease] => Self::Lease { lease },
             ["v1", "leases"] => Self::Leases,
@@ -82,6 +84,7 @@ impl<'a> Route<'a> {
     /// Returns the path template, with placeholders for the parameters.
     pub(super) const fn pattern(self) -> &'static str {
         match self {
+            Self::Call { .. } => "/v1/calls/{subject}",
             Self::Deliveries { .. } => "/v1/topics/{topic}/groups/{group}/deliveries",
             Self::Delivery { .. } => "/v1/topics/{topic}/groups/{group}/deliveries/{delivery}",
             Self::Group { .. } => "/v1/topics/{topic}/groups/{group}",

@@ -1,5 +1,6 @@
-//! Handlers that send requests and ticks to nodes.
+//! Handlers that send calls, requests and ticks.
 
+use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::json;
@@ -10,7 +11,9 @@ use crate::http::mesh::Mesh;
 use crate::http::problem::Problem;
 use crate::http::request::{Form, Parameters, Request, decode_text};
 use crate::http::response::{self, BYTES, Body};
+use crate::id::NodeId;
 use crate::node::route::Filter;
+use crate::protocol::envelope::Format;
 use crate::protocol::json::NoJsonForm;
 
 /// The header that names the replying node.
@@ -42,6 +45,28 @@ impl Recipient {
     }
 }
 
+/// Sends a request to a server of its subject, and responds with the reply.
+pub(super) async fn call(
+    mesh: &Mesh,
+    request: &Request,
+    subject: &str,
+) -> Result<Response<Body>, Problem> {
+    let (parameters, subject) = (request.query()?, decode_text(subject)?);
+    let node = mesh.node.with_headers(request.forwarded_headers()?);
+    let mut call = match input::payload(request)? {
+        Payload::Json(value) => node.call::<_, ()>(&subject, &value).undecoded(),
+        Payload::Raw(bytes) => node.call_raw(&subject, Format::Raw, bytes),
+    };
+    if parameters.flag("idempotent")? {
+        call = call.idempotent();
+    }
+    if let Some(timeout) = parameters.wait("timeout")? {
+        call = call.timeout(timeout);
+    }
+    let reply = call.await?;
+    respond(mesh, request, &reply.peer, reply.format, reply.payload)
+}
+
 /// Sends a request and responds with its reply.
 pub(super) async fn request(
     mesh: &Mesh,
@@ -70,18 +95,28 @@ pub(super) async fn request(
         Some(timeout) => call.timeout(timeout).await?,
         None => call.await?,
     };
+    respond(mesh, request, &reply.peer, reply.format, reply.payload)
+}
+
+fn respond(
+    mesh: &Mesh,
+    request: &Request,
+    from: &NodeId,
+    format: Format,
+    payload: Bytes,
+) -> Result<Response<Body>, Problem> {
     let mut response = match request.form() {
-        Form::Bytes => response::buffered(StatusCode::OK, BYTES, reply.payload),
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, payload),
         Form::Events | Form::Json => {
             let mut converted = Ok(());
             let response = response::written(&mesh.replies, |writer| {
-                converted = writer.payload(reply.format, &reply.payload);
+                converted = writer.payload(format, &payload);
             });
             converted.map_err(|error| no_json_form(&error))?;
             response?
         }
     };
-    if let Ok(node) = HeaderValue::from_str(reply.peer.as_str()) {
+    if let Ok(node) = HeaderValue::from_str(from.as_str()) {
         response.headers_mut().insert(NODE, node);
     }
     Ok(response)

@@ -1,0 +1,67 @@
+//! `zmesh call`: sends a request to whichever node serves its subject.
+
+use zmesh::RequestError;
+use zmesh::call::{Calling, Format, Reply};
+
+use super::client::Client;
+use super::failure::Failure;
+use super::output::Output;
+use super::request::{Content, Payload, print};
+use super::{Connect, Context};
+
+/// Arguments of `zmesh call`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(flatten)]
+    content: Content,
+    /// The request may be handled twice: retry elsewhere if its server is lost or silent.
+    #[arg(long)]
+    idempotent: bool,
+    /// Print a stream of replies, one per line; --timeout then applies to each.
+    #[arg(long)]
+    stream: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Sends the call and prints its replies.
+pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let payload = args.content.payload()?;
+    let client = Client::connect(&args.connect).await?;
+    let printed = send(args, payload, &client, context.out).await;
+    client.close().await;
+    printed
+}
+
+async fn send(args: &Args, payload: Payload, client: &Client, out: Output) -> Result<(), Failure> {
+    let (node, subject) = (args.content.sender(client)?, &args.content.subject);
+    let call = match payload {
+        Payload::MessagePack(value) => node.call::<_, ()>(subject, &value).undecoded(),
+        Payload::Raw(bytes) => node.call_raw(subject, Format::Raw, bytes),
+    };
+    let call = if args.idempotent { call.idempotent() } else { call };
+    if args.stream {
+        return print_stream(call.timeout(client.timeout()), out).await;
+    }
+    let reply = call.timeout(client.time_left()).await.map_err(failure)?;
+    print(reply.format, &reply.payload, out)
+}
+
+async fn print_stream(call: Calling<Reply>, out: Output) -> Result<(), Failure> {
+    let mut replies = call.stream().await.map_err(failure)?;
+    while let Some(Reply { format, payload, .. }) = replies.next().await.map_err(failure)? {
+        match format == Format::Raw && !out.is_json() {
+            true => out.raw(&[&payload[..], b"\n"].concat())?,
+            false => print(format, &payload, out)?,
+        }
+    }
+    Ok(())
+}
+
+fn failure(error: RequestError) -> Failure {
+    match matches!(error, RequestError::NotServed { .. }) {
+        true => Failure::from(error)
+            .next("check the subject; a command reaches only servers that listen (bind)"),
+        false => error.into(),
+    }
+}
