@@ -19,7 +19,7 @@ async fn sees(node: &Node, filter: &str) -> String {
 
 #[tokio::test]
 async fn variables_name_label_and_connect_a_node() {
-    let hub = [("ZMESH_ID", "hub"), ("ZMESH_CLUSTER", "shop"), ("ZMESH_BIND", "127.0.0.1:0")];
+    let hub = [("ZMESH_ID", "hub"), ("ZMESH_CLUSTER", "shop"), ("ZMESH_BIND", "tcp://127.0.0.1:0")];
     let hub = builder(&hub).unwrap().start().unwrap();
     let worker = builder(&[
         ("ZMESH_ID", ""),
@@ -47,7 +47,7 @@ async fn key_file_and_the_allow_list_beside_it_secure_the_links() {
         let variables = [("ZMESH_ID", id), ("ZMESH_KEY_FILE", file.to_str().unwrap()), more];
         builder(&variables).unwrap().start().unwrap()
     };
-    let hub = start(&server, "hub", ("ZMESH_BIND", "127.0.0.1:0"));
+    let hub = start(&server, "hub", ("ZMESH_BIND", "tcp://127.0.0.1:0"));
     let address = hub.address().unwrap().to_string();
     assert!(address.ends_with(&ours.to_string()), "{address}");
     let _client = start(&client, "client", ("ZMESH_CONNECT", &address));
