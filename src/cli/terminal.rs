@@ -10,12 +10,11 @@
 
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal, Write};
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 use std::sync::LazyLock;
 
 use anstream::{AutoStream, ColorChoice};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use tokio::net::unix::pipe;
 
 /// Standard output.
 pub(super) fn stdout() -> Stream<io::Stdout> {
@@ -35,9 +34,10 @@ pub(super) fn styled_stderr(color: ColorChoice) -> AutoStream<io::Stderr> {
 
 /// Waits until standard output and standard error accept more bytes.
 pub(super) async fn writable() {
-    for descriptor in [io::stdout().as_raw_fd(), io::stderr().as_raw_fd()] {
-        // A file cannot be registered, and is always writable.
-        if let Ok(stream) = AsyncFd::with_interest(descriptor, Interest::WRITABLE) {
+    for copy in [io::stdout().as_fd(), io::stderr().as_fd()].map(|it| it.try_clone_to_owned()) {
+        // The unchecked form also accepts sockets and terminals, and leaves the stream blocking. It
+        // fails for a file, which is always writable.
+        if let Ok(stream) = copy.and_then(pipe::Sender::from_owned_fd_unchecked) {
             drop(stream.writable().await);
         }
     }

@@ -14,7 +14,7 @@ const MAX: &str = "18446744073709551615s 999999999ns";
 
 #[tokio::test]
 async fn signal_ends_a_command_whose_output_is_full() {
-    let served = Served::start(&[]);
+    let served = Served::start(&["--data-dir", "data"]);
     // Every command prints more than a pipe holds.
     std::fs::write(served.dir().join("large"), "x".repeat(900 << 10)).unwrap();
     for write in [&["kv", "set", "k", "-"][..], &["publish", "news", "-", "--keep", "t"]] {
@@ -47,7 +47,7 @@ async fn signal_ends_a_command_whose_output_is_full() {
 
 #[test]
 fn longest_duration_is_no_limit_or_is_refused() {
-    let served = Served::start(&[]);
+    let served = Served::start(&["--data-dir", "data"]);
     for (exit, args) in [
         (0, &["kv", "set", "k", "v", "--ttl", MAX][..]),
         (0, &["kv", "expire", "k", MAX]),
