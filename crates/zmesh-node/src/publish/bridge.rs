@@ -95,21 +95,21 @@ impl Bridge {
         let mut patterns = self.patterns.lock();
         let id = self.service.add_in_group(self.id, pattern, group)?;
         patterns.insert(id, group.is_some());
-        Ok((PatternId(id - self.id), Revision(id)))
+        Ok((PatternId::new(id - self.id), Revision(id)))
     }
 
     /// Asks the publishers to stop sending for a pattern. Its messages in transit still arrive,
     /// until the returned revision is [confirmed](Self::confirmed).
     pub fn withdraw(&self, pattern: PatternId) -> Revision {
-        let id = self.id + pattern.0;
+        let id = self.id + pattern.number();
         self.patterns.lock().entry(id).and_modify(|is_member| *is_member = false);
         Revision(self.service.withdraw(id))
     }
 
     /// Forgets a pattern whose withdrawal is confirmed.
     pub fn remove(&self, pattern: PatternId) {
-        self.patterns.lock().remove(&(self.id + pattern.0));
-        self.service.remove(self.id, self.id + pattern.0);
+        self.patterns.lock().remove(&(self.id + pattern.number()));
+        self.service.remove(self.id, self.id + pattern.number());
     }
 
     /// Waits until the responsive publishers have applied a revision, and until what they sent for
@@ -182,7 +182,7 @@ impl Bridge {
         }
         let is_skipped = |id: u64| {
             let is_member = self.patterns.lock().get(&id).copied();
-            is_member.is_some_and(|it| !it || excluded.contains(&PatternId(id - self.id)))
+            is_member.is_some_and(|it| !it || excluded.contains(&PatternId::new(id - self.id)))
         };
         Box::pin(publish_except(&self.node, self.node.id(), &content, is_skipped)).await
     }
