@@ -111,6 +111,36 @@ async fn node_stays_below_its_limit_under_every_heavy_load() {
     assert!(live[0].starts_with(b"HTTP/1.1 200"));
 }
 
+#[test]
+#[ignore = "full tier: starts many nodes"]
+fn mesh_clients_that_stop_reading_hold_no_copy_of_their_own() {
+    let served = Served::start(&["--memory-max", "512MiB", "--data-dir", "data"]);
+    let socket = format!("ipc://{}", served.dir().join("socket").display());
+    let mut before = 0;
+    // A client reads only while its runtime runs.
+    let stalled = Vec::from_iter((0..30).map(|number| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let node = runtime.block_on(async {
+            let node = Node::builder(format!("c{number}")).connect(&*socket).start().unwrap();
+            let kv = Kv::new(&node).with_timeout(ANSWER_TIMEOUT);
+            if number == 0 {
+                kv.set("big", vec![b'x'; 8_000_000]).await.unwrap();
+                before = peak_mib(served.pid());
+            }
+            kv.get("absent").await.unwrap();
+            tokio::spawn(async move { kv.get("big").await });
+            for _ in 0..10 {
+                tokio::task::yield_now().await;
+            }
+            node
+        });
+        (node, runtime)
+    }));
+    let growth = peak_mib(served.pid()) - before;
+    println!("{} clients: {growth} MiB", stalled.len());
+    assert!(growth < 100, "{growth} MiB");
+}
+
 /// For each way to read the large value: the port, the request, and the start of a success.
 fn reads() -> [(&'static str, Vec<u8>, &'static [u8]); 4] {
     let get = |accept| {

@@ -6,7 +6,7 @@
 //!
 //! Shell: reads and writes a socket; time is passed in as `now`. Invariants: buffers grow with the
 //! bytes received, not with the lengths a peer declares; a peer that does not read costs at most
-//! its queue limits.
+//! [`QUEUED_BYTES_MAX`] and one message.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -42,6 +42,9 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 const READ_BYTES_EARLY: usize = 512;
 /// Bodies up to this size are copied into one buffer with other messages.
 const COPIED_BYTES_MAX: usize = 8 * 1024;
+/// The unwritten bytes at which a connection is full. The rest waits in the node's send queues, which
+/// have a limit for all peers together. No buffer of a larger frame is reused.
+const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// Maximum slices in one vectored write.
 const SLICES_MAX: usize = 32;
 
@@ -98,6 +101,9 @@ pub(super) struct Connection {
     tail: BytesMut,
     /// The end offset of each queued message, in bytes from the start of the connection.
     ends: VecDeque<u64>,
+    /// A large message whose encrypted copy is being written, and its end offset. It is kept because
+    /// the node counts its memory until it is dropped.
+    encrypted: Option<(Bytes, u64)>,
     queued: u64,
     written: u64,
     broken: Option<Loss>,
@@ -149,6 +155,7 @@ impl Connection {
             queued: tail.len() as u64,
             tail,
             ends: VecDeque::new(),
+            encrypted: None,
             written: 0,
             broken,
             last_received: now,
@@ -182,7 +189,12 @@ impl Connection {
 
     fn put(&mut self, message: &Bytes) {
         if self.is_encrypted() {
-            return self.control(|codec, output| codec.zmtp.put_frame(message, false, output));
+            self.control(|codec, output| codec.zmtp.put_frame(message, false, output));
+            if message.len() > QUEUED_BYTES_MAX {
+                self.output.push_back(std::mem::take(&mut self.tail).freeze());
+                self.encrypted = Some((message.clone(), self.queued));
+            }
+            return;
         }
         self.control(|_, output| {
             zmtp::put_frame_head(message.len(), false, output);
@@ -236,8 +248,8 @@ impl Connection {
         let messages_max = usize::try_from(options.queue_messages_max.max(1)).unwrap_or(usize::MAX);
         // One message always fits, however large.
         let bytes = self.queued - self.written;
-        self.ends.is_empty()
-            || (self.ends.len() < messages_max && bytes <= options.message_bytes_max as u64)
+        let bytes_max = options.message_bytes_max.min(QUEUED_BYTES_MAX) as u64;
+        self.ends.is_empty() || (self.ends.len() < messages_max && bytes <= bytes_max)
     }
 
     /// Whether there is work that no waker will signal.
@@ -360,12 +372,17 @@ impl Connection {
         while self.ends.front().is_some_and(|end| *end <= self.written) {
             self.ends.pop_front();
         }
+        self.encrypted.take_if(|(_, end)| *end <= self.written);
     }
 
     /// The next item from the peer; `None` if there is none yet, with the waker registered.
     pub(super) fn receive(&mut self, now: Instant) -> Result<Option<Item>, Loss> {
         loop {
+            let buffered = self.input.len();
             if let Some(item) = self.codec.decode(&mut self.input)? {
+                if buffered - self.input.len() > QUEUED_BYTES_MAX {
+                    self.input = BytesMut::from(&self.input[..]);
+                }
                 return Ok(Some(item));
             }
             self.reserve_input();
