@@ -26,6 +26,9 @@ use cleaner::{Cleaner, RoundError, Step};
 
 /// Maximum consecutive relocation commands, so that other maintenance can run.
 const ROUNDS_MAX: usize = 1_000;
+/// A compaction round tracks one key for this many bytes of the node's memory budget, and so needs
+/// about a sixteenth of its size.
+const BUDGET_BYTES_PER_KEY: usize = 1_024;
 /// Pause between maintenance commands, which leaves the quorum free for client writes.
 const PAUSE: Duration = Duration::from_millis(5);
 /// The timeout of one maintenance command.
@@ -88,7 +91,8 @@ pub fn try_start_on(
     settings: ReplicaSettings,
 ) -> Result<Replica, RegisterError> {
     let replica = Replica::try_start_on(disk, node, service(group), settings, LogMachine::new())?;
-    keep(&replica, Upkeep::default());
+    let keys_max = (node.budget().limit() / BUDGET_BYTES_PER_KEY).clamp(1, KEYS_MAX);
+    maintain(&replica, Upkeep::default(), keys_max);
     Ok(replica)
 }
 
@@ -100,6 +104,10 @@ pub fn try_start_on(
 ///
 /// Outside a tokio runtime.
 pub fn keep(replica: &Replica, upkeep: Upkeep) {
+    maintain(replica, upkeep, KEYS_MAX);
+}
+
+fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
     let (weak, mut leadership) = (replica.downgrade(), replica.leadership());
     tokio::spawn(async move {
         loop {
@@ -108,7 +116,7 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
             }
             tokio::time::sleep(upkeep.every).await;
             // Compact first, because dropped records need no relocation.
-            if let Err(error) = compact(&weak).await {
+            if let Err(error) = compact(&weak, keys_max).await {
                 tracing::debug!(%error, "compaction failed");
             }
             if let Err(error) = relocate(&weak, upkeep.slack_bytes).await {
@@ -119,7 +127,7 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
 }
 
 /// Runs one compaction round for every topic that is due.
-async fn compact(replica: &WeakReplica) -> Result<(), ReplicaError> {
+async fn compact(replica: &WeakReplica, keys_max: usize) -> Result<(), ReplicaError> {
     let mut after = Bytes::new();
     loop {
         let Some(Answer::Dirty(Some(dirty))) =
@@ -130,7 +138,7 @@ async fn compact(replica: &WeakReplica) -> Result<(), ReplicaError> {
         after = dirty.topic.clone();
         let topic = String::from_utf8_lossy(&after).into_owned();
         let hashes = [RandomState::new(), RandomState::new()];
-        let mut cleaner = Cleaner::new(dirty, Latest::new(hashes, KEYS_MAX));
+        let mut cleaner = Cleaner::new(dirty, Latest::new(hashes, keys_max));
         match clean(replica, &mut cleaner).await? {
             Ok(()) => {
                 let (before, left) = cleaner.bytes;
