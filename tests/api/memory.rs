@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use zmesh::host::Host;
 use zmesh::kv::{KeyRange, Kv};
 use zmesh::memory::Priority;
-use zmesh::publish::Loss;
+use zmesh::publish::{Loss, OnSlow};
 use zmesh::replica::ReplicaSettings;
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
@@ -152,4 +152,15 @@ async fn backlog_of_a_subscription_is_limited_by_the_budget_and_its_loss_is_repo
         assert!(subscription.next().await.unwrap().unwrap().payload == value(byte));
     }
     assert_eq!(reserved(&node, Priority::Subscription), 0);
+}
+
+#[tokio::test]
+async fn blocking_subscription_makes_its_publisher_wait_within_the_budget() {
+    let node = Node::builder("alone").memory_max(MEMORY).start().unwrap();
+    let subscribe = node.subscribe("large").echo().on_slow(OnSlow::Block(Duration::from_millis(1)));
+    let _unread = subscribe.await.unwrap();
+    for byte in 0..20 {
+        let _maybe_dropped = node.publish_raw("large", value(byte)).await;
+    }
+    assert!((1..3 * VALUE_BYTES).contains(&reserved(&node, Priority::Subscription)));
 }

@@ -256,7 +256,8 @@ impl Builder {
     /// Large values that were read from the store or the log count for as long as the program
     /// holds them. When the budget is exhausted, reads of more fail with
     /// [`ErrorCode::Busy`](crate::error::ErrorCode::Busy), and subscriptions treat their queues as
-    /// full, unless they make publishers wait.
+    /// full. One that makes publishers wait instead queues a quarter of the subscriptions' budget
+    /// for each.
     pub fn memory_max(mut self, bytes: usize) -> Self {
         self.memory_max = Some(bytes);
         self

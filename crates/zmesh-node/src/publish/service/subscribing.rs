@@ -12,8 +12,10 @@ use parking_lot::MutexGuard;
 use super::Service;
 use crate::id::NodeId;
 use crate::link::greeting::LeaveReason;
+use crate::memory::Priority;
 use crate::node::{Event, Events, Node, RequestError, SUBSCRIBES_LABEL};
 use crate::protocol::system::LABELS_MAX;
+use crate::publish::OnSlow;
 use crate::publish::error::{SubscribeError, names};
 use crate::publish::message::{Loss, Message};
 use crate::publish::subscriber::{Options, Subscriber, Update};
@@ -22,6 +24,8 @@ use crate::time::Time;
 
 /// How long a change of the subscriptions waits for a publisher's confirmation by default.
 pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of publishers that can fill a blocking subscription within the memory budget.
+const BLOCKED_FEEDS: usize = 4;
 /// How long a publisher may take to answer before the update is repeated.
 const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,8 +43,13 @@ impl Service {
     pub(in crate::publish) fn subscribe(
         self: &Arc<Self>,
         node: &Node,
-        options: Options,
+        mut options: Options,
     ) -> Result<u64, SubscribeError> {
+        if let (OnSlow::Block(_), Some(budget)) = (options.on_slow, node.memory().limited()) {
+            // Publishers wait by this limit, and what they have sent is kept whatever the budget.
+            let bytes_max = budget.largest(Priority::Subscription) / BLOCKED_FEEDS;
+            options.bytes_max = options.bytes_max.min(bytes_max);
+        }
         // Without this label, publishers that join later may publish before they know the
         // subscriptions.
         if node.labels().len() < LABELS_MAX {
