@@ -13,8 +13,7 @@
 //!   kill and restart them.
 //!
 //! ```
-//! use std::time::Duration;
-//! use zmesh::{HandlerError, Node, Peer, RequestError, route::Filter, testing::TestCluster};
+//! use zmesh::{HandlerError, Node, Peer, RequestError, testing::TestCluster};
 //!
 //! async fn sum(_from: Peer, numbers: Vec<u64>) -> Result<u64, HandlerError> {
 //!     Ok(numbers.iter().sum())
@@ -22,15 +21,14 @@
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! // Messages: two nodes, one successful request, and one to an absent peer.
-//! let adder = Node::builder("adder").label("role", "math").bind("tcp://127.0.0.1:0").start()?;
+//! // Messages: two nodes, one successful call, and one that nobody serves.
+//! let adder = Node::builder("adder").bind("tcp://127.0.0.1:0").start()?;
 //! adder.serve("math.sum", sum)?;
 //! let asker = Node::builder("asker").connect(adder.address().ok_or("not bound")?).start()?;
-//! asker.wait_for_peers(&Filter::label("role", "math"), 1, Duration::from_secs(5)).await?;
-//! let total: u64 = asker.request("adder", "math.sum", &[1_u64, 2, 3]).await?;
+//! let total: u64 = asker.call("math.sum", &[1_u64, 2, 3]).await?;
 //! assert_eq!(total, 6);
-//! let absent: Result<u64, RequestError> = asker.request("nobody", "math.sum", &[1_u64]).await;
-//! assert!(matches!(absent, Err(RequestError::NoPeer { .. })));
+//! let absent: Result<u64, RequestError> = asker.call("math.product", &[1_u64]).await;
+//! assert!(matches!(absent, Err(RequestError::NotServed { .. })));
 //!
 //! // State: a single-replica store and its client.
 //! let cluster = TestCluster::start(1).await?;
@@ -46,6 +44,7 @@
 //! | to | use |
 //! |---|---|
 //! | start, configure and stop a node | [`Builder`], [`env::builder`], [`Node::drain`], [`Node::stop`] |
+//! | send a request to whoever serves its subject | [`Node::call`]: see [`call`] |
 //! | send a request to one, any or all | [`Node::request`], [`Node::request_any`], [`Node::request_all`] |
 //! | send a tick to one, any or all | [`Node::tick`], [`Node::tick_any`], [`Node::tick_all`]; with backpressure: [`Node::tick_wait`] |
 //! | publish and subscribe | [`Node::publish`], [`Node::subscribe`]: see [`publish`] |
