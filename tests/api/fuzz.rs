@@ -117,6 +117,6 @@ macro_rules! fuzz {
 }
 
 fuzz!(
-    client, config, envelope, frames, http, json, metadata, model, payload, redis, segment,
+    call, client, config, envelope, frames, http, json, metadata, model, payload, redis, segment,
     snapshot, system, tcp, zeromq
 );

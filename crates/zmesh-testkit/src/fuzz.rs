@@ -32,6 +32,7 @@ pub type Target = fn(&[u8]);
 
 /// All targets by name.
 pub const TARGETS: &[(&str, Target)] = &[
+    ("call", call),
     ("client", client),
     ("config", config),
     ("envelope", envelope),
@@ -48,6 +49,11 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("tcp", tcp),
     ("zeromq", zeromq),
 ];
+
+/// Fuzzes the decoding of announcements, addressed calls and streams of replies.
+pub fn call(data: &[u8]) {
+    zmesh::call::fuzz(data);
+}
 
 /// Fuzzes the decoding of a frame of one or more envelopes, as received from a socket.
 pub fn envelope(data: &[u8]) {

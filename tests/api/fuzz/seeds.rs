@@ -43,6 +43,7 @@ fn seeds_match_the_current_code() {
 
 fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
     vec![
+        ("call", calls()),
         ("client", clients()),
         ("config", CONFIGS.iter().map(|text| text.as_bytes().to_vec()).collect()),
         ("envelope", envelopes()),
@@ -112,6 +113,16 @@ const TCP: &[&[u8]] = &[
     b"\x01\0\0\0\0\0\0\x01k\0\0\x02\0\0\0\x01k\0\0\x03\0\0\0\0",
     b"\x05\x0b\0\0\0\x01\x01\0\0\0k\x01\0\0\0v\x09\0\0\0\x03\0\0\0\0\0\0\0\0",
 ];
+
+/// The test vectors of the call protocol.
+fn calls() -> Vec<Vec<u8>> {
+    let (_, vectors) =
+        include_str!("../../../docs/internals/calls.md").split_once("## Test vectors").unwrap();
+    let rows = vectors.lines().filter(|line| line.starts_with("| `"));
+    let byte = |hex: &[u8]| u8::from_str_radix(str::from_utf8(hex).unwrap(), 16).unwrap();
+    rows.map(|row| row.split('`').nth(3).unwrap().as_bytes().chunks(2).map(byte).collect())
+        .collect()
+}
 
 fn envelopes() -> Vec<Vec<u8>> {
     let kinds = [

@@ -145,3 +145,46 @@ pub fn fuzz(input: &[u8]) {
         assert_eq!(read_answer(&mut encode_answer(Some(&answer))), Ok(Some(answer)));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn update() -> Update {
+        let terms = Terms { tag: "t".into(), is_fallback: true };
+        let added = vec![(2, Entry { pattern: "a.*".into(), terms, is_addressed: true })];
+        Update { origin: Incarnation(0x1122), base: 1, revision: 3, added, removed: vec![1] }
+    }
+
+    /// `docs/internals/calls.md` shows these bytes: clients in other languages are tested with
+    /// them.
+    #[test]
+    fn bytes_are_those_of_the_document() {
+        let document = include_str!("../../../../docs/internals/calls.md");
+        let (origin, hi) = (Incarnation(0x1122), Bytes::from_static(b"\xa2hi"));
+        let watch = Watch { watcher: Incarnation(0x3344), origin, known: 1 };
+        let call = Addressee { incarnation: origin, offer: 2, stream: 7 }.encode("a.b", &hi);
+        let headers = Headers::from_pairs([("k", "v")]).unwrap();
+        let answer = Answer::new(Format::MessagePack, hi).with_headers(headers);
+        for (name, bytes) in [
+            ("watch", watch.encode()),
+            ("update", encode_update(&update())),
+            ("call", call),
+            ("replies", encode_batch(7, std::iter::once(&answer))),
+        ] {
+            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let row = format!("| `{name}` | `{hex}` |");
+            assert!(document.contains(&row), "docs/internals/calls.md lacks {row}");
+        }
+    }
+
+    /// Later builds may append fields; truncated input is rejected.
+    #[test]
+    fn trailing_bytes_are_ignored_and_truncation_is_rejected() {
+        let whole = encode_update(&update());
+        for end in 0..whole.len() {
+            assert_eq!(decode_update(whole.slice(..end)), Err(Malformed), "{end} bytes");
+        }
+        assert_eq!(decode_update([&whole[..], b"more"].concat().into()), Ok(update()));
+    }
+}
