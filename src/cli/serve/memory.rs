@@ -6,17 +6,17 @@ use zmesh_base::platform::memory::{Available, available};
 use zmesh_node::kv::command::ceiling::Ceiling;
 
 const MIB: u64 = 1 << 20;
-/// The memory for what no budget counts: the program, connections, WAL caches, and the response
-/// that is being built.
+/// The memory for what no budget counts: the program, connections, WAL caches, the response that is
+/// being built, and what the allocator retains.
 const OVERHEAD_BYTES_MAX: u64 = 96 * MIB;
 /// Up to this size, messages get the larger part of a member's memory.
 const AMPLE_MESSAGE_BYTES: u64 = 512 * MIB;
 /// A member holds the store and its history twice while it installs a snapshot, and at worst also
 /// while it writes one.
 const STORE_COPIES: u64 = 2;
-/// The store holds at least this many 32nds of the total. On a small node, its transient second
-/// copy then overlaps the part for messages, in which a write counts in several queues at once.
-const STORE_32NDS_MIN: u64 = 5;
+/// The store holds at least one of this many parts of the total. On a small node, its transient
+/// second copy then overlaps the part for messages, in which a write counts in several queues.
+const STORE_PARTS: u64 = 8;
 /// The [`Plan::source`] of a total that an operator has set.
 const SETTING: &str = "memory.max";
 
@@ -60,8 +60,9 @@ impl Plan {
             true => (total / 8 * 5).min(AMPLE_MESSAGE_BYTES).max(total / 5),
             false => usable,
         };
-        let store = ((usable - messages) / STORE_COPIES).max(total / 32 * STORE_32NDS_MIN);
-        Self { total, source, messages, store: if has_store { store / MIB * MIB } else { 0 } }
+        let store = ((usable - messages) / STORE_COPIES).max(total / STORE_PARTS);
+        let store = store / Ceiling::STEP_BYTES * Ceiling::STEP_BYTES;
+        Self { total, source, messages, store: if has_store { store } else { 0 } }
     }
 
     /// The node's [memory for messages](zmesh::Builder::memory_max).

@@ -25,8 +25,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of checks at the short interval after a change of leader.
 const QUICK_CHECKS: u32 = 50;
-/// The steps in which the ceiling follows a store that is too large, as it shrinks.
-const HELD_STEP_BYTES: u64 = 5 << 20;
 /// How long the cluster has to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -110,7 +108,8 @@ async fn change(node: &Node, store: &Replica, own: Ceiling) -> Option<Option<Cei
 fn wanted(members: impl Iterator<Item = Ceiling>, usage: &Usage) -> Option<Ceiling> {
     let smallest = members.min_by_key(|it| (it.bytes, !it.is_explicit))?;
     // A store that is larger already may not grow, but keeps its reserve for locks and leases.
-    let held = Ceiling::bytes_for(usage.state.bytes).checked_next_multiple_of(HELD_STEP_BYTES)?;
+    let held =
+        Ceiling::bytes_for(usage.state.bytes).checked_next_multiple_of(Ceiling::STEP_BYTES)?;
     let held = held.min(usage.ceiling.map_or(u64::MAX, |it| it.bytes));
     let ceiling = Ceiling { bytes: smallest.bytes.max(held), ..smallest };
     let limits = usage.configured();

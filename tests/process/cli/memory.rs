@@ -31,11 +31,11 @@ async fn store_limits_follow_the_memory_of_the_smallest_member() {
     let client = processes.client("client", 0).await;
     let kv = Kv::new(&client);
     let quota = async || kv.usage().await.ok().map(|usage| usage.state.limits.bytes_max >> 20);
-    until("a lower quota", async || quota().await.filter(|mib| *mib == 64)).await;
+    until("a lower quota", async || quota().await.filter(|mib| *mib == 48)).await;
     processes.stop(1).await;
     processes.set_environment(1, [("ZMESH_MEMORY_MAX", "1GiB".into())]);
     processes.spawn(1).await;
-    until("a higher quota", async || quota().await.filter(|mib| *mib > 64)).await;
+    until("a higher quota", async || quota().await.filter(|mib| *mib > 48)).await;
 }
 
 #[tokio::test]
@@ -48,7 +48,7 @@ async fn explicit_store_limit_that_contradicts_memory_max_is_an_error_at_the_sta
     processes.set_environment(0, [("ZMESH_MEMORY_MAX", "512MiB".into())]);
     let (code, log) = processes.spawn_in_vain(0).await;
     assert_eq!(code, Some(2), "{log}");
-    assert!(log.contains("zmesh kv limits --bytes-max 64MiB --history-bytes-max 16MiB"), "{log}");
+    assert!(log.contains("zmesh kv limits --bytes-max 48MiB --history-bytes-max 12MiB"), "{log}");
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn store_compacts_or_refuses_before_the_node_reaches_its_limit() {
     for number in 0..120_usize {
         let set = kv.set(format!("k{}", number.saturating_sub(60)), value.clone()).await;
         let is_full = set.as_ref().is_err_and(|it| it.code() == ErrorCode::QuotaExceeded);
-        assert!(if number < 68 { set.is_ok() } else { is_full }, "{number}: {set:?}");
+        assert!(if number < 66 { set.is_ok() } else { is_full }, "{number}: {set:?}");
     }
     assert!(peak_mib(served.pid()) < 512);
     let raised = served.run(&["kv", "limits", "--bytes-max", "1GiB"]);

@@ -21,6 +21,9 @@ pub struct Ceiling {
 }
 
 impl Ceiling {
+    /// A multiple of this gives limits in whole MiB.
+    pub const STEP_BYTES: u64 = PARTS << 20;
+
     /// The least ceiling under which a store of `bytes` is within its quota.
     pub fn bytes_for(bytes: u64) -> u64 {
         bytes.div_ceil(PARTS - 1).saturating_mul(PARTS)
