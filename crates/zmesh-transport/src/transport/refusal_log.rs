@@ -7,11 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::keys::{AllowList, PublicKey};
 
-/// Minimum intervals between log lines. A socket reconnects ten times a second, and a health check
-/// may fail a handshake for as long as the node runs.
+/// Minimum intervals between log lines.
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
 const PLAIN_SOCKET_INTERVAL: Duration = Duration::from_secs(60);
-const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// A rate-limited logger for rejected peers.
 #[derive(Debug, Default)]
@@ -42,9 +40,10 @@ impl RefusalLog {
         }
     }
 
-    /// Logs a handshake that failed before the peer named its socket type.
+    /// Logs a handshake that failed before the peer named its socket type. libzmq disconnects
+    /// without naming it if the listener's type arrives first, but so does a health check.
     pub(super) fn of_handshake(&mut self) {
-        if let Some(failed) = self.handshakes.count(HANDSHAKE_INTERVAL) {
+        if let Some(failed) = self.handshakes.count(PLAIN_SOCKET_INTERVAL) {
             tracing::info!(
                 failed,
                 "a handshake at the mesh address failed; if the peer is a plain ZeroMQ socket, \
