@@ -7,6 +7,8 @@
 //!
 //! All three run on any node and write through the regular mesh clients, with the same guarantees.
 //! The requests of one connection are processed sequentially, in order.
+//!
+//! [`Server::zeromq`] serves plain ZeroMQ sockets; see docs/guide/zeromq.md.
 
 // Shell: this module does I/O.
 
@@ -162,7 +164,8 @@ impl Server {
         self.0.traffic()
     }
 
-    /// Stops accepting connections and waits up to one second for in-flight requests.
+    /// Stops accepting connections and waits up to one second for in-flight requests; for ZeroMQ,
+    /// up to three.
     ///
     /// # Cancel safety
     ///

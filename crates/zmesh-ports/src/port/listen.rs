@@ -30,8 +30,6 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same at shutdown, which idle clients must not delay.
 const SHUTDOWN_LINGER_TIMEOUT: Duration = Duration::from_millis(20);
-/// The grace period for in-flight responses at shutdown.
-const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// The delay after `accept` fails.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -111,7 +109,7 @@ impl Listening {
         &self.traffic
     }
 
-    /// Stops accepting connections and waits up to one second for in-flight requests.
+    /// Stops accepting connections and waits for in-flight requests during the port's grace period.
     ///
     /// # Cancel safety
     ///
@@ -153,7 +151,7 @@ async fn accept<P: Port>(
     }
     drop(listener);
     let all = async { while connections.join_next().await.is_some() {} };
-    let _late = timeout(SHUTDOWN_GRACE, all).await;
+    let _late = timeout(P::SHUTDOWN_GRACE, all).await;
 }
 
 fn lacks_descriptors(error: &io::Error) -> bool {

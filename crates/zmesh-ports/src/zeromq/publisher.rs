@@ -1,6 +1,6 @@
 //! Shell: Publishes the messages of a PUB or PUSH socket, in order.
 //!
-//! Nothing is read while a publication waits for a subscriber, which is backpressure for the socket.
+//! Nothing is read while a publication waits for a subscriber: that is the socket's backpressure.
 
 use tokio::sync::watch;
 

@@ -17,7 +17,7 @@ use super::decoder::{Decoded, MESSAGE_BYTES_MAX, size};
 use super::operations::{self, Reply};
 use super::peer::{BATCH_BYTES, Peer};
 use super::request::{OK, Request, describe, envelope_frames, error_frames};
-use super::shared::{Shared, outcome};
+use super::shared::{SHUTDOWN_GRACE, Shared, outcome};
 use crate::error::{Effect, ErrorCode};
 use crate::memory::{Priority, Reservation};
 use crate::port::charge::FREE_BYTES;
@@ -30,7 +30,9 @@ use crate::time::Time;
 const PENDING_MAX: usize = 256;
 /// How long a request may continue after the port stops. The rest of the port's grace period is for
 /// sending the error, because a REQ socket would wait for its reply forever.
-const STOP_GRACE: Duration = Duration::from_millis(800);
+const STOP_GRACE: Duration = SHUTDOWN_GRACE.saturating_sub(Duration::from_millis(300));
+/// The same for a read, which may wait for minutes, and can safely be sent again.
+const READ_STOP_GRACE: Duration = Duration::from_millis(200);
 
 /// The pending requests of one socket.
 struct Requester<'a> {
@@ -182,7 +184,7 @@ impl Pending {
         let is_read = request.is_read();
         let interrupted = async {
             let _stopped = stop.changed().await;
-            sleep(STOP_GRACE).await;
+            sleep(if is_read { READ_STOP_GRACE } else { STOP_GRACE }).await;
         };
         let answered = async {
             let reply = tokio::select! {
