@@ -16,6 +16,8 @@ use super::failure::{Exit, Failure};
 /// ports before it.
 const PORTS: &[(&str, Start)] = &[
     #[cfg(feature = "tcp")]
+    ("nats", tcp::nats),
+    #[cfg(feature = "tcp")]
     ("redis", tcp::redis),
     #[cfg(feature = "tcp")]
     ("tcp_kv", tcp::kv),
@@ -86,9 +88,12 @@ fn check_features(config: &Config) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, "this zmesh was built without plain TCP")
             .next("build it with the feature `tcp`, or remove --redis, --tcp-kv and --tcp-log"));
     }
-    if !cfg!(feature = "tcp") && config.ports().zmq.is_some() {
-        return Err(Failure::new(Exit::Usage, "this zmesh was built without the ZeroMQ port")
-            .next("build it with the feature `tcp`, or remove ports.zmq (--zmq)"));
+    if !cfg!(feature = "tcp") && (config.ports().zmq.is_some() || config.ports().nats.is_some()) {
+        return Err(Failure::new(
+            Exit::Usage,
+            "this zmesh was built without ZeroMQ and NATS ports",
+        )
+        .next("build it with the feature `tcp`, or remove --zmq and --nats"));
     }
     Ok(())
 }
@@ -120,7 +125,7 @@ mod tcp {
     use zmesh::Address;
     use zmesh::tcp::kv::Replies;
     use zmesh::tcp::log::Options;
-    use zmesh::tcp::{Server, ServerError};
+    use zmesh::tcp::{NatsOptions, Server, ServerError};
 
     use super::{Exit, Failure, Setup, Started};
 
@@ -135,6 +140,18 @@ mod tcp {
         let settings = &config.settings().tcp;
         let options = Options { topic: settings.topic(), redirect: settings.redirect() };
         start("--tcp-log", settings.log.as_deref(), |at| Server::log(node, host, at, options))
+    }
+
+    pub(super) fn nats(&Setup { node, config, .. }: &Setup<'_>) -> Started {
+        let (settings, mut options) = (config.ports().clone(), NatsOptions::default());
+        options.token_file = settings.nats_token_file;
+        options.tls = settings.nats_cert.zip(settings.nats_key);
+        options.tls_first = settings.nats_tls_first == Some(true);
+        options.advertise = settings.nats_advertise;
+        if let Some(size) = settings.nats_payload_max {
+            options.payload_max = usize::try_from(size.0).unwrap_or(usize::MAX);
+        }
+        start("--nats", settings.nats.as_deref(), |at| Server::nats(node, at, options))
     }
 
     pub(super) fn redis(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {

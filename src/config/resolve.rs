@@ -13,6 +13,7 @@ use super::{
 };
 
 mod gateway;
+mod nats;
 pub(super) mod node;
 mod replica;
 mod tcp;
@@ -33,6 +34,7 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
     let gateway = resolver.gateway(&mut settings.gateway, &node)?;
     resolver.tcp(&mut settings.tcp, &node)?;
     resolver.ports(&mut ports, &node)?;
+    resolver.nats(&mut ports, &node, settings.limits.payload_max())?;
     settings.log.complete(&resolver.origins)?;
     let log = LogConfig { level: settings.log.level(), format: settings.log.format() };
     let Resolver { origins, warnings } = resolver;

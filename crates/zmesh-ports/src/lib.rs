@@ -6,7 +6,7 @@
 
 #[cfg(feature = "http")]
 pub mod http;
-#[cfg(all(test, feature = "tcp"))]
+#[cfg(feature = "tcp")]
 mod nats;
 #[cfg_attr(
     not(all(feature = "http", feature = "tcp")),

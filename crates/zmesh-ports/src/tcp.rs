@@ -16,15 +16,21 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use crate::host::Host;
+use crate::nats::Nats;
 use crate::node::Node;
 use crate::port::Port;
 use crate::port::listen::{ListenError, Listening, host_and_port};
+use crate::port::tls::Certificate;
 use crate::port::tokens::Tokens;
+use crate::publish::Bridge;
 use crate::redis::Redis;
 use crate::simple::connection::Simple;
 use crate::transport::Address;
 use crate::zeromq::ZeroMq;
 
+pub use crate::nats::Options as NatsOptions;
+#[doc(hidden)]
+pub use crate::nats::fuzz as fuzz_nats;
 pub use crate::port::traffic::Traffic;
 #[doc(hidden)]
 pub use crate::redis::{Decoder as RedisDecoder, Scanned, Store as RedisStore};
@@ -59,6 +65,9 @@ pub enum ServerError {
     /// The thread or its runtime could not be created.
     #[error("cannot serve clients over TCP: {0}")]
     Start(#[source] io::Error),
+    /// The TLS certificate or its key is unusable.
+    #[error("cannot use the TLS certificate: {0}")]
+    Certificate(#[source] io::Error),
 }
 
 impl Server {
@@ -124,12 +133,23 @@ impl Server {
         address: &Address,
         password_file: Option<&Path>,
     ) -> Result<Self, ServerError> {
-        let passwords = password_file.map(|path| {
-            Tokens::open(path, node.clock())
-                .map_err(|source| ServerError::Passwords { path: path.to_owned(), source })
-        });
         let port = Redis::new(node, Host::clients(host, node));
-        Self::start(port, node, address, passwords.transpose()?)
+        Self::start(port, node, address, tokens(node, password_file)?)
+    }
+
+    /// Serves NATS clients on a TCP address; see docs/guide/nats.md.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ServerError`] if the server could not start.
+    pub fn nats(node: &Node, address: &Address, options: NatsOptions) -> Result<Self, ServerError> {
+        let tokens = tokens(node, options.token_file.as_deref())?;
+        let certificate = options.tls.clone().map(|it| Certificate::open(it, &[], node.clock()));
+        let certificate = certificate.transpose().map_err(ServerError::Certificate)?;
+        let bridge = Bridge::open(node, Nats::NAME).map_err(io::Error::other);
+        let bridge = bridge.map_err(ServerError::Start)?;
+        let port = |bound, caller| Nats::new(node, bridge, options, certificate, bound, caller);
+        Self::new(Listening::start_with(port, node, address, tokens), address)
     }
 
     fn start(
@@ -138,7 +158,14 @@ impl Server {
         address: &Address,
         tokens: Option<Tokens>,
     ) -> Result<Self, ServerError> {
-        Listening::start(port, node, address, tokens).map(Self).map_err(|error| match error {
+        Self::new(Listening::start(port, node, address, tokens), address)
+    }
+
+    fn new(
+        started: Result<Listening, ListenError>,
+        address: &Address,
+    ) -> Result<Self, ServerError> {
+        started.map(Self).map_err(|error| match error {
             ListenError::Bind(source) => {
                 ServerError::Bind { address: host_and_port(address), source }
             }
@@ -170,6 +197,14 @@ impl Server {
     pub async fn stop(self) {
         self.0.stop().await;
     }
+}
+
+fn tokens(node: &Node, file: Option<&Path>) -> Result<Option<Tokens>, ServerError> {
+    let open = |path: &Path| {
+        Tokens::open(path, node.clock())
+            .map_err(|source| ServerError::Passwords { path: path.to_owned(), source })
+    };
+    file.map(open).transpose()
 }
 
 impl fmt::Debug for Server {

@@ -112,7 +112,7 @@ impl Resolver {
 }
 
 /// Returns the reason why this address needs authentication, if it does.
-fn exposure(address: &Address, node: &NodeConfig) -> Option<&'static str> {
+pub(super) fn exposure(address: &Address, node: &NodeConfig) -> Option<&'static str> {
     match (address.is_local(), node.keys.is_some()) {
         (false, _) => Some("other machines can reach it"),
         (true, true) => Some("this node uses keys and an allow-list"),
@@ -121,7 +121,7 @@ fn exposure(address: &Address, node: &NodeConfig) -> Option<&'static str> {
 }
 
 /// Parses an address, using `port` if the text has none.
-fn address(text: &str, port: u16) -> Option<Address> {
+pub(super) fn address(text: &str, port: u16) -> Option<Address> {
     let text = text.trim();
     let text = text.strip_prefix("tcp://").unwrap_or(text);
     let with_port = format!("tcp://{text}").parse::<Address>();

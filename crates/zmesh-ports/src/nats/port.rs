@@ -39,7 +39,8 @@ impl Nats {
         bridge: Bridge,
         options: Options,
         certificate: Option<Certificate>,
-        (address, caller): (SocketAddr, Caller),
+        address: SocketAddr,
+        caller: Caller,
     ) -> Self {
         let id = node.unique_id();
         let info = Info {
