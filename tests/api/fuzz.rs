@@ -117,6 +117,6 @@ macro_rules! fuzz {
 }
 
 fuzz!(
-    call, client, config, envelope, frames, http, json, metadata, model, payload, redis, segment,
-    snapshot, system, tcp, zeromq
+    call, client, config, envelope, frames, http, json, metadata, model, nats, payload, redis,
+    segment, snapshot, system, tcp, zeromq
 );

@@ -41,6 +41,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("json", json),
     ("metadata", metadata),
     ("model", model),
+    ("nats", nats),
     ("payload", payloads),
     ("redis", redis),
     ("segment", segment),
@@ -423,6 +424,11 @@ fn commands(data: &[u8], chunk: usize) -> Vec<Vec<Bytes>> {
         }
     }
     found
+}
+
+/// Fuzzes the NATS port's decoder with the bytes of a connection.
+pub fn nats(data: &[u8]) {
+    tcp::fuzz_nats(data);
 }
 
 /// Fuzzes the ZeroMQ port with the bytes of a connection.

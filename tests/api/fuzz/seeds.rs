@@ -52,6 +52,7 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("json", message_packs()),
         ("metadata", vec![vec![0, 1, 2, 3], vec![], [&[9][..], &[0; 256]].concat()]),
         ("model", vec![b"\x00\x01\x02\x02\x01\x00\x03\x00\x00\x01\x02\x04\x00\x07\x09".to_vec()]),
+        ("nats", NATS.iter().map(|bytes| bytes.to_vec()).collect()),
         ("payload", payloads()),
         ("redis", REDIS.iter().map(|bytes| bytes.to_vec()).collect()),
         // Position, kind of corruption, and the bytes written there.
@@ -69,6 +70,11 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("zeromq", ZEROMQ.iter().map(|traffic| zeromq_connection(traffic)).collect()),
     ]
 }
+
+const NATS: &[&[u8]] = &[
+    b"CONNECT {}\r\nSUB a.* g 1\r\nUNSUB 1 2\r\nPING\r\n",
+    b"PUB a.b r 2\r\nhi\r\nHPUB a 18 19\r\nNATS/1.0\r\nA: b\r\n\r\nx\r\n",
+];
 
 /// Requests, a worker's answer, and commands.
 const ZEROMQ: &[&[u8]] = &[
