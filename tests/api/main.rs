@@ -27,6 +27,7 @@ mod memory;
 mod mesh;
 mod metrics;
 mod mirror;
+mod nats;
 mod ports;
 mod publish;
 mod publish_outages;

@@ -25,6 +25,8 @@ mod log;
 mod members;
 #[cfg(all(target_os = "linux", feature = "http", feature = "tcp"))]
 mod memory;
+#[cfg(feature = "tcp")]
+mod nats;
 mod nodes;
 mod permissions;
 mod publish;

@@ -9,6 +9,7 @@
 
 mod connection;
 mod native;
+mod nats;
 mod page;
 mod ports;
 mod situations;
@@ -24,6 +25,7 @@ axis!(Client {
     Redis: "Redis",
     Plain: "Plain TCP",
     ZeroMq: "ZeroMQ",
+    Nats: "NATS",
 });
 
 axis!(Situation {
@@ -51,16 +53,24 @@ enum Outcome {
 
 /// Declares a cell of the table.
 fn outcome(client: Client, situation: Situation) -> Outcome {
-    use Client::{Cli, Http, Plain, Python, Redis, Rust, ZeroMq};
+    use Client::{Cli, Http, Nats, Plain, Python, Redis, Rust, ZeroMq};
     use Outcome::{NotApplicable, Refused, Works};
     match (situation, client) {
         (Situation::BehindHub, Python) => NotApplicable("It reaches only its own site."),
+        (
+            Situation::KilledLeader
+            | Situation::SilentLeader
+            | Situation::RemovedMember
+            | Situation::NoQuorum
+            | Situation::Drain,
+            Nats,
+        ) => NotApplicable("NATS clients do not use the store."),
         (Situation::BehindHub, Plain) => NotApplicable("These protocols have no messaging."),
         (Situation::StopsReading, Plain) => NotApplicable("These protocols have no streams."),
         (Situation::Denied, Plain) => NotApplicable("These protocols have no authentication."),
         (
             Situation::NoQuorum | Situation::Denied,
-            Rust | Cli | Python | Http | Redis | Plain | ZeroMq,
+            Rust | Cli | Python | Http | Redis | Plain | ZeroMq | Nats,
         ) => Refused,
         (
             Situation::KilledLeader
@@ -70,7 +80,7 @@ fn outcome(client: Client, situation: Situation) -> Outcome {
             | Situation::Drain
             | Situation::LargestValue
             | Situation::StopsReading,
-            Rust | Cli | Python | Http | Redis | Plain | ZeroMq,
+            Rust | Cli | Python | Http | Redis | Plain | ZeroMq | Nats,
         ) => Works,
     }
 }

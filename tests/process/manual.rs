@@ -56,6 +56,7 @@ pages! {
     guide_locks: "guide/locks.md",
     guide_messaging: "guide/messaging.md",
     guide_publish_subscribe: "guide/publish-subscribe.md",
+    guide_nats: "guide/nats.md",
     guide_store: "guide/store.md",
     guide_testing: "guide/testing.md",
     guide_topics: "guide/topics.md",

@@ -9,6 +9,7 @@ use zmesh_testkit::waiting::DEADLINE;
 
 use super::Client;
 use super::native::{Cli, Python, Rust};
+use super::nats::Nats;
 use super::ports::{Http, Plain, Redis};
 use super::zeromq::ZeroMq;
 
@@ -62,6 +63,7 @@ pub(super) fn connect(client: Client, entry: &Entry, runtime: &Handle) -> Box<dy
         Client::Http => Box::new(Http(entry.port("http"))),
         Client::Redis => Box::new(Redis::connect(&entry.port("redis"))),
         Client::Plain => Box::new(Plain::connect(&entry.port("tcp_kv"))),
+        Client::Nats => Box::new(Nats::connect(&entry.port("nats"))),
         Client::ZeroMq => Box::new(ZeroMq::connect(entry)),
     }
 }

@@ -17,7 +17,7 @@ use zmesh_testkit::waiting::{DEADLINE, until};
 use super::connection::{Connection, Entry, Follower, Said, connect};
 use super::{Client, Outcome, Situation};
 
-const PORTS: [&str; 7] = [
+const PORTS: [&str; 9] = [
     "--http",
     "127.0.0.1:0",
     "--redis",
@@ -25,6 +25,8 @@ const PORTS: [&str; 7] = [
     "--tcp-kv",
     "127.0.0.1:0",
     "--zmq=127.0.0.1:0",
+    "--nats=127.0.0.1:0",
+    "--nats-payload-max=8MiB",
 ];
 
 /// A cluster with a node that has ports and no replica.
@@ -169,11 +171,12 @@ fn denied(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     write_key_pair(&secrets, &KeyPair::generate().unwrap()).unwrap();
     std::fs::write(&secrets, "a-secret-that-no-client-has\n").unwrap();
     write_key_pair(&key_file, &KeyPair::generate().unwrap()).unwrap();
-    let files = ["ZMESH_HTTP_TOKEN_FILE", "ZMESH_REDIS_PASSWORD_FILE"];
+    let files = ["ZMESH_HTTP_TOKEN_FILE", "ZMESH_REDIS_PASSWORD_FILE", "ZMESH_NATS_TOKEN_FILE"];
     members.set_environment(0, files.map(|name| (name, secrets.clone().into())));
     members.set_environment(
         0,
-        ["ZMESH_HTTP", "ZMESH_REDIS", "ZMESH_ZMQ"].map(|it| (it, "127.0.0.1:0".into())),
+        ["ZMESH_HTTP", "ZMESH_REDIS", "ZMESH_ZMQ", "ZMESH_NATS"]
+            .map(|it| (it, "127.0.0.1:0".into())),
     );
     let node = runtime.block_on(async {
         members.stop(0).await;
@@ -182,7 +185,9 @@ fn denied(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     });
     let entry = Entry { key_file: Some(key_file), ..entry_of(&members, 0) };
     let cells = each(connected(runtime, clients, &entry), |cell| {
-        cell.refuses(&["allow", "token", "noauth"], |connection, key| connection.set(key, "v"))
+        cell.refuses(&["allow", "token", "noauth", "authorization"], |connection, key| {
+            connection.set(key, "v")
+        })
     });
     let state = runtime.block_on(async { Kv::new(&node).with_timeout(DEADLINE).state().await });
     assert_eq!(state.unwrap().keys, 0);

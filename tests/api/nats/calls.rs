@@ -1,0 +1,88 @@
+//! NATS requests that reach handlers, and calls that reach NATS clients.
+
+use zmesh::call::Sender;
+use zmesh::error::ErrorCode;
+use zmesh::{HandlerError, Node, Peer};
+
+use super::Port;
+
+async fn sum(_: Peer, numbers: Vec<u64>) -> Result<u64, HandlerError> {
+    match numbers[..] {
+        [] => Err(HandlerError::new(ErrorCode::Other(0x8000 + 409), "no numbers")),
+        _ => Ok(numbers.iter().sum()),
+    }
+}
+
+async fn count(_: Peer, to: u32, replies: Sender<u32>) -> Result<(), HandlerError> {
+    for number in 1..=to {
+        replies.send(&number).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_request_calls_a_handler_of_another_node() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    other.node.serve("math.sum", sum).unwrap();
+    other.node.serve_stream("math.count", count).unwrap();
+    other.node.announced().await;
+    let mut monitor = other.client("SUB math.sum 1|").await;
+    let mut client = port.client("SUB _INBOX.a 1|").await;
+    client.send("PUB math.sum _INBOX.a 5|[1,2]|").await;
+    assert_eq!(client.receive().await, "MSG _INBOX.a 1 1|3");
+    assert_eq!(monitor.receive().await, "MSG math.sum 1 _INBOX.a 5|[1,2]");
+    assert_eq!(monitor.run("").await, [""; 0], "it is reached once");
+
+    client.send("PUB math.count _INBOX.a 1|2|").await;
+    assert_eq!(client.receive().await, "MSG _INBOX.a 1 1|1");
+    assert_eq!(client.receive().await, "MSG _INBOX.a 1 1|2");
+    for (payload, error) in
+        [("2|[]", "no numbers|Nats-Service-Error-Code: 409"), ("1|x", "Code: 400")]
+    {
+        client.send(&format!("PUB math.sum _INBOX.a {payload}|")).await;
+        let reply = client.receive().await;
+        assert!(reply.contains("|Nats-Service-Error: ") && reply.contains(error), "{reply}");
+    }
+}
+
+/// Sends a call immediately.
+fn call(node: &Node, subject: &str) -> tokio::task::JoinHandle<Result<u64, zmesh::RequestError>> {
+    tokio::spawn(node.call(subject, &[1, 2]).into_future())
+}
+
+#[tokio::test]
+async fn a_call_reaches_a_member_of_a_queue_group_and_gets_its_errors() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let mut worker = port.client("SUB math.* g 1|").await;
+    let reply = call(&other.node, "math.sum");
+    assert_eq!(worker.answer("3").await, "math.sum");
+    assert_eq!(reply.await.unwrap().unwrap(), 3);
+
+    let reply = call(&other.node, "math.sum");
+    let request = worker.receive().await;
+    assert!(request.ends_with(" 5|[1,2]"), "{request}");
+    let block = "NATS/1.0|Nats-Service-Error: no|Nats-Service-Error-Code: 404||";
+    worker.send(&format!("HPUB {} 66 66|{block}|", request.split(' ').nth(3).unwrap())).await;
+    assert_eq!(reply.await.unwrap().unwrap_err().code(), ErrorCode::Other(0x8000 + 404));
+
+    let reply = call(&other.node, "math.sum");
+    worker.receive().await;
+    drop(worker);
+    assert_eq!(reply.await.unwrap().unwrap_err().code(), ErrorCode::PeerLost);
+}
+
+#[tokio::test]
+async fn a_monitor_swallows_no_call() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let (_monitor, mut plain) =
+        (port.client("SUB math.a 1|").await, other.client("SUB > 1|").await);
+    let reply = call(&port.node, "math.a");
+    plain.answer("7").await;
+    assert_eq!(reply.await.unwrap().unwrap(), 7);
+    other.node.serve("math.*", sum).unwrap();
+    other.node.announced().await;
+    assert_eq!(call(&port.node, "math.a").await.unwrap().unwrap(), 3);
+}

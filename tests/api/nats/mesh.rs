@@ -1,0 +1,135 @@
+//! Messages between ports, and between NATS clients and the library.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use zmesh::Node;
+use zmesh_testkit::waiting::until;
+
+use super::{Port, no_responders};
+
+#[tokio::test]
+async fn a_message_keeps_its_reply_subject_headers_and_order_across_nodes() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let mut subscriber = other.client("SUB _é.a 1|SUB $SRV.> g 2|").await;
+    let mut native = other.node.subscribe(">").await.unwrap();
+    let block = "NATS/1.0|Aa: 1|Aa: 2||";
+    port.client(&format!("PUB $SRV.PING 0||HPUB _é.a r.1 26 28|{block}42|PUB $SRV.b 0||")).await;
+    assert_eq!(subscriber.receive().await, "MSG $SRV.PING 2 0|");
+    assert_eq!(subscriber.receive().await, format!("HMSG _é.a 1 r.1 26 28|{block}42"));
+    assert_eq!(subscriber.receive().await, "MSG $SRV.b 2 0|");
+    native.next().await.unwrap();
+    let message = native.next().await.unwrap().unwrap();
+    assert_eq!((message.subject(), message.headers.get("aa")), ("%5F%C3%A9.a", Some("2")));
+    assert_eq!(message.decode::<u32>().unwrap(), 42);
+}
+
+#[tokio::test]
+async fn a_published_value_arrives_as_json_on_a_subject_that_nats_allows() {
+    let port = Port::start();
+    let mut client = port.client("SUB > 1|").await;
+    port.node.publish("a", &json!({"n": 1})).header("Tenant", "b").await.unwrap();
+    assert_eq!(client.receive().await, r#"HMSG a 1 23 30|NATS/1.0|tenant: b||{"n":1}"#);
+    port.node.publish_raw("a%0D%0APING", "").await.unwrap();
+    assert_eq!(client.receive().await, "MSG a%0D%0APING 1 0|");
+}
+
+#[tokio::test]
+async fn a_queue_group_spans_nodes_and_protocols() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let mut members = [port.client("SUB job g 1|").await, other.client("SUB * g 1|").await];
+    let mut native = other.node.subscribe("job").group("g").await.unwrap();
+    let mut publisher = port.client("").await;
+    publisher.run(&(0..9).map(|job| format!("PUB job 1|{job}|")).collect::<String>()).await;
+    let mut jobs = BTreeSet::new();
+    for _ in 0..3 {
+        jobs.insert(native.next().await.unwrap().unwrap().payload[0]);
+        for member in &mut members {
+            jobs.extend(member.receive().await.bytes().next_back());
+        }
+    }
+    assert_eq!(jobs.len(), 9);
+}
+
+#[tokio::test]
+async fn replies_go_only_to_the_callers_node_and_inboxes_are_not_announced() {
+    let port = Port::start();
+    let (other, third) = (port.neighbor("other").await, port.neighbor("third").await);
+    other.reaches(&third).await;
+    let mut responders = [other.client("SUB ask 1|").await, other.client("SUB ask 1|").await];
+    let _monitor = third.client("SUB > 1|").await;
+    let mut caller = port.client("SUB _INBOX.a.* 1|PUB ask _INBOX.a.1 0||").await;
+    for responder in &mut responders {
+        responder.answer("yes").await;
+        assert_eq!(caller.receive().await, "MSG _INBOX.a.1 1 3|yes");
+    }
+    let known = other.node.subscribers();
+    assert!(known.iter().all(|it| !it.pattern.contains("INBOX")), "{known:?}");
+    assert!(known.iter().all(|it| it.node.as_str() != "third" || it.sent == 0), "{known:?}");
+    // An inbox that no request has named is still reachable.
+    third.client("PUB _INBOX.a.2 0||").await;
+    assert_eq!(caller.receive().await, "MSG _INBOX.a.2 1 0|");
+}
+
+#[tokio::test]
+async fn a_reply_does_not_overtake_the_subscription_to_a_custom_inbox_in_another_site() {
+    let hub = Port::start();
+    let port = hub.neighbor("near").await;
+    let far = port.joined_by(Node::builder("far").uplink(hub.node.address().unwrap())).await;
+    let (mut responder, mut caller) = (far.client("SUB ask g 1|").await, port.client("").await);
+    for inbox in ["mine.1", "mine.2", "_INBOX.3"] {
+        caller.send(&format!("SUB {inbox} 1|UNSUB 1 1|PUB ask {inbox} 0||")).await;
+        responder.answer("").await;
+        assert_eq!(caller.receive().await, format!("MSG {inbox} 1 0|"));
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_drains_loses_no_message() {
+    const JOBS: usize = 2_000;
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let mut leaving = other.client("SUB job g 1|").await;
+    let (mut staying, mut publisher) = (port.client("SUB job g 1|").await, port.client("").await);
+    publisher.send(&"PUB job 0||".repeat(JOBS)).await;
+    leaving.receive().await;
+    let drained = 1 + leaving.run("UNSUB 1|").await.len();
+    publisher.run("").await;
+    assert_eq!(drained + staying.run("").await.len(), JOBS);
+}
+
+#[tokio::test]
+async fn a_stopping_port_warns_its_clients_passes_on_their_replies_and_is_unlisted() {
+    let port = Port::start();
+    let mut caller = port.client("SUB _INBOX.a 1|").await;
+    let other = port.neighbor("other").await;
+    let urls = json!([port.server.address(), other.server.address()]);
+    caller.informed(|info| info["connect_urls"] == urls).await;
+    let mut worker = other.client("SUB job g 1|").await;
+    caller.send("PUB job _INBOX.a 0||").await;
+    worker.receive().await;
+
+    drop(other.server);
+    worker.informed(|info| info["ldm"] == true).await;
+    worker.send("PUB _INBOX.a 4|done|").await;
+    assert_eq!(caller.receive().await, "MSG _INBOX.a 1 4|done");
+    assert_eq!(worker.try_receive().await, None);
+    caller.informed(|info| info["connect_urls"].is_null()).await;
+    assert_eq!(caller.run("PUB job _INBOX.a 0||").await, [no_responders("job")]);
+}
+
+#[tokio::test]
+async fn a_client_that_reconnects_elsewhere_gets_the_reply_from_before() {
+    let port = Port::start();
+    let (lost, third) = (port.neighbor("lost").await, port.neighbor("third").await);
+    let mut worker = port.client("SUB job g 1|").await;
+    lost.client("SUB _INBOX.a 1|PUB job _INBOX.a 0||").await;
+    worker.receive().await;
+    lost.node.stop().await;
+    until("the node has left", async || (port.node.peers().len() == 1).then_some(())).await;
+    let mut caller = third.client("SUB _INBOX.a 1|").await;
+    worker.send("PUB _INBOX.a 0||").await;
+    assert_eq!(caller.receive().await, "MSG _INBOX.a 1 0|");
+}

@@ -1,0 +1,48 @@
+//! Clients that read too slowly.
+
+use zmesh::Node;
+use zmesh::memory::Priority;
+use zmesh::tcp::NatsOptions;
+use zmesh_testkit::waiting::until;
+
+use super::{Client, Port};
+
+/// Publishes `count` different messages of `bytes`, each of which `fast` receives.
+async fn flood(publisher: &mut Client, fast: &mut Client, count: usize, bytes: usize) {
+    for number in 0..count {
+        let message = format!("PUB a {bytes}\r\n{number:08}{}\r\n", "x".repeat(bytes - 8));
+        publisher.send(&message).await;
+        assert!(fast.receive().await.starts_with(&format!("MSG a 1 {bytes}|{number:08}")));
+    }
+}
+
+/// Reads until the error of a slow consumer, and returns the number of messages before it.
+async fn until_evicted(mut slow: Client) -> usize {
+    let mut count = 0;
+    while slow.receive().await != "-ERR 'Slow Consumer'" {
+        count += 1;
+    }
+    assert_eq!(slow.try_receive().await, None);
+    count
+}
+
+#[tokio::test]
+#[ignore = "full tier: sends 100 MiB"]
+async fn a_client_that_stops_reading_is_disconnected_at_its_limit() {
+    let port = Port::start();
+    let (slow, mut fast) = (port.client("SUB a 1|").await, port.client("SUB a 1|").await);
+    flood(&mut port.client("").await, &mut fast, 100, 1 << 20).await;
+    assert!(until_evicted(slow).await < 36);
+}
+
+#[tokio::test]
+async fn the_slowest_client_is_disconnected_when_memory_runs_out() {
+    let port = Port::with(Node::builder("port").memory_max(128 << 20), NatsOptions::default());
+    let other = port.neighbor("other").await;
+    let (slow, mut fast) = (port.client("SUB a 1|").await, port.client("SUB a 1|").await);
+    let usage = || port.node.budget().usage(Priority::Subscription);
+    let count = (usage().limit + (12 << 20)) / 60_000;
+    flood(&mut other.client("").await, &mut fast, count, 60_000).await;
+    assert!(until_evicted(slow).await < count);
+    until("its memory is free", async || (usage().used < 1 << 20).then_some(())).await;
+}
