@@ -112,6 +112,7 @@ enum Peer {
     Zmesh,
     ZmeshUnsynced,
     ZmeshRedis,
+    ZmeshNats,
     ZmeshManyKeys,
     ZmeshFewKeys,
     Floor,
@@ -132,6 +133,7 @@ impl Peer {
         match self {
             Self::Zmesh | Self::ZmeshUnsynced => "zmesh",
             Self::ZmeshRedis => "zmesh --redis",
+            Self::ZmeshNats => "zmesh --nats",
             Self::ZmeshManyKeys => "zmesh",
             Self::ZmeshFewKeys => "zmesh, 1,000 keys",
             Self::JetstreamSynced => "jetstream synced",
@@ -156,13 +158,16 @@ const SET: [Peer; 5] = [Peer::Zmesh, Peer::Floor, Peer::Etcd, Peer::Redis, Peer:
 const GET: [Peer; 5] = SET;
 const APPEND: [Peer; 3] = [Peer::Zmesh, Peer::JetstreamSynced, Peer::Jetstream];
 const RESP: [Peer; 2] = [Peer::ZmeshRedis, Peer::Redis];
+const NATS: [Peer; 2] = [Peer::ZmeshNats, Peer::Nats];
 const SIZES: [Peer; 2] = [Peer::ZmeshManyKeys, Peer::ZmeshFewKeys];
 const UNSYNCED: [Peer; 4] =
     [Peer::ZmeshUnsynced, Peer::FloorUnsynced, Peer::Jetstream, Peer::RedisEverysec];
 
-const CASES: [Case; 20] = [
+const CASES: [Case; 22] = [
     ("request", Operation::Request, 1, &REQUEST),
     ("request, 128 in flight", Operation::Request, 128, &[Peer::Zmesh, Peer::Nats]),
+    ("nats request", Operation::Request, 1, &NATS),
+    ("nats request, 128 in flight", Operation::Request, 128, &NATS),
     ("set", Operation::Set, 1, &SET),
     ("set, 64 in flight", Operation::Set, 64, &SET),
     ("set, 256 in flight", Operation::Set, 256, &SET),

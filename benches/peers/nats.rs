@@ -115,20 +115,23 @@ fn has(reply: &[u8], text: &str) -> bool {
     reply.windows(text.len()).any(|it| it == text.as_bytes())
 }
 
-/// Starts an echo responder on a thread that runs until the process exits.
+/// Starts an echo responder on a thread that runs until the process exits, and waits until it has
+/// subscribed.
 pub(crate) fn respond(port: u16) {
+    let (signal_ready, ready) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = bench::runtime();
         runtime.block_on(async {
             let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
             stream.set_nodelay(true).unwrap();
             let (reader, mut writer) = stream.into_split();
-            writer.write_all(format!("{HELLO}SUB {ECHO} 2\r\n").as_bytes()).await.unwrap();
+            writer.write_all(format!("{HELLO}SUB {ECHO} 2\r\nPING\r\n").as_bytes()).await.unwrap();
             let (mut reader, mut out) = (BufReader::new(reader), Vec::new());
             while let Some(header) = line(&mut reader).await {
                 let words: Vec<&str> = header.split(' ').collect();
                 match words[0] {
                     "PING" => out.extend(b"PONG\r\n"),
+                    "PONG" => signal_ready.send(()).unwrap(),
                     "MSG" => {
                         let payload = block(&mut reader, words[4].parse().unwrap()).await.unwrap();
                         out.extend(publish(words[3], &payload));
@@ -143,4 +146,5 @@ pub(crate) fn respond(port: u16) {
             }
         });
     });
+    ready.recv().unwrap();
 }

@@ -46,7 +46,11 @@ impl Row {
     fn is_ours(&self) -> bool {
         matches!(
             self.peer,
-            Peer::Zmesh | Peer::ZmeshManyKeys | Peer::ZmeshUnsynced | Peer::ZmeshRedis
+            Peer::Zmesh
+                | Peer::ZmeshManyKeys
+                | Peer::ZmeshUnsynced
+                | Peer::ZmeshRedis
+                | Peer::ZmeshNats
         )
     }
 }

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use zmesh_testkit::processes::Processes;
+
 use super::{Options, Peer, Slot, etcd, floor, libzmq, nats, redis, tcp, zmesh_peer};
 
 /// A startup timeout that expires only if something is broken.
@@ -16,6 +18,7 @@ pub(crate) struct Servers {
     zmesh_unsynced: Option<zmesh_peer::Cluster>,
     zmesh_many_keys: Option<zmesh_peer::Cluster>,
     zmesh_few_keys: Option<zmesh_peer::Cluster>,
+    zmesh_nats: Option<(u16, Processes)>,
     tcp: SocketAddr,
     libzmq: String,
     etcd: Option<Cluster>,
@@ -64,6 +67,11 @@ impl Servers {
             zmesh_unsynced: zmesh(is_needed(Peer::ZmeshUnsynced), &["--sync", "interval"]).await,
             zmesh_many_keys: filled(Peer::ZmeshManyKeys, many).await,
             zmesh_few_keys: filled(Peer::ZmeshFewKeys, 1_000).await,
+            zmesh_nats: if is_needed(Peer::ZmeshNats) {
+                Some(start_zmesh_nats().await)
+            } else {
+                None
+            },
             tcp: tcp::serve(),
             libzmq: libzmq::serve(),
             etcd: if is_needed(Peer::Etcd) { start_etcd(path).await } else { None },
@@ -96,6 +104,7 @@ impl Servers {
             | Peer::ZmeshUnsynced
             | Peer::ZmeshManyKeys
             | Peer::ZmeshFewKeys
+            | Peer::ZmeshNats
             | Peer::ZmeshRedis => None,
         }
     }
@@ -111,6 +120,7 @@ impl Servers {
                 | Peer::ZmeshUnsynced
                 | Peer::ZmeshManyKeys
                 | Peer::ZmeshFewKeys
+                | Peer::ZmeshNats
                 | Peer::ZmeshRedis
         );
         is_ours || self.cluster(peer).is_some()
@@ -144,6 +154,9 @@ impl Servers {
             Peer::ZmeshRedis => {
                 let port = self.zmesh.as_ref().unwrap().redis_port;
                 Slot::Redis(redis::Slot::connect(port, false).await.unwrap())
+            }
+            Peer::ZmeshNats => {
+                Slot::Nats(nats::Slot::connect(self.zmesh_nats.as_ref().unwrap().0).await.unwrap())
             }
             Peer::Tcp => Slot::Tcp(tcp::Slot::connect(self.tcp).await),
             Peer::Floor | Peer::FloorUnsynced => {
@@ -240,6 +253,17 @@ async fn start_etcd(dir: &Path) -> Option<Cluster> {
     })
     .await;
     Some(cluster)
+}
+
+/// Starts three members with NATS ports. As with NATS, the responder and the clients use one port.
+async fn start_zmesh_nats() -> (u16, Processes) {
+    let (mut processes, ports) = (Processes::describe(3, &[]), ports::<3>());
+    for (number, port) in ports.into_iter().enumerate() {
+        processes.set_environment(number, [("ZMESH_NATS", format!("127.0.0.1:{port}").into())]);
+        processes.spawn(number).await;
+    }
+    nats::respond(ports[0]);
+    (ports[0], processes)
 }
 
 /// Needs NATS 2.10 or later.

@@ -1,5 +1,5 @@
 //! Publish/subscribe compared with libzmq's PUB and SUB sockets and, if it is installed,
-//! `nats-server`.
+//! `nats-server`. The NATS clients also run against the NATS port of a node.
 //!
 //! One thread publishes 64-byte messages over loopback TCP, with one call per message. Each
 //! subscriber has its own connection and receives every message into its own buffer, and all
@@ -83,8 +83,10 @@ fn main() {
     let (rounds, part) = if is_test { (1, 100) } else { (7, 1) };
     let server = nats::Server::start();
     let nats = |work| server.as_ref().unwrap().run(work);
+    let port = nats::Server::zmesh();
+    let through_port = |work| port.run(work);
     let mut systems: Vec<(&str, &dyn Fn(Work) -> Duration)> =
-        vec![("zmesh", &mesh::run), ("libzmq", &libzmq::run)];
+        vec![("zmesh", &mesh::run), ("libzmq", &libzmq::run), (&port.version, &through_port)];
     match &server {
         Some(server) => systems.push((&server.version, &nats)),
         None => println!("nats-server is not installed; skipping it"),
@@ -105,6 +107,11 @@ fn main() {
             println!(
                 "{subscribers:>11}  {name:<22}{rate:>14.0}  {ratio:.2} ({least:.2} to {most:.2})"
             );
+        }
+        if let [.., ours, theirs] = &rates[2..] {
+            let [least, ratio, most] = spread(ours.iter().zip(theirs).map(|(us, it)| us / it));
+            let name = "port to nats-server";
+            println!("{subscribers:>11}  {name:<36}  {ratio:.2} ({least:.2} to {most:.2})");
         }
     }
     println!("\n{:>14}{:>20}", "other patterns", "ns per message");

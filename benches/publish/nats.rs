@@ -22,17 +22,27 @@ impl Server {
     /// Returns `None` if `nats-server` is not installed.
     pub(crate) fn start() -> Option<Self> {
         let version = Command::new("nats-server").arg("--version").output().ok()?.stdout;
-        let version = String::from_utf8_lossy(&version).trim().to_owned();
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let mut command = Command::new("nats-server");
-        command.args(["-a", "127.0.0.1", "-p", &address.port().to_string()]).stderr(Stdio::null());
-        let server = Self { version, address, process: command.spawn().unwrap() };
+        let (mut command, address) = (Command::new("nats-server"), free_address());
+        command.args(["-a", "127.0.0.1", "-p", &address.port().to_string()]);
+        Some(Self::spawn(String::from_utf8_lossy(&version).trim(), address, command))
+    }
+
+    /// Starts a node with a NATS port.
+    pub(crate) fn zmesh() -> Self {
+        let (mut command, address) = (Command::new(zmesh_testkit::binary()), free_address());
+        command.args(["serve", "--bind", "tcp://127.0.0.1:0", "--nats", &address.to_string()]);
+        Self::spawn("zmesh --nats", address, command)
+    }
+
+    fn spawn(version: &str, address: SocketAddr, mut command: Command) -> Self {
+        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let server = Self { version: version.to_owned(), address, process };
         block_on(async {
             while TcpStream::connect(address).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
-        Some(server)
+        server
     }
 
     pub(crate) fn run(&self, work: Work) -> Duration {
@@ -68,6 +78,10 @@ impl Drop for Server {
     fn drop(&mut self) {
         drop(self.process.kill().and_then(|()| self.process.wait()));
     }
+}
+
+fn free_address() -> SocketAddr {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
 /// Connects, sends `command`, and waits until the server has processed it.
