@@ -129,7 +129,7 @@ impl Hub {
     /// Ends the subscriptions of a client, and fails the calls that wait for it.
     pub(super) fn dismiss(&mut self, client: ClientId) {
         self.table.unsubscribe_all(client, |_| true);
-        self.awaited.abandon(client);
+        self.awaited.abandon(Some(client));
     }
 }
 

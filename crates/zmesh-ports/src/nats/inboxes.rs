@@ -85,9 +85,9 @@ impl Awaited {
         self.calls.remove(inbox);
     }
 
-    /// Closes the inboxes that wait for a client.
-    pub(super) fn abandon(&mut self, client: ClientId) {
-        self.calls.retain(|_, (member, _)| *member != Some(client));
+    /// Closes the inboxes that wait for a member, or else those that wait for any subscriber.
+    pub(super) fn abandon(&mut self, client: Option<ClientId>) {
+        self.calls.retain(|_, (member, _)| *member != client);
     }
 
     /// Passes a reply to its call, and returns whether that was still waiting.

@@ -124,6 +124,7 @@ impl Port for Nats {
 impl Drop for Nats {
     fn drop(&mut self) {
         self.router.node.set_system_label(LABEL, None);
+        self.router.with(|hub| hub.awaited.abandon(None));
     }
 }
 

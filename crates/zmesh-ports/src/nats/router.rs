@@ -111,6 +111,10 @@ impl Router {
         let announced = calls::offer(self, id, &pattern, group.is_some()).and_then(|offer| {
             // Messages for the pattern must not arrive before the hub knows it.
             let state = &mut *self.state.lock();
+            if state.hub.table.interest(id).is_none() {
+                // Another thread has evicted the client meanwhile.
+                return Ok(());
+            }
             let added = self.bridge.add(&pattern, group.as_deref());
             let (pattern, revision) =
                 added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
