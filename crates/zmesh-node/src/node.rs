@@ -314,7 +314,7 @@ impl Node {
             let mut all = core.identity().labels.clone();
             all.retain(|name, _| of_system(name));
             all.extend(labels.into_iter().filter(|(name, _)| !of_system(name)));
-            all.insert(PUBLISH_LABEL.to_owned(), self.incarnation().to_string());
+            all.insert(PUBLISH_LABEL.to_owned(), peers::publish_label(self.incarnation()));
             // Drop the optional system labels to fit the limit. Without them the node has no
             // pub/sub, and receives large messages unsplit.
             if all.len() > LABELS_MAX {

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use zmesh::call::{Answer, Format, OfferOptions, Replies, Sender, StreamSubject};
 use zmesh::{Call, Effect, ErrorCode, HandlerError, Next, Node, Peer, RequestError};
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{SECOND, World, serve_name};
 
@@ -47,6 +48,21 @@ async fn replies_arrive_in_order_locally_and_across_sites() {
     for (caller, to) in [(&caller, 5_000), (&server, 5_000), (&caller, 0)] {
         assert_eq!(count_to(caller, to).await, (to, None));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_streams_over_tcp_stay_apart() {
+    let builder = |name| Node::builder(name).request_timeout(DEADLINE);
+    let server = builder("server").bind("tcp://127.0.0.1:0").start().unwrap();
+    COUNT.serve(&server, count).unwrap();
+    let caller = builder("caller").connect(server.address().unwrap()).start().unwrap();
+    until("the subject is known", async || caller.is_served("count", None).then_some(())).await;
+    let mut streams = tokio::task::JoinSet::new();
+    for to in 3_000..3_008 {
+        let caller = caller.clone();
+        streams.spawn(async move { assert_eq!(count_to(&caller, to).await, (to, None)) });
+    }
+    streams.join_all().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -44,6 +44,7 @@ pub(super) struct Service {
 struct State {
     directory: Directory,
     watchers: Watchers,
+    /// The nodes that may support calls, including this one.
     reachable: BTreeMap<NodeId, Reach>,
     /// The revision of the node's peer table from which `reachable` was read.
     seen: Option<u64>,
@@ -323,7 +324,9 @@ impl State {
         }
         self.reachable = BTreeMap::from([(node.id().clone(), node.own_reach())]);
         self.seen = Some(node.for_each_reachable(|peer, _, reach| {
-            self.reachable.insert(peer.clone(), reach);
+            if !reach.lacks_calls {
+                self.reachable.insert(peer.clone(), reach);
+            }
         }));
         if self.follows_since.is_some() {
             self.directory.reachable(now, &self.reachable);

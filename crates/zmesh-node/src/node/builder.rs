@@ -10,7 +10,7 @@ use super::core::{Core, Settings, system_bytes_max};
 use super::driver::Driver;
 use super::error::StartError;
 use super::memory::Memory;
-use super::peers::PUBLISH_LABEL;
+use super::peers::{PUBLISH_LABEL, publish_label};
 use super::route::Filter;
 use super::shared::Shared;
 use super::{Handle, Node};
@@ -377,7 +377,7 @@ impl Builder {
         identity.address.clone_from(&address);
         identity.labels = std::mem::take(&mut self.labels);
         if identity.labels.len() < LABELS_MAX {
-            identity.labels.insert(PUBLISH_LABEL.to_owned(), incarnation.to_string());
+            identity.labels.insert(PUBLISH_LABEL.to_owned(), publish_label(incarnation));
         }
         if wants_parts && identity.labels.len() < LABELS_MAX {
             identity.labels.insert(PARTS_LABEL.to_owned(), "1".to_owned());

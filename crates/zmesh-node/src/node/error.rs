@@ -91,9 +91,7 @@ pub enum RequestError {
         after: Duration,
     },
     /// No reachable node serves the subject of a [call](super::Node::call). No handler has run.
-    #[error(
-        "no reachable node serves {subject}: check the subject, and that its service is running"
-    )]
+    #[error("no reachable node serves {subject} ({ONLY_DIAL})")]
     NotServed {
         /// The subject.
         subject: String,

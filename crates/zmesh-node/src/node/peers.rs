@@ -12,9 +12,11 @@ use crate::link::greeting::PeerInfo;
 use crate::protocol::system::Labels;
 use crate::transport::{Address, LinkId, Route, RoutingId};
 
-/// The label of a node that supports pub/sub. Its value is the node's incarnation, so that pub/sub
-/// messages cannot reach another incarnation. Keys of any role may announce it.
+/// The label of a node that supports pub/sub. Its value starts with the node's incarnation, so that
+/// pub/sub messages cannot reach another incarnation. Keys of any role may announce it.
 pub(crate) const PUBLISH_LABEL: &str = "_publish";
+/// The word in the value of [`PUBLISH_LABEL`] that says that the node supports calls.
+pub(super) const CALLS_WORD: &str = "calls";
 /// The label that a node announces when it dials another site. Keys of any role may announce it.
 pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
 /// The label of a short-lived node, such as a CLI command. Such a node is not advertised to other
@@ -23,6 +25,11 @@ pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 /// The label of a node that has subscriptions. Publishers briefly wait for its list of
 /// subscriptions when it joins.
 pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
+
+/// The value of [`PUBLISH_LABEL`].
+pub(super) fn publish_label(incarnation: Incarnation) -> String {
+    format!("{incarnation} {CALLS_WORD}")
+}
 
 #[derive(Debug)]
 struct Peer {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Node;
 use super::core::DRAINING_LABEL;
-use super::peers::UPLINK_LABEL;
+use super::peers::{CALLS_WORD, PUBLISH_LABEL, UPLINK_LABEL};
 use super::route::ZONE_LABEL;
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::system::Labels;
@@ -22,6 +22,9 @@ pub(crate) struct Reach {
     pub(crate) incarnation: Incarnation,
     pub(crate) distance: Distance,
     pub(crate) is_draining: bool,
+    /// Whether its labels show that it does not support calls. Such a node may count a question
+    /// about them as an error.
+    pub(crate) lacks_calls: bool,
 }
 
 impl Node {
@@ -40,7 +43,9 @@ impl Node {
                     is_other_site: !site.contains(node),
                 };
                 let is_draining = labels.contains_key(DRAINING_LABEL);
-                see(node, labels, Reach { incarnation, distance, is_draining });
+                let words = labels.get(PUBLISH_LABEL).map(|value| value.split(' '));
+                let lacks_calls = words.is_some_and(|mut words| !words.any(|it| it == CALLS_WORD));
+                see(node, labels, Reach { incarnation, distance, is_draining, lacks_calls });
             }
             core.peers().revision()
         })
@@ -49,6 +54,6 @@ impl Node {
     /// This node as a recipient of its own messages.
     pub(crate) fn own_reach(&self) -> Reach {
         let (incarnation, is_draining) = (self.incarnation(), self.is_draining());
-        Reach { incarnation, distance: Distance::default(), is_draining }
+        Reach { incarnation, distance: Distance::default(), is_draining, lacks_calls: false }
     }
 }
