@@ -178,9 +178,10 @@ async fn handle(submitter: Submitter, clock: Clock, call: Call) -> Result<Answer
     let Call { peer: caller, format, payload, .. } = call;
     let subject = Bytes::copy_from_slice(caller.subject().as_bytes());
     let deadline = clock.now() + caller.time_left().unwrap_or(Duration::MAX);
+    let job = Job { subject, format, payload, deadline };
     tokio::select! {
         biased;
-        replied = submitter.call(clock, Job { subject, format, payload, deadline }) => match replied {
+        replied = submitter.call(clock, job) => match replied {
             Ok(payload) => Ok(Answer::new(Format::Raw, payload)),
             Err(Problem { code, message, .. }) => Err(HandlerError::new(code, message)),
         },
