@@ -1,8 +1,7 @@
 //! NATS requests that reach handlers, and calls that reach NATS clients.
 
 use zmesh::call::Sender;
-use zmesh::error::ErrorCode;
-use zmesh::{HandlerError, Node, Peer};
+use zmesh::{ErrorCode, HandlerError, Node, Peer};
 
 use super::Port;
 
