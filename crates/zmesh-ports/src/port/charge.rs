@@ -92,9 +92,9 @@ pub(crate) async fn grow(held: &mut Reservation, bytes: usize) -> Result<(), Pro
     briefly(bytes, held.grow(bytes.saturating_sub(held.bytes()))).await
 }
 
-/// When a large request becomes slow, unless more than `received` bytes have arrived. A fast request
-/// reserves all of its memory first, so that concurrent ones take turns instead of all failing
-/// halfway. A slow one would block the others that way, so it holds only what has arrived.
+/// When a large request becomes slow, unless more than `received` bytes have arrived. A fast
+/// request reserves all of its memory first, so that concurrent ones take turns instead of all
+/// failing halfway. A slow one would block the others that way, so it holds only what has arrived.
 pub(crate) fn slow_at(reserved_at: Time, received: usize) -> Time {
     reserved_at + SLOW_LAG + Duration::from_millis(received as u64 / SLOW_BYTES_PER_MILLI)
 }

@@ -42,8 +42,8 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 const READ_BYTES_EARLY: usize = 512;
 /// Bodies up to this size are copied into one buffer with other messages.
 const COPIED_BYTES_MAX: usize = 8 * 1024;
-/// The unwritten bytes at which a connection is full. The rest waits in the node's send queues, which
-/// have a limit for all peers together. No buffer of a larger frame is reused.
+/// The unwritten bytes at which a connection is full. The rest waits in the node's send queues,
+/// which have a limit for all peers together. No buffer of a larger frame is reused.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// Maximum slices in one vectored write.
 const SLICES_MAX: usize = 32;
