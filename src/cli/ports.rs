@@ -146,6 +146,7 @@ mod tcp {
         let (settings, mut options) = (config.ports().clone(), NatsOptions::default());
         options.token_file = settings.nats_token_file;
         options.tls = settings.nats_cert.zip(settings.nats_key);
+        options.client_ca = settings.nats_client_ca;
         options.tls_first = settings.nats_tls_first == Some(true);
         options.advertise = settings.nats_advertise;
         if let Some(size) = settings.nats_payload_max {

@@ -7,7 +7,7 @@
 //!   `ready node=NAME address=ADDRESS`, or with `--json`
 //!   `{"ready":true,"node":"NAME","address":"ADDRESS"}`. A replica that does not sync every write
 //!   adds ` sync=MODE`, or `"sync":"MODE"`; a node with HTTP adds ` http=HOST:PORT`, or
-//!   `"http":"HOST:PORT"`, and likewise for `redis`, `tcp_kv` and `tcp_log`. Only `--print` adds
+//!   `"http":"HOST:PORT"`, and likewise for each other port, such as `redis`. Only `--print` adds
 //!   further output: one line per tick. Without `--print`, the parent may close its end of the pipe
 //!   after the ready line. Log output goes to standard error.
 //! - The ready line does not wait for a leader: a replica that restarts while the others are down

@@ -43,7 +43,7 @@ mod watchers;
 #[doc(hidden)]
 pub use fuzz::parse_request;
 
-use crate::port::tls::Certificate;
+use crate::port::tls::{Certificate, Terms};
 use crate::port::tokens::Tokens;
 use mesh::Mesh;
 use server::Server;
@@ -109,7 +109,8 @@ impl Gateway {
         let tokens = token_file.map(|path| {
             Tokens::open(&path, clock).map_err(|source| GatewayError::Tokens { path, source })
         });
-        let certificate = tls.map(|files| Certificate::open(files, &[b"http/1.1"], clock));
+        let terms = Terms { protocols: &[b"http/1.1"], ..Terms::default() };
+        let certificate = tls.map(|files| Certificate::open(files, terms, clock));
         let certificate = certificate.transpose().map_err(GatewayError::Certificate)?;
         let mesh = Mesh::new(node, host, build, data_dir);
         let (tcp, connections) = (Arc::clone(&mesh.tcp), Arc::clone(&mesh.connections));

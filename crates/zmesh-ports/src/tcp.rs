@@ -22,7 +22,7 @@ use crate::nats::Nats;
 use crate::node::Node;
 use crate::port::Port;
 use crate::port::listen::{ListenError, Listening, host_and_port};
-use crate::port::tls::Certificate;
+use crate::port::tls::{Certificate, Terms};
 use crate::port::tokens::Tokens;
 use crate::publish::Bridge;
 use crate::redis::Redis;
@@ -146,7 +146,12 @@ impl Server {
     /// Returns a [`ServerError`] if the server could not start.
     pub fn nats(node: &Node, address: &Address, options: NatsOptions) -> Result<Self, ServerError> {
         let tokens = tokens(node, options.token_file.as_deref())?;
-        let certificate = options.tls.clone().map(|it| Certificate::open(it, &[], node.clock()));
+        if options.client_ca.is_some() && options.tls.is_none() {
+            let reason = "client certificates require a certificate of the server";
+            return Err(ServerError::Certificate(io::Error::other(reason)));
+        }
+        let terms = Terms { client_ca: options.client_ca.clone(), ..Terms::default() };
+        let certificate = options.tls.clone().map(|it| Certificate::open(it, terms, node.clock()));
         let certificate = certificate.transpose().map_err(ServerError::Certificate)?;
         let bridge = Bridge::open(node, Nats::NAME).map_err(io::Error::other);
         let bridge = bridge.map_err(ServerError::Start)?;

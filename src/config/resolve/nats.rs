@@ -51,6 +51,7 @@ impl Resolver {
             ("ports.nats_advertise", given.nats_advertise.is_some(), nats),
             ("ports.nats_payload_max", given.nats_payload_max.is_some(), nats),
             ("ports.nats_tls_first", given.nats_tls_first == Some(true), cert),
+            ("ports.nats_client_ca", given.nats_client_ca.is_some(), cert),
             (cert.0, cert.2, nats),
             (cert.0, cert.2, key),
             (key.0, key.2, cert),

@@ -47,6 +47,11 @@ settings! {
         #[arg(long, env = "ZMESH_NATS_KEY", value_name = "FILE")]
         nats_key: PathBuf;
 
+        /// PEM file with the authorities that must have signed the TLS certificate of each NATS
+        /// client [default: clients need no certificate].
+        #[arg(long, env = "ZMESH_NATS_CLIENT_CA", value_name = "FILE")]
+        nats_client_ca: PathBuf;
+
         /// Start TLS before the NATS greeting, which clients must also be set to do
         /// [default: false].
         #[arg(long, env = "ZMESH_NATS_TLS_FIRST", value_name = "BOOL")]

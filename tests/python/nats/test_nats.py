@@ -68,7 +68,9 @@ async def test_the_service_of_the_guide_answers_nats_clients_and_calls(start: St
     first, second = start(), start()
     guide = (Path(__file__).parent / "../../../docs/guide/nats.md").read_text()
     [program] = re.findall(r"```python\n(.*?)```", guide, re.DOTALL)
-    with subprocess.Popen([sys.executable, "-c", program.replace("nats://127.0.0.1:4222", first.url)]) as service:
+    with subprocess.Popen(
+        [sys.executable, "-c", program.replace("nats://127.0.0.1:4222", first.url)]
+    ) as service:
         try:
             client = await nats.connect(second.url)
             assert (await eventually(lambda: client.request("math.sum", b"[1, 2]"))).data == b"3"
@@ -87,17 +89,24 @@ async def test_jetstream_is_reported_as_unavailable(start: Start) -> None:
 
 @pytest.mark.parametrize("is_first", [False, True])
 @in_loop
-async def test_tls_and_a_token_that_is_revoked(start: Start, tmp_path: Path, is_first: bool) -> None:
+async def test_tls_with_a_client_certificate_and_a_token_that_is_revoked(
+    start: Start, tmp_path: Path, is_first: bool
+) -> None:
     cert, key, tokens = (tmp_path / name for name in ("cert", "key", "tokens"))
     request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=a"
     command = ["openssl", *request.split(), "-addext", "subjectAltName=IP:127.0.0.1"]
+    command += ["-addext", "basicConstraints=CA:FALSE"]
     subprocess.run([*command, "-out", str(cert), "-keyout", str(key)], check=True, capture_output=True)
     tokens.touch(0o600)
     tokens.write_text(TOKEN)
-    first = f"--nats-tls-first={str(is_first).lower()}"
-    node = start(f"--nats-cert={cert}", f"--nats-key={key}", f"--nats-token-file={tokens}", first)
+    flags = [f"--nats-tls-first={str(is_first).lower()}", f"--nats-client-ca={cert}"]
+    node = start(f"--nats-cert={cert}", f"--nats-key={key}", f"--nats-token-file={tokens}", *flags)
     tls = ssl.create_default_context(cafile=cert)
-    client = await nats.connect(node.url, tls=tls, tls_handshake_first=is_first, token=TOKEN)
+    connect = functools.partial(nats.connect, node.url, tls=tls, tls_handshake_first=is_first, token=TOKEN)
+    with pytest.raises((ssl.SSLError, ConnectionError, nats.errors.Error)):
+        await connect(allow_reconnect=False)
+    tls.load_cert_chain(cert, key)
+    client = await connect()
     payload = bytes(1_000_000)
     assert (await client.request("zmesh.echo", payload, timeout=DEADLINE)).data == payload
     tokens.write_text(TOKEN[::-1])

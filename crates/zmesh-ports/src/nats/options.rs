@@ -14,6 +14,8 @@ pub struct Options {
     pub token_file: Option<PathBuf>,
     /// The PEM files with the certificate chain and its private key. With them, TLS is required.
     pub tls: Option<(PathBuf, PathBuf)>,
+    /// The PEM file of the authorities that must have signed each client's TLS certificate.
+    pub client_ca: Option<PathBuf>,
     /// Whether the TLS handshake precedes the server's `INFO`. Clients must be configured likewise.
     pub tls_first: bool,
     /// The `host:port` at which the clients of other nodes may reconnect [default: the listen
@@ -29,6 +31,7 @@ impl Default for Options {
         Self {
             token_file: None,
             tls: None,
+            client_ca: None,
             tls_first: false,
             advertise: None,
             payload_max: 1 << 20,

@@ -50,6 +50,7 @@ impl Nats {
             payload_max: options.payload_max,
             needs_token: caller.needs_token(),
             needs_tls: certificate.is_some(),
+            needs_certificate: options.client_ca.is_some(),
         };
         let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
         node.set_system_label(LABEL, own_url.clone());

@@ -11,7 +11,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{self, ServerConfig};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
 
 use crate::time::{Clock, Time};
 
@@ -20,13 +21,19 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 /// The timeout for the TLS handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The application protocols that a port offers in the handshake (ALPN).
-type Protocols = &'static [&'static [u8]];
+/// What a port offers and demands in the handshake, apart from its certificate.
+#[derive(Debug, Default)]
+pub(crate) struct Terms {
+    /// The application protocols (ALPN).
+    pub(crate) protocols: &'static [&'static [u8]],
+    /// The PEM file of the authorities that must have signed each client's certificate.
+    pub(crate) client_ca: Option<PathBuf>,
+}
 
 /// A certificate and its private key.
 pub(crate) struct Certificate {
     files: (PathBuf, PathBuf),
-    protocols: Protocols,
+    terms: Terms,
     clock: Clock,
     cached: Mutex<(Time, TlsAcceptor)>,
 }
@@ -35,11 +42,11 @@ impl Certificate {
     /// Loads the certificate file and the key file.
     pub(crate) fn open(
         files: (PathBuf, PathBuf),
-        protocols: Protocols,
+        terms: Terms,
         clock: Clock,
     ) -> Result<Self, io::Error> {
-        let cached = Mutex::new((clock.now(), read(&files.0, &files.1, protocols)?));
-        Ok(Self { files, protocols, clock, cached })
+        let cached = Mutex::new((clock.now(), read(&files.0, &files.1, &terms)?));
+        Ok(Self { files, terms, clock, cached })
     }
 
     /// Returns an acceptor for the current certificate, or for the last valid one if reloading
@@ -49,7 +56,7 @@ impl Certificate {
         let now = self.clock.now();
         if now.saturating_since(cached.0) >= AGE_MAX {
             cached.0 = now;
-            match read(&self.files.0, &self.files.1, self.protocols) {
+            match read(&self.files.0, &self.files.1, &self.terms) {
                 Ok(acceptor) => cached.1 = acceptor,
                 Err(error) => {
                     tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one")
@@ -60,24 +67,39 @@ impl Certificate {
     }
 }
 
-fn read(cert: &Path, key: &Path, protocols: Protocols) -> Result<TlsAcceptor, io::Error> {
-    let file_error = |path: &Path, error: &dyn std::fmt::Display| {
-        io::Error::other(format!("{}: {error}", path.display()))
-    };
-    let chain = CertificateDer::pem_file_iter(cert).and_then(Iterator::collect);
-    let chain: Vec<_> = chain.map_err(|error| file_error(cert, &error))?;
-    if chain.is_empty() {
-        return Err(file_error(cert, &"contains no PEM certificate"));
-    }
+fn read(cert: &Path, key: &Path, terms: &Terms) -> Result<TlsAcceptor, io::Error> {
+    let chain = certificates(cert)?;
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, &error))?;
     #[expect(deprecated, reason = "mesh links are not post-quantum secure either")]
     let provider = Arc::new(default_provider());
+    let clients = match &terms.client_ca {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(path) => {
+            let mut roots = RootCertStore::empty();
+            for authority in certificates(path)? {
+                roots.add(authority).map_err(|error| file_error(path, &error))?;
+            }
+            WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+                .build()
+                .map_err(|error| file_error(path, &error))?
+        }
+    };
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error: rustls::Error| file_error(cert, &error))?
-        .with_no_client_auth()
+        .with_client_cert_verifier(clients)
         .with_single_cert(chain, secret);
     let mut config = config.map_err(|error| file_error(cert, &error))?;
-    config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+    config.alpn_protocols = terms.protocols.iter().map(|name| name.to_vec()).collect();
     Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, io::Error> {
+    let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let all: Vec<_> = all.map_err(|error| file_error(path, &error))?;
+    if all.is_empty() { Err(file_error(path, &"contains no PEM certificate")) } else { Ok(all) }
+}
+
+fn file_error(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
+    io::Error::other(format!("{}: {error}", path.display()))
 }
