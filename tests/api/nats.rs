@@ -14,7 +14,8 @@ mod mesh;
 mod protocol;
 mod slow;
 
-const OPTIONS: &str = r#""verbose":false,"protocol":1,"headers":true,"no_responders":true"#;
+const OPTIONS: &str =
+    r#""verbose":false,"pedantic":false,"protocol":1,"headers":true,"no_responders":true"#;
 
 /// A node without a replica, and its port.
 struct Port {

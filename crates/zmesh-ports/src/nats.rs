@@ -9,6 +9,7 @@
 mod calls;
 mod decoder;
 mod frame;
+mod fuzz;
 mod headers;
 mod hub;
 mod inboxes;
@@ -19,9 +20,10 @@ mod port;
 mod router;
 mod service_error;
 mod session;
+mod shared;
 mod table;
 mod trie;
 
-pub use decoder::fuzz;
+pub use fuzz::fuzz;
 pub use options::Options;
 pub(crate) use port::Nats;

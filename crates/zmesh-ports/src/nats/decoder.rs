@@ -142,31 +142,11 @@ pub(super) fn is_space(byte: &u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }
 
-/// Decodes arbitrary input, for fuzzers.
-///
-/// # Panics
-///
-/// If the result depends on how the input is split, or a message changes on its way between nodes.
-pub fn fuzz(mut input: &[u8]) {
-    const PAYLOAD_MAX: usize = 1 << 10;
-    while let Ok(Decoded::Complete(operation, size)) = decode(input, PAYLOAD_MAX) {
-        for cut in [size / 2, size - 1] {
-            let part = decode(&input[..cut], PAYLOAD_MAX);
-            assert!(matches!(part, Ok(Decoded::Wants(it)) if cut < it && it <= size), "{part:?}");
-        }
-        if let Operation::Publish(message) = operation {
-            super::headers::check_round_trip(&message);
-        }
-        input = &input[size..];
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn operation(input: &[u8]) -> Operation<'_> {
-        fuzz(input);
         let Ok(Decoded::Complete(operation, size)) = decode(input, 16) else { panic!("{input:?}") };
         assert_eq!(size, input.len());
         operation

@@ -71,13 +71,6 @@ pub(super) fn pairs(block: &[u8]) -> impl Iterator<Item = (&str, &str)> {
         .filter(|(name, _)| !name.eq_ignore_ascii_case(REPLY) && !name.eq_ignore_ascii_case(BLOCK))
 }
 
-/// Panics unless a publication preserves the reply subject and the header block.
-pub(super) fn check_round_trip(message: &Message<'_>) {
-    if let Ok(headers) = of_publication(message) {
-        assert_eq!((&*reply(&headers), &*block(&headers)), (message.reply, message.headers));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,8 +80,8 @@ mod tests {
         let block =
             b"NATS/1.0 100 Idle\r\nA-B: 1\r\nA-B: 2%41\r\nZmesh-Nats-Reply: x\r\n\xff\r\n\r\n";
         let message = Message { headers: block, ..Message::default() };
-        check_round_trip(&message);
         let headers = of_publication(&message).unwrap();
+        assert_eq!(super::block(&headers), block);
         assert_eq!((headers.get("a-b"), headers.len()), (Some("2%41"), 2));
     }
 

@@ -13,6 +13,7 @@ use super::hub::Hub;
 use super::info::{self, Info, LABEL, Notice};
 use super::router::Router;
 use super::session::{NO_SLOT, Session};
+use super::shared::Shared;
 use super::{Options, frame};
 use crate::node::Node;
 use crate::port::caller::Caller;
@@ -23,13 +24,11 @@ use crate::publish::Bridge;
 
 /// The NATS port.
 pub(crate) struct Nats {
-    pub(super) router: Arc<Router>,
-    pub(super) info: Info,
+    shared: Shared,
     certificate: Option<Certificate>,
     tls_first: bool,
     /// The `host:port` at which this port is advertised.
     own_url: Option<String>,
-    urls: Mutex<Vec<String>>,
 }
 
 impl Nats {
@@ -55,23 +54,18 @@ impl Nats {
         let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
         node.set_system_label(LABEL, own_url.clone());
         let router = Arc::new(Router::new(node, bridge, Hub::new(caller, id)));
-        let (tls_first, urls) = (options.tls_first, Mutex::default());
-        Self { router, info, certificate, tls_first, own_url, urls }
-    }
-
-    /// The ports at which clients may reconnect.
-    pub(super) fn urls(&self) -> Vec<String> {
-        self.urls.lock().clone()
+        let shared = Shared { router, info, urls: Mutex::default() };
+        Self { shared, certificate, tls_first: options.tls_first, own_url }
     }
 
     async fn greet(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
         let client_ip = stream.get_ref().peer_addr().ok().map(|address| address.ip());
-        let urls = &self.urls();
+        let urls = &self.shared.urls();
         let notice = &Notice { client_id: caller.id(), client_ip, urls, is_stopping: false };
-        let line = self.info.line(notice);
+        let line = self.shared.info.line(notice);
         let Some(certificate) = &self.certificate else {
             write(stream, &line).await?;
-            Session::new(self, stream, caller, notice).run(stop).await;
+            Session::new(&self.shared, stream, caller, notice).run(stop).await;
             return Ok(());
         };
         let (before, after) = line.split_at(if self.tls_first { 0 } else { line.len() });
@@ -79,20 +73,20 @@ impl Nats {
         let mut stream =
             timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(stream)).await??;
         write(&mut stream, after).await?;
-        Session::new(self, &mut stream, caller, notice).run(stop).await;
+        Session::new(&self.shared, &mut stream, caller, notice).run(stop).await;
         stream.shutdown().await
     }
 
     /// Sends an `INFO` whenever the ports of the site change, until the node stops.
     async fn advertise(&self) {
-        let node = &self.router.node;
+        let node = &self.shared.router.node;
         let mut events = node.events();
         loop {
             let urls = &info::urls(self.own_url.as_ref(), &node.peers());
-            if std::mem::replace(&mut *self.urls.lock(), urls.clone()) != *urls {
-                self.router.with(|hub| {
+            if std::mem::replace(&mut *self.shared.urls.lock(), urls.clone()) != *urls {
+                self.shared.router.with(|hub| {
                     hub.outboxes.inform(|client_id| {
-                        self.info.line(&Notice { client_id, urls, ..Notice::default() })
+                        self.shared.info.line(&Notice { client_id, urls, ..Notice::default() })
                     })
                 });
             }
@@ -118,14 +112,15 @@ impl Port for Nats {
     }
 
     async fn background(self: Arc<Self>, _: SocketAddr) {
-        tokio::join!(self.router.receive(), self.router.forget_withdrawn(), self.advertise());
+        let router = &self.shared.router;
+        tokio::join!(router.receive(), router.forget_withdrawn(), self.advertise());
     }
 }
 
 impl Drop for Nats {
     fn drop(&mut self) {
-        self.router.node.set_system_label(LABEL, None);
-        self.router.with(|hub| hub.awaited.abandon(None));
+        self.shared.router.node.set_system_label(LABEL, None);
+        self.shared.router.with(|hub| hub.awaited.abandon(None));
     }
 }
 

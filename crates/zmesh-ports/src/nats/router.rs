@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +20,7 @@ use super::hub::{Chooser, Delivered, Hub};
 use super::inboxes::is_inbox;
 use super::outboxes::Pause;
 use super::table::{Audience, ClientId, InterestId};
-use super::{calls, frame, headers};
+use super::{frame, headers};
 use crate::call::Offer;
 use crate::error::Effect;
 use crate::node::Node;
@@ -98,17 +97,19 @@ impl Router {
     }
 
     /// Adds a subscription with a valid pattern. It is in effect after [`settle`](Self::settle).
+    /// If its interest is new to the mesh, `offer` is called with its id and mesh pattern.
     pub(super) fn subscribe(
-        self: &Arc<Self>,
+        &self,
         client: ClientId,
         sid: &[u8],
         pattern: &[u8],
         group: Option<&[u8]>,
+        offer: impl FnOnce(InterestId, &str) -> Result<Offer, Problem>,
     ) -> Result<(), Problem> {
         let added = self.with(|hub| hub.table.subscribe(client, sid, pattern, group));
         let Some((id, true)) = added.filter(|_| !is_inbox(pattern)) else { return Ok(()) };
         let (pattern, group) = (escape_pattern(pattern), group.map(String::from_utf8_lossy));
-        let announced = calls::offer(self, id, &pattern, group.is_some()).and_then(|offer| {
+        let announced = offer(id, &pattern).and_then(|offer| {
             // Messages for the pattern must not arrive before the hub knows it.
             let state = &mut *self.state.lock();
             if state.hub.table.interest(id).is_none() {

@@ -18,8 +18,8 @@ use super::hub::{Chooser, Delivered};
 use super::inboxes::is_inbox;
 use super::info::{Connect, Notice};
 use super::outboxes::Pause;
-use super::port::Nats;
 use super::router::Reach;
+use super::shared::Shared;
 use super::table::{self, Audience, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
 use super::{calls, frame, headers};
@@ -44,7 +44,7 @@ const UNAUTHORIZED: &str = "Authorization Violation";
 pub(super) const NO_SLOT: &str = "maximum connections exceeded";
 
 pub(super) struct Session<'a, S> {
-    port: &'a Nats,
+    port: &'a Shared,
     caller: &'a Caller,
     socket: Socket<'a, S>,
     client: ClientId,
@@ -94,7 +94,7 @@ enum Wait {
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
     pub(super) fn new(
-        port: &'a Nats,
+        port: &'a Shared,
         stream: &'a mut S,
         caller: &'a Caller,
         notice: &Notice<'_>,
@@ -318,7 +318,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
         }
         self.reserve(table::memory_of(sid, pattern))?;
         self.has_changes |= !is_inbox(pattern);
-        self.port.router.subscribe(self.client, sid, pattern, group)
+        let router = &self.port.router;
+        router.subscribe(self.client, sid, pattern, group, |id, pattern| {
+            calls::offer(router, id, pattern, group.is_some())
+        })
     }
 
     fn unsubscribe(&mut self, sid: &[u8], after: u64) {
@@ -407,6 +410,6 @@ impl<S> Drop for Session<'_, S> {
 }
 
 /// Waits until a client's outbox has something to write.
-async fn ready(port: &Nats, client: ClientId) {
+async fn ready(port: &Shared, client: ClientId) {
     poll_fn(|cx| port.router.with(|hub| hub.outboxes.poll_ready(client, cx))).await;
 }
