@@ -60,8 +60,9 @@ async fn print_stream(call: Calling<Reply>, out: Output) -> Result<(), Failure> 
 
 fn failure(error: RequestError) -> Failure {
     match matches!(error, RequestError::NotServed { .. }) {
-        true => Failure::from(error)
-            .next("check the subject; a command reaches only servers that listen (bind)"),
+        true => {
+            Failure::from(error).next("check the subject, and that `zmesh peers` lists its server")
+        }
         false => error.into(),
     }
 }
