@@ -162,9 +162,9 @@ impl Bridge {
         self.service.take(self.id)
     }
 
-    /// Returns whether a message came through a mailbox.
-    pub fn is_mail(message: &Message) -> bool {
-        message.subject().starts_with(MAILBOX_PREFIX)
+    /// Returns whether a subject is that of a mailbox.
+    pub fn is_mailbox(subject: &str) -> bool {
+        subject.starts_with(MAILBOX_PREFIX)
     }
 
     async fn emit(

@@ -102,7 +102,7 @@ impl Hub {
 
     /// Delivers a message from the mesh.
     pub(super) fn receive(&mut self, received: &publish::Message) -> Option<Pause> {
-        if Bridge::is_mail(received) {
+        if Bridge::is_mailbox(received.subject()) {
             let Ok(Decoded::Complete(Operation::Publish(message), _)) =
                 decoder::decode(&received.payload, usize::MAX)
             else {

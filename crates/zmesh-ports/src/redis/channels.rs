@@ -17,7 +17,7 @@ use crate::port::charge::Charge;
 use crate::port::payload;
 use crate::port::problem::Problem;
 use crate::port::subject::{escape, unescape};
-use crate::publish::{Loss, Message, OnSlow, PatternId, SubscribeError, Subscription};
+use crate::publish::{Bridge, Loss, Message, OnSlow, PatternId, SubscribeError, Subscription};
 
 /// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
 /// the overhead that the queue counts for each message.
@@ -167,7 +167,9 @@ pub(super) async fn publish(node: &Node, args: &mut Args<'_>) -> Answer {
 /// Runs `PUBSUB`.
 pub(super) fn describe(node: &Node, args: &mut Args<'_>) -> Answer {
     let (mut channels, mut patterns) = (BTreeMap::<Bytes, usize>::new(), BTreeSet::new());
-    for subscriber in node.subscribers().into_iter().filter(|it| it.linked) {
+    for subscriber in
+        node.subscribers().into_iter().filter(|it| it.linked && !Bridge::is_mailbox(&it.pattern))
+    {
         match subscriber.pattern.contains(['*', '>']) {
             true => patterns.extend([subscriber.pattern]),
             false => *channels.entry(unescape(&subscriber.pattern)).or_default() += 1,
