@@ -1,7 +1,7 @@
 //! Shell: One NATS connection: runs the client's operations in order, and writes its outbox.
 //!
-//! An operation waits for the client's earlier subscriptions to take effect in the mesh. So a
-//! `PONG` confirms them, and no reply can overtake the subscription to its subject.
+//! A `PING` or a request waits for the client's earlier subscriptions to take effect in the mesh.
+//! So a `PONG` confirms them, and no reply can overtake the subscription to its subject.
 
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -203,7 +203,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
                 Operation::Ping if self.has_changes || self.has_queued => return Ok(Wait::Mesh),
                 Operation::Ping => self.pong(),
                 Operation::Pong => {}
-                Operation::Publish(_) if self.has_changes => return Ok(Wait::Mesh),
+                Operation::Publish(it) if self.has_changes && self.may_be_answered(&it) => {
+                    return Ok(Wait::Mesh);
+                }
                 Operation::Publish(message) => pause = self.publish(&message).await,
                 Operation::Subscribe { pattern, group, sid } => self.subscribe(sid, pattern, group),
                 Operation::Unsubscribe { sid, after } => self.unsubscribe(sid, after),
@@ -281,6 +283,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             router.with(|hub| hub.publish(&status, Audience::Only(self.client), Chooser::Hub));
         }
         delivered.pause
+    }
+
+    /// Whether another node may react to a message: it is a request, or it leaves the port.
+    fn may_be_answered(&self, message: &Message<'_>) -> bool {
+        !message.reply.is_empty() || self.port.router.reach(message.subject) != Reach::Port
     }
 
     /// Returns where the messages of a subject have to go, or reports that it is invalid.
