@@ -1,0 +1,22 @@
+//! Shell: The state shared by all connections of a NATS port.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::info::Info;
+use super::router::Router;
+
+/// What every session uses.
+pub(super) struct Shared {
+    pub(super) router: Arc<Router>,
+    pub(super) info: Info,
+    /// The ports at which clients may reconnect.
+    pub(super) urls: Mutex<Vec<String>>,
+}
+
+impl Shared {
+    pub(super) fn urls(&self) -> Vec<String> {
+        self.urls.lock().clone()
+    }
+}
