@@ -68,6 +68,7 @@ async fn a_port_with_tokens_accepts_one_as_token_or_password() {
         (r#"CONNECT {"auth_token":"0123456789abcdef"}|"#, "+OK"),
         (r#"CONNECT {"user":"a","pass":"0123456789abcdef"}|"#, "+OK"),
         (r#"CONNECT {"auth_token":"wrong"}|"#, "-ERR 'Authorization Violation'"),
+        (r#"CONNECT {"pass":"0123456789abcdef"}|"#, "-ERR 'Authorization Violation'"),
         ("SUB > 1|", "-ERR 'Authorization Violation'"),
     ] {
         let mut client = port.greeted().await;

@@ -96,14 +96,15 @@ pub(super) struct Connect {
     pub(super) no_responders: bool,
     pub(super) protocol: u8,
     auth_token: Option<String>,
+    user: Option<String>,
     pass: Option<String>,
 }
 
 impl Default for Connect {
     fn default() -> Self {
-        let (headers, no_responders, protocol, auth_token, pass) = Default::default();
+        let (headers, no_responders, protocol, auth_token, user, pass) = Default::default();
         let (verbose, pedantic, echo) = (true, true, true);
-        Self { verbose, pedantic, echo, headers, no_responders, protocol, auth_token, pass }
+        Self { verbose, pedantic, echo, headers, no_responders, protocol, auth_token, user, pass }
     }
 }
 
@@ -124,8 +125,9 @@ impl Connect {
         }
     }
 
-    /// Takes the token, or else the password.
+    /// Takes the token, or else the password of a user.
     pub(super) fn take_secret(&mut self) -> String {
-        self.auth_token.take().filter(|it| !it.is_empty()).or(self.pass.take()).unwrap_or_default()
+        let password = self.user.take().and_then(|_| self.pass.take());
+        self.auth_token.take().filter(|it| !it.is_empty()).or(password).unwrap_or_default()
     }
 }
