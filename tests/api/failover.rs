@@ -150,6 +150,21 @@ async fn tail_does_not_wait_for_a_silent_replica() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tail_reads_elsewhere_what_its_local_replica_lacks() {
+    let world = World::new(3).await;
+    let log = |at: usize| Host::clients(Some(&world.hosts[at]), &world.nodes[at].0).1;
+    let leader = world.hosts[0].log()[0].ready(DEADLINE).await.unwrap();
+    let leader = world.nodes.iter().position(|(node, _)| *node.id() == leader).unwrap();
+    let follower = (leader + 1) % 3;
+    world.cut(leader, follower);
+    let (topic, mut tail) = (log(leader).topic("t"), log(follower).topic("t").tail(Start::First));
+    for offset in 0..2 {
+        topic.append(Record::new("tea")).await.unwrap();
+        assert_eq!(timeout(SOON, tail.next()).await.unwrap().unwrap().offset, offset);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_is_cut_from_the_leader_only_is_served_through_other_members() {
     let mut world = World::new(3).await;
     let (leader, follower) = world.roles();
