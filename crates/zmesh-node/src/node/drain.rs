@@ -42,12 +42,13 @@ impl Node {
     ///    [lost](crate::kv::Guard::lost). Consumers leave their consumer groups.
     ///
     /// Returns the number of messages, deliveries and writes that were unfinished when `limit`
-    /// expired, plus the locks and elections that the application did not release in step 3. 0 means
-    /// that nothing was interrupted. A lock is not released while a handler, a message, a delivery
-    /// or a write is unfinished; it then expires after its TTL.
+    /// expired, plus the locks and elections that the application did not release in step 3. With
+    /// 0, nothing was interrupted. A lock is not released while a handler, a message, a delivery or
+    /// a write is unfinished; it then expires after its TTL.
     ///
-    /// A queue group message is finished when its subscription is read again or dropped. A task that
-    /// holds a lock indefinitely should release it when the node is [draining](Self::draining).
+    /// A queue group message is finished when its subscription is read again or dropped. A task
+    /// that holds a lock indefinitely should release it when the node is
+    /// [draining](Self::draining).
     ///
     /// # Cancel safety
     ///

@@ -70,8 +70,8 @@ impl Admin {
         &self.service
     }
 
-    /// Whether `node`, which is this node or a peer, has a data directory for the service, either as
-    /// a member or waiting to be added.
+    /// Whether `node`, which is this node or a peer, has a data directory for the service, either
+    /// as a member or waiting to be added.
     pub fn runs(&self, node: &NodeId) -> bool {
         let (label, mut runs) = (labels::raft_id_label(&self.service), false);
         self.node.for_each_node(|id, labels| runs |= id == node && labels.contains_key(&label));

@@ -42,8 +42,8 @@ pub async fn until_caller_leaves<T>(
     HAS_LEFT.scope(true, operation).await
 }
 
-/// Waits for an operation that `submit` passes to another task. Within [`until_caller_leaves`], that
-/// task gets the caller's [`Departure`].
+/// Waits for an operation that `submit` passes to another task. Within [`until_caller_leaves`],
+/// that task gets the caller's [`Departure`].
 pub(crate) async fn delegate<F: Future>(submit: impl FnOnce(Option<Departure>) -> F) -> F::Output {
     let may_leave = HAS_LEFT.try_with(|_| ()).is_ok();
     let (mut presence, departure) = may_leave.then(oneshot::channel).unzip();
