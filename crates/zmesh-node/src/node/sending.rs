@@ -24,7 +24,8 @@ impl Node {
     ///
     /// A request is sent at most once and never retried: only the caller knows whether the handler
     /// is idempotent. The deadline is the node's request timeout (5 s by default) unless
-    /// [`Request::timeout`] is called.
+    /// [`Request::timeout`] is called, or an [enclosing handler](super::context::Context) has less
+    /// time left.
     ///
     /// # Errors
     ///
