@@ -75,7 +75,8 @@ impl Connection for ZeroMq {
     }
 
     fn signal(&mut self, key: &str, value: &str) -> Said<()> {
-        self.call(&["zmesh.log.append", key, value]).map(drop)
+        // By default, a topic's records are smaller than the store's values.
+        self.call(&["zmesh.log.append", key, &value[..value.len().min(1_000_000)]]).map(drop)
     }
 }
 
