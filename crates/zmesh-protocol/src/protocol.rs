@@ -12,3 +12,4 @@ pub mod part;
 pub mod payload;
 pub mod requests;
 pub mod system;
+pub mod value;

@@ -9,7 +9,7 @@ use crate::id::NodeId;
 use crate::node::RequestError;
 use crate::protocol::envelope::Format;
 use crate::protocol::headers::Headers;
-use crate::protocol::payload;
+use crate::protocol::value;
 
 /// The reply that the handler of an [offer](crate::node::Node::offer) sends.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -61,6 +61,6 @@ pub(super) type Decode<R> = fn(Reply) -> Result<R, RequestError>;
 
 /// Decodes a reply as a value.
 pub(super) fn typed<R: DeserializeOwned>(reply: Reply) -> Result<R, RequestError> {
-    let decoded = payload::decode_as(reply.format, &reply.payload);
+    let decoded = value::decode(reply.format, &reply.payload);
     decoded.map_err(|error| RequestError::InvalidReply { peer: reply.peer, error })
 }

@@ -23,7 +23,7 @@ use super::shared::{InFlight, Shared, Ticket};
 use super::trace::Span;
 use crate::id::NodeId;
 use crate::protocol::envelope::Format;
-use crate::protocol::payload;
+use crate::protocol::value;
 
 /// The recipient of a request.
 pub(crate) enum Target {
@@ -260,7 +260,7 @@ fn undecoded(reply: Reply) -> Result<Undecoded, RequestError> {
 
 /// Decodes a reply as a value.
 pub(crate) fn typed<R: DeserializeOwned>(reply: Reply) -> Result<R, RequestError> {
-    let decoded = payload::decode_as(reply.format, &reply.payload);
+    let decoded = value::decode(reply.format, &reply.payload);
     decoded.map_err(|error| RequestError::InvalidReply { peer: reply.peer, error })
 }
 

@@ -19,7 +19,7 @@ use crate::id::{NodeId, RequestId};
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::handlers::Verb;
 use crate::protocol::headers::Headers;
-use crate::protocol::payload;
+use crate::protocol::{payload, value};
 use crate::time::{Clock, Time};
 use crate::transport::Route;
 
@@ -280,7 +280,7 @@ where
 }
 
 pub(crate) fn decode<P: DeserializeOwned>(call: &Call) -> Result<P, HandlerError> {
-    payload::decode_as(call.format, &call.payload)
+    value::decode(call.format, &call.payload)
         .map_err(|error| HandlerError::new(ErrorCode::InvalidPayload, error.to_string()))
 }
 

@@ -10,7 +10,8 @@ use crate::id::NodeId;
 use crate::log;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
-use crate::protocol::payload::{self, PayloadError};
+use crate::protocol::payload::PayloadError;
+use crate::protocol::value;
 
 /// A published message.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -95,7 +96,7 @@ impl Message {
     ///
     /// [`PayloadError`]: the payload has a different type, or is raw bytes that are not JSON.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
-        payload::decode_as(self.format, &self.payload)
+        value::decode(self.format, &self.payload)
     }
 }
 

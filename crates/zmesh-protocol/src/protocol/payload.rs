@@ -10,14 +10,12 @@
 //! Pure. Invariant: [`check`] accepts everything that [`encode`] returns.
 
 mod encoder;
-mod formats;
 
 use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
 use encoder::Encoder;
-pub use formats::decode_as;
 
 /// Maximum nesting depth of arrays, maps and enum variants.
 pub const DEPTH_MAX: usize = 128;

@@ -7,27 +7,27 @@
 
 use serde::de::DeserializeOwned;
 
-use super::{ELEMENTS_MAX, PayloadError, decode};
-use crate::protocol::envelope::Format;
-use crate::protocol::json::{self, Shape};
+use super::envelope::Format;
+use super::json::{self, Shape};
+use super::payload::{self, ELEMENTS_MAX, PayloadError};
 
 /// Decodes MessagePack, or raw bytes that are JSON. An empty raw payload is `null`.
 ///
 /// # Errors
 ///
-/// As [`decode`], and [`PayloadError::NotMessagePack`] if raw bytes do not resemble JSON.
+/// As [`payload::decode`], and [`PayloadError::NotMessagePack`] if raw bytes do not resemble JSON.
 ///
 /// # Examples
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh::protocol::{envelope::Format, payload};
+/// use zmesh::protocol::{envelope::Format, value};
 ///
-/// assert_eq!(payload::decode_as::<Vec<u8>>(Format::Raw, b"[1, 2]"), Ok(vec![1, 2]));
+/// assert_eq!(value::decode::<Vec<u8>>(Format::Raw, b"[1, 2]"), Ok(vec![1, 2]));
 /// ```
-pub fn decode_as<T: DeserializeOwned>(format: Format, bytes: &[u8]) -> Result<T, PayloadError> {
+pub fn decode<T: DeserializeOwned>(format: Format, bytes: &[u8]) -> Result<T, PayloadError> {
     match format {
-        Format::MessagePack => decode(bytes),
+        Format::MessagePack => payload::decode(bytes),
         Format::Raw if bytes.is_empty() => decode_json(b"null"),
         Format::Raw => decode_json(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)),
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     fn raw<T: DeserializeOwned>(text: &str) -> Result<T, PayloadError> {
-        decode_as(Format::Raw, text.as_bytes())
+        decode(Format::Raw, text.as_bytes())
     }
 
     #[test]
