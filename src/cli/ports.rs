@@ -125,7 +125,7 @@ mod tcp {
     use zmesh::Address;
     use zmesh::tcp::kv::Replies;
     use zmesh::tcp::log::Options;
-    use zmesh::tcp::{NatsOptions, Server, ServerError};
+    use zmesh::tcp::{NatsOptions, NatsTlsMode, Server, ServerError};
 
     use super::{Exit, Failure, Setup, Started};
 
@@ -147,7 +147,12 @@ mod tcp {
         options.token_file = settings.nats_token_file;
         options.tls = settings.nats_cert.zip(settings.nats_key);
         options.client_ca = settings.nats_client_ca;
-        options.tls_first = settings.nats_tls_first == Some(true);
+        options.tls_mode = match settings.nats_tls.map(|mode| mode.to_ascii_lowercase()).as_deref()
+        {
+            Some("first") => NatsTlsMode::First,
+            Some("optional") => NatsTlsMode::Optional,
+            Some(_) | None => NatsTlsMode::Required,
+        };
         options.advertise = settings.nats_advertise;
         if let Some(size) = settings.nats_payload_max {
             options.payload_max = usize::try_from(size.0).unwrap_or(usize::MAX);

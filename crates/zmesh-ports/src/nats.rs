@@ -25,5 +25,5 @@ mod table;
 mod trie;
 
 pub use fuzz::fuzz;
-pub use options::Options;
+pub use options::{Options, TlsMode};
 pub(crate) use port::Nats;

@@ -30,9 +30,9 @@ use crate::simple::connection::Simple;
 use crate::transport::Address;
 use crate::zeromq::ZeroMq;
 
-pub use crate::nats::Options as NatsOptions;
 #[doc(hidden)]
 pub use crate::nats::fuzz as fuzz_nats;
+pub use crate::nats::{Options as NatsOptions, TlsMode as NatsTlsMode};
 pub use crate::port::traffic::Traffic;
 #[doc(hidden)]
 pub use crate::redis::{Decoder as RedisDecoder, Scanned, Store as RedisStore};

@@ -26,9 +26,15 @@ impl Resolver {
             let reason = format!("{risk}: set ports.nats_token_file (--nats-token-file)");
             return Err(self.origins.refuse("ports.nats", reason));
         }
-        if !address.is_local() && given.nats_cert.is_none() {
+        let is_optional =
+            given.nats_tls.as_ref().is_some_and(|it| it.eq_ignore_ascii_case("optional"));
+        if is_optional && given.nats_client_ca.is_some() {
+            let reason = "a client without TLS would need no certificate (ports.nats_client_ca)";
+            return Err(self.origins.refuse("ports.nats_tls", reason.to_owned()));
+        }
+        if !address.is_local() && (given.nats_cert.is_none() || is_optional) {
             self.warnings
-                .push(format!("tokens and data are sent to {text} unencrypted (ports.nats)"));
+                .push(format!("tokens and data may be sent to {text} unencrypted (ports.nats)"));
         }
         if let Some(text) = &mut given.nats_advertise {
             self.nats_address("ports.nats_advertise", text)?;
@@ -50,7 +56,7 @@ impl Resolver {
             ("ports.nats_token_file", given.nats_token_file.is_some(), nats),
             ("ports.nats_advertise", given.nats_advertise.is_some(), nats),
             ("ports.nats_payload_max", given.nats_payload_max.is_some(), nats),
-            ("ports.nats_tls_first", given.nats_tls_first == Some(true), cert),
+            ("ports.nats_tls", given.nats_tls.is_some(), cert),
             ("ports.nats_client_ca", given.nats_client_ca.is_some(), cert),
             (cert.0, cert.2, nats),
             (cert.0, cert.2, key),

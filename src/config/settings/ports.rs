@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use crate::config::Size;
 use crate::config::declare::settings;
-use crate::config::rules::at_least;
+use crate::config::rules::{at_least, one_of};
+
+const TLS_MODES: [&str; 3] = ["required", "first", "optional"];
 
 settings! {
     /// The ports for messaging clients. This group is not a field of
@@ -52,11 +54,12 @@ settings! {
         #[arg(long, env = "ZMESH_NATS_CLIENT_CA", value_name = "FILE")]
         nats_client_ca: PathBuf;
 
-        /// Start TLS before the NATS greeting, which clients must also be set to do
-        /// [default: false].
-        #[arg(long, env = "ZMESH_NATS_TLS_FIRST", value_name = "BOOL")]
-        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        nats_tls_first: bool;
+        /// When NATS clients start TLS, if there is a certificate [default: required].
+        ///
+        /// required is the usual way, after the server's greeting. first is before the greeting,
+        /// which clients must also be set to do. optional also serves clients without TLS.
+        #[arg(long, env = "ZMESH_NATS_TLS", value_name = "MODE", value_parser = TLS_MODES)]
+        nats_tls: String, where one_of(&TLS_MODES);
 
         /// Address at which NATS clients of other nodes may reconnect to this one
         /// [default: the address of --nats].

@@ -9,6 +9,7 @@ fn nats_port_is_local_unless_it_has_tokens_and_its_settings_need_each_other() {
         (&["--nats", "--key-file", "k"], "--nats-token-file"),
         (&["--nats", "--nats-cert", "c"], "--nats-key"),
         (&["--nats", "--nats-payload-max", "9MiB"], "limits.payload_max"),
+        (&["--nats", "--nats-tls", "first"], "--nats-cert"),
         (&["--nats-advertise", "a"], "--nats"),
     ] {
         let refused = run(&[&["config", "check"], args].concat());

@@ -87,19 +87,37 @@ async def test_jetstream_is_reported_as_unavailable(start: Start) -> None:
         await client.jetstream(timeout=DEADLINE).account_info()
 
 
+def certificate(folder: Path) -> tuple[Path, Path]:
+    cert, key = folder / "cert", folder / "key"
+    request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=a"
+    command = ["openssl", *request.split(), "-addext", "subjectAltName=IP:127.0.0.1"]
+    command += ["-addext", "basicConstraints=CA:FALSE"]
+    subprocess.run([*command, "-out", str(cert), "-keyout", str(key)], check=True, capture_output=True)
+    return cert, key
+
+
+@in_loop
+async def test_optional_tls_serves_clients_with_and_without_it(start: Start, tmp_path: Path) -> None:
+    cert, key = certificate(tmp_path)
+    node = start(f"--nats-cert={cert}", f"--nats-key={key}", "--nats-tls=optional")
+    await (await nats.connect(node.url)).flush()
+    host, port = node.ready["nats"].split(":")
+    reader, writer = await asyncio.open_connection(host, int(port))
+    assert b'"tls_available":true' in await reader.readline()
+    await writer.start_tls(ssl.create_default_context(cafile=cert), server_hostname=host)
+    writer.write(b"PING\r\n")
+    assert await reader.readline() == b"PONG\r\n"
+
+
 @pytest.mark.parametrize("is_first", [False, True])
 @in_loop
 async def test_tls_with_a_client_certificate_and_a_token_that_is_revoked(
     start: Start, tmp_path: Path, is_first: bool
 ) -> None:
-    cert, key, tokens = (tmp_path / name for name in ("cert", "key", "tokens"))
-    request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=a"
-    command = ["openssl", *request.split(), "-addext", "subjectAltName=IP:127.0.0.1"]
-    command += ["-addext", "basicConstraints=CA:FALSE"]
-    subprocess.run([*command, "-out", str(cert), "-keyout", str(key)], check=True, capture_output=True)
+    (cert, key), tokens = certificate(tmp_path), tmp_path / "tokens"
     tokens.touch(0o600)
     tokens.write_text(TOKEN)
-    flags = [f"--nats-tls-first={str(is_first).lower()}", f"--nats-client-ca={cert}"]
+    flags = ["--nats-tls=first" if is_first else "--nats-tls=required", f"--nats-client-ca={cert}"]
     node = start(f"--nats-cert={cert}", f"--nats-key={key}", f"--nats-token-file={tokens}", *flags)
     tls = ssl.create_default_context(cafile=cert)
     connect = functools.partial(nats.connect, node.url, tls=tls, tls_handshake_first=is_first, token=TOKEN)

@@ -24,6 +24,7 @@ pub(super) struct Info {
     pub(super) payload_max: usize,
     pub(super) needs_token: bool,
     pub(super) needs_tls: bool,
+    pub(super) offers_tls: bool,
     pub(super) needs_certificate: bool,
 }
 
@@ -49,6 +50,7 @@ impl Info {
         for (name, value) in [
             ("auth_required", self.needs_token.then_some(Value::Bool(true))),
             ("tls_required", self.needs_tls.then_some(Value::Bool(true))),
+            ("tls_available", self.offers_tls.then_some(Value::Bool(true))),
             ("tls_verify", self.needs_certificate.then_some(Value::Bool(true))),
             ("ldm", notice.is_stopping.then_some(Value::Bool(true))),
             ("client_ip", notice.client_ip.map(|ip| json!(ip.to_canonical()))),

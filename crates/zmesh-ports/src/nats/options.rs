@@ -12,12 +12,12 @@ pub struct Options {
     /// presents one as its token, or as the password of any user. Without it, every client is
     /// accepted.
     pub token_file: Option<PathBuf>,
-    /// The PEM files with the certificate chain and its private key. With them, TLS is required.
+    /// The PEM files with the certificate chain and its private key.
     pub tls: Option<(PathBuf, PathBuf)>,
     /// The PEM file of the authorities that must have signed each client's TLS certificate.
     pub client_ca: Option<PathBuf>,
-    /// Whether the TLS handshake precedes the server's `INFO`. Clients must be configured likewise.
-    pub tls_first: bool,
+    /// When a port with a certificate starts TLS.
+    pub tls_mode: TlsMode,
     /// The `host:port` at which the clients of other nodes may reconnect [default: the listen
     /// address].
     pub advertise: Option<String>,
@@ -26,13 +26,26 @@ pub struct Options {
     pub payload_max: usize,
 }
 
+/// When a NATS port starts TLS.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum TlsMode {
+    /// After its greeting. This is the default.
+    Required,
+    /// Before its greeting. Clients must be configured likewise.
+    First,
+    /// After its greeting, if the client does. Other clients are served unencrypted, and need no
+    /// certificate.
+    Optional,
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {
             token_file: None,
             tls: None,
             client_ca: None,
-            tls_first: false,
+            tls_mode: TlsMode::Required,
             advertise: None,
             payload_max: 1 << 20,
         }

@@ -14,7 +14,7 @@ use super::info::{self, Info, LABEL, Notice};
 use super::router::Router;
 use super::session::{NO_SLOT, Session};
 use super::shared::Shared;
-use super::{Options, frame};
+use super::{Options, TlsMode, frame};
 use crate::node::Node;
 use crate::port::caller::Caller;
 use crate::port::problem::Problem;
@@ -22,11 +22,14 @@ use crate::port::tls::{Certificate, HANDSHAKE_TIMEOUT};
 use crate::port::{Connection, Port};
 use crate::publish::Bridge;
 
+/// The first byte of a TLS handshake, with which no NATS operation begins.
+const TLS_HANDSHAKE: u8 = 0x16;
+
 /// The NATS port.
 pub(crate) struct Nats {
     shared: Shared,
     certificate: Option<Certificate>,
-    tls_first: bool,
+    tls_mode: TlsMode,
     /// The `host:port` at which this port is advertised.
     own_url: Option<String>,
 }
@@ -42,20 +45,22 @@ impl Nats {
         caller: Caller,
     ) -> Self {
         let id = node.unique_id();
+        let is_optional = options.tls_mode == TlsMode::Optional;
         let info = Info {
             server_id: format!("{id:016X}"),
             server_name: node.id().to_string(),
             address,
             payload_max: options.payload_max,
             needs_token: caller.needs_token(),
-            needs_tls: certificate.is_some(),
+            needs_tls: certificate.is_some() && !is_optional,
+            offers_tls: certificate.is_some() && is_optional,
             needs_certificate: options.client_ca.is_some(),
         };
         let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
         node.set_system_label(LABEL, own_url.clone());
         let router = Arc::new(Router::new(node, bridge, Hub::new(caller, id)));
         let shared = Shared { router, info, urls: Mutex::default() };
-        Self { shared, certificate, tls_first: options.tls_first, own_url }
+        Self { shared, certificate, tls_mode: options.tls_mode, own_url }
     }
 
     async fn greet(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
@@ -63,13 +68,19 @@ impl Nats {
         let urls = &self.shared.urls();
         let notice = &Notice { client_id: caller.id(), client_ip, urls, is_stopping: false };
         let line = self.shared.info.line(notice);
-        let Some(certificate) = &self.certificate else {
-            write(stream, &line).await?;
+        let mut certificate = self.certificate.as_ref();
+        let is_first = certificate.is_some() && self.tls_mode == TlsMode::First;
+        let (before, after) = line.split_at(if is_first { 0 } else { line.len() });
+        write(stream, before).await?;
+        if self.shared.info.offers_tls {
+            let mut first = [0];
+            timeout(HANDSHAKE_TIMEOUT, stream.get_ref().peek(&mut first)).await??;
+            certificate = certificate.filter(|_| first == [TLS_HANDSHAKE]);
+        }
+        let Some(certificate) = certificate else {
             Session::new(&self.shared, stream, caller, notice).run(stop).await;
             return Ok(());
         };
-        let (before, after) = line.split_at(if self.tls_first { 0 } else { line.len() });
-        write(stream, before).await?;
         let mut stream =
             timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(stream)).await??;
         write(&mut stream, after).await?;
