@@ -98,17 +98,17 @@ impl Request<'_> {
         }
     }
 
+    /// Returns the error for the client. A server that has gone or declined is no responder.
     async fn fail(&self, error: RequestError) -> Result<(), Problem> {
-        match error {
-            RequestError::Handler { code, message, .. } if code != ErrorCode::NoHandler => {
-                Err(Problem::new(code, code.effect(), message))
+        let (code, effect) = (error.code(), error.effect());
+        if code == ErrorCode::NoHandler || matches!(error, RequestError::NotServed { .. }) {
+            if self.wants_status {
+                self.respond(&headers::no_responders(self.subject), b"").await?;
             }
-            RequestError::Handler { .. } | RequestError::NotServed { .. } if self.wants_status => {
-                self.respond(&headers::no_responders(self.subject), b"").await.map(drop)
-            }
-            RequestError::Handler { .. } | RequestError::NotServed { .. } => Ok(()),
-            error => Err(error.into()),
+            return Ok(());
         }
+        let RequestError::Handler { message, .. } = error else { return Err(error.into()) };
+        Err(Problem::new(code, effect, message))
     }
 
     /// Sends one reply, and returns the number of its recipients.

@@ -135,7 +135,7 @@ impl Outboxes {
         self.frames = frames;
         let is_burst = self.added > BURST_BYTES;
         self.added = if is_burst { 0 } else { self.added };
-        self.congested.map(Pause::For).or(is_burst.then_some(Pause::Yield))
+        self.congested.map(Pause::For).or_else(|| is_burst.then_some(Pause::Yield))
     }
 
     /// Exchanges a client's outbox for `empty`. Returns whether the client was evicted.

@@ -3,6 +3,7 @@
 //! A `PING` or a request waits for the client's earlier subscriptions to take effect in the mesh.
 //! So a `PONG` confirms them, and no reply can overtake the subscription to its subject.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -128,10 +129,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
         }
     }
 
-    async fn serve(
-        &mut self,
-        mut stop: watch::Receiver<()>,
-    ) -> Result<std::convert::Infallible, Closed> {
+    async fn serve(&mut self, mut stop: watch::Receiver<()>) -> Result<Infallible, Closed> {
         let (port, client, clock) = (self.port, self.client, self.caller.clock());
         let (mut stopped, mut timer) = (pin!(stop.changed()), pin!(sleep(CONNECT_TIMEOUT)));
         loop {
