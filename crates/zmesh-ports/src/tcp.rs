@@ -9,6 +9,7 @@
 //! The requests of one connection are processed sequentially, in order.
 //!
 //! [`Server::zeromq`] serves plain ZeroMQ sockets; see docs/guide/zeromq.md.
+//! [`Server::nats`] serves NATS clients; see docs/guide/nats.md.
 
 // Shell: this module does I/O.
 
