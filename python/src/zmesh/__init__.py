@@ -10,7 +10,7 @@
 
 from . import txn
 from ._entries import Change, Entry, Outcome, Revision
-from ._envelope import Raw
+from ._payload import Raw
 from ._group import GroupOptions
 from ._link import Peer
 from ._log import Record, Topic, TopicOptions

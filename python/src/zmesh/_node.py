@@ -12,25 +12,15 @@ from functools import partial
 from types import MappingProxyType, TracebackType
 from typing import Any, Callable, TypeVar, get_args
 
-from ._driver import Driver
-from ._envelope import PAYLOAD_BYTES, check_headers, check_pattern, check_subject, pack, unpack
-from ._handlers import Answer, Handler, Handlers
-from ._link import Call, Message, Peer, To, fits, is_address
+from . import _native
 from ._log import Log
-from ._mesh import Mesh
-from ._publisher import LABEL, Content, Offer
-from ._publishing import RELAY
-from ._runtime import Loop, Runtime, Signal
-from ._service import Service
+from ._runtime import Loop, Runtime
 from ._store import Store
-from ._subscriber import Inbox, OnSlow
-from ._subscription import Subscription
-from ._wire import Fields
 from .errors import Error, error_of
 from .keys import Keys
-
+from ._subscription import Subscription
 DEFAULT_ADDRESSES = ("tcp://127.0.0.1:7700", "tcp://127.0.0.1:7701", "tcp://127.0.0.1:7702")
-H = TypeVar("H", bound=Handler)
+H = TypeVar("H")
 T = TypeVar("T")
 
 
@@ -91,34 +81,14 @@ class Node:
         self.id = name or f"py-{secrets.token_hex(8)}"
         """The node id, unique in the mesh."""
         self.timeout, self.copies = timeout, copies
-        _check_settings(self.id, addresses, keys, allow, bind)
-        self._runtime = self._new_runtime(workers)
-        self._handlers = Handlers(self._runtime, self._reply)
+        self._runtime = self._new_runtime()
+        self._native = _native.Node(self.id, addresses, mesh, timeout)
         self.store = Store(self)
         """The key-value store."""
         self.log = Log(self)
         """The ordered, durable log."""
-        self._peers: dict[str, Peer] = {}
-        self._waiting: set[Signal] = set()
-        self._avoided: dict[int, float] = {}
-        self._relay, self._is_starting = "", True
-        self._driver = Driver(
-            mesh=mesh,
-            node_id=self.id,
-            incarnation=secrets.randbits(63) | 1,
-            bind=bind,
-            advertise=advertise,
-            connect=addresses,
-            labels=dict(labels or {}),
-            keys=keys,
-            allow=allow,
-            deliver=self._handlers.deliver,
-            changed=self._changed,
-            ping_interval=ping_interval,
-            silence=silence,
-        )
 
-    def _new_runtime(self, workers: int) -> Runtime:
+    def _new_runtime(self) -> Runtime:
         return Loop()
 
     @property
@@ -141,14 +111,7 @@ class Node:
 
     async def close(self) -> None:
         """Leaves the mesh. In-flight requests fail with an error."""
-        for service in self._services():
-            with contextlib.suppress(Error):  # Already closed, or inherited through a fork.
-                service.end_session()
-        await self._runtime.call(self._driver.close)
-        self._runtime.close()
-
-    def _services(self) -> list[Service]:
-        return [self.store._service, *self.log._services.values()]
+        await self._runtime.wait(self._native.stop())
 
     # Messages
 

@@ -1,8 +1,8 @@
 """Lets one implementation serve both the blocking and the asyncio API.
 
-Everything above the sockets is written once, as coroutines that wait only through a `Runtime`. With `Loop`
-they are ordinary asyncio coroutines. With `Threads` every wait blocks, so a coroutine runs to completion
-without suspending, and `run` returns its result like a plain function.
+Every operation is written once, as a coroutine that waits only through a `Runtime`. With `Loop` it is an
+ordinary asyncio coroutine. With `Threads` every wait blocks, so the coroutine runs to completion without
+suspending, and `run` returns its result like a plain function.
 """
 
 from __future__ import annotations
@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import queue
+import itertools
 import re
 import threading
 from collections.abc import Coroutine
-from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, Protocol, TypeVar
+
+from ._native import Operation, Wakeups
 
 if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec
@@ -23,41 +24,15 @@ if TYPE_CHECKING:
     P = ParamSpec("P")
 
 T = TypeVar("T")
-Job = Coroutine[Any, Any, None]
-
-
-class Signal(Protocol):
-    """A one-time event. `set` may be called from any thread."""
-
-    def set(self) -> None:
-        """Sets the event."""
-
-    async def wait(self, timeout: float) -> bool:
-        """Waits up to ``timeout`` seconds, and returns whether the event is set."""
 
 
 class Runtime(Protocol):
-    """Defines how to wait and where handlers run."""
+    """Defines how to wait."""
 
     is_async: bool
 
-    async def wait(self, future: Future[T]) -> T:
-        """Waits for the result of ``future``, which must enforce its own deadline."""
-
-    async def call(self, function: Callable[[], None]) -> None:
-        """Runs a function that may block."""
-
-    def signal(self) -> Signal:
-        """Creates an event."""
-
-    def spawn(self, job: Job) -> None:
-        """Runs a long-lived background job. May be called from any thread."""
-
-    def handle(self, job: Job) -> None:
-        """Runs the handlers of one peer. May be called from any thread."""
-
-    def close(self) -> None:
-        """Stops the workers once they are idle."""
+    async def wait(self, operation: Operation[T]) -> T:
+        """Runs an operation. Cancelling or interrupting the caller drops the Rust future."""
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -71,76 +46,14 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("an `async` function cannot be used here: use zmesh.aio")
 
 
-class _Event:
-    def __init__(self) -> None:
-        self._event = threading.Event()
-        self.set = self._event.set
-
-    async def wait(self, timeout: float) -> bool:
-        return self._event.wait(timeout)
-
-
 class Threads:
     """The runtime of the blocking API."""
 
     is_async = False
 
-    def __init__(self, workers: int) -> None:
-        self._workers = workers
-        self._started = 0
-        self._idle = threading.Semaphore(0)
-        self._jobs: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
-
-    async def wait(self, future: Future[T]) -> T:
+    async def wait(self, operation: Operation[T]) -> T:
         """Blocks this thread."""
-        return future.result()
-
-    async def call(self, function: Callable[[], None]) -> None:
-        """Runs the function on the calling thread."""
-        function()
-
-    def signal(self) -> Signal:
-        """Creates an event backed by `threading.Event`."""
-        return _Event()
-
-    def spawn(self, job: Job) -> None:
-        """Runs the job on a new daemon thread."""
-        threading.Thread(target=run, args=(job,), name="zmesh background", daemon=True).start()
-
-    def handle(self, job: Job) -> None:
-        """Queues the job for a worker thread."""
-        self._jobs.put(job)
-        if not self._idle.acquire(blocking=False) and self._started < self._workers:
-            self._started += 1
-            threading.Thread(target=self._work, name="zmesh handler", daemon=True).start()
-
-    def _work(self) -> None:
-        while True:
-            job = self._jobs.get()
-            if job is None:
-                return
-            run(job)
-            self._idle.release()
-
-    def close(self) -> None:
-        """Stops the workers after the queued jobs have run."""
-        for _ in range(self._started):
-            self._jobs.put(None)
-
-
-class _LoopEvent:
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._event, self._loop = asyncio.Event(), loop
-
-    def set(self) -> None:
-        with contextlib.suppress(RuntimeError):  # The loop is closed, so there is no waiter.
-            self._loop.call_soon_threadsafe(self._event.set)
-
-    async def wait(self, timeout: float) -> bool:
-        try:
-            return await asyncio.wait_for(self._event.wait(), timeout)
-        except asyncio.TimeoutError:
-            return False
+        return operation.wait()
 
 
 class Loop:
@@ -150,42 +63,64 @@ class Loop:
 
     def __init__(self) -> None:
         try:
-            self._loop = asyncio.get_running_loop()
+            self.loop = asyncio.get_running_loop()
         except RuntimeError:
             raise RuntimeError("create a zmesh.aio.Node inside a coroutine, or use zmesh.Node") from None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._wakeups = Wakeups()
+        self._tokens = itertools.count(1)
+        self._waiting: dict[int, asyncio.Future[None]] = {}
+        self._stop_watching: Callable[[], object] | None = None
+        self._is_closed = False
 
-    async def wait(self, future: Future[T]) -> T:
-        """Awaits the future. It may be shared, so cancelling this task does not cancel it."""
-        wrapped = asyncio.wrap_future(future)
-        # Retrieve a late exception, so that asyncio does not warn if this task was cancelled.
-        wrapped.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return await asyncio.shield(wrapped)
-
-    async def call(self, function: Callable[[], None]) -> None:
-        """Runs the function on an executor thread."""
-        await self._loop.run_in_executor(None, function)
-
-    def signal(self) -> Signal:
-        """Creates an event backed by `asyncio.Event`."""
-        return _LoopEvent(self._loop)
-
-    def spawn(self, job: Job) -> None:
-        """Runs the job as a task."""
-        try:
-            self._loop.call_soon_threadsafe(self._start, job)
-        except RuntimeError:
-            job.close()  # The loop is closed.
-
-    handle = spawn
-
-    def _start(self, job: Job) -> None:
-        task = self._loop.create_task(job)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+    async def wait(self, operation: Operation[T]) -> T:
+        """Polls the operation from the calling task, whenever it can make progress."""
+        token, wakeups = next(self._tokens), self._wakeups
+        result = operation.poll(wakeups, token)
+        if result is wakeups:
+            try:
+                if self._stop_watching is None:
+                    self._watch()
+                while result is wakeups:
+                    woken = self._waiting[token] = self.loop.create_future()
+                    await woken
+                    result = operation.poll(wakeups, token)
+            except BaseException:
+                operation.cancel()
+                raise
+            finally:
+                self._waiting.pop(token, None)
+                if self._is_closed:
+                    self.close()
+        return result  # type: ignore[return-value]
 
     def close(self) -> None:
-        """Does nothing: tasks finish on their own."""
+        """Detaches from the event loop whenever nothing is waiting."""
+        self._is_closed = True
+        if self._stop_watching and not self._waiting:
+            self._stop_watching()
+            self._stop_watching = None
+
+    def _watch(self) -> None:
+        wakeups = self._wakeups
+        try:
+            self.loop.add_reader(wakeups, lambda: self._wake(wakeups.take()))
+            self._stop_watching = lambda: self.loop.remove_reader(wakeups)
+        except NotImplementedError:  # The default event loop of Windows cannot watch a pipe.
+            threading.Thread(target=self._relay, name="zmesh wakeups", daemon=True).start()
+            self._stop_watching = lambda: wakeups.wake(0)
+
+    def _relay(self) -> None:
+        tokens: list[int] = []
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            while 0 not in tokens:
+                tokens = self._wakeups.take()
+                self.loop.call_soon_threadsafe(self._wake, tokens)
+
+    def _wake(self, tokens: list[int]) -> None:
+        for token in tokens:
+            woken = self._waiting.get(token)
+            if woken is not None and not woken.done():
+                woken.set_result(None)
 
 
 def blocking(

@@ -86,8 +86,8 @@ class Subscription(_Entered[aio.Subscription]):
 
 
 class _Node(aio.Node):
-    def _new_runtime(self, workers: int) -> Runtime:
-        return Threads(workers)
+    def _new_runtime(self) -> Runtime:
+        return Threads()
 
 
 class Node(_Entered[aio.Node]):

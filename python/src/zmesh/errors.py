@@ -233,3 +233,10 @@ def error_of(
     error.known(effect or known.effect)
     error.next_step = next_step or error.next_step
     return error
+
+
+def _raised(code: int, message: str, effect: Effect, retry: bool, next_step: str, detail: int) -> Error:
+    """Creates the exception for an error of the extension module."""
+    error = error_of(code, message, effect=effect, next_step=next_step, detail=detail)
+    error.retry = retry
+    return error

@@ -1,0 +1,185 @@
+//! Shell: The tokio runtime of the process, and which thread runs it.
+//!
+//! A background thread runs the runtime, so links stay up whatever the interpreter does. Waking
+//! that thread, and being woken by it, takes longer than a request on loopback. So a Python thread
+//! that is about to wait may [borrow](Engine::borrow) the runtime and do the I/O itself. The
+//! background thread then stands by, and resumes once nobody has borrowed for [`STANDBY`].
+//!
+//! A forked child starts its own engine. It never uses or drops what it inherited: the locks may be
+//! held by threads that it lacks, and the sockets belong to the parent.
+
+use std::future::Future;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use tokio::runtime::{Builder, EnterGuard, Runtime};
+use tokio::sync::Notify;
+use zmesh::ErrorCode;
+
+use crate::error::Failure;
+
+/// How often the background thread checks whether the runtime is still being borrowed. A message
+/// that arrives just after a loan is delayed by at most twice this.
+const STANDBY: Duration = Duration::from_millis(1);
+
+/// Locked only by threads that hold the GIL, so it is never locked during a fork.
+static CURRENT: Mutex<Option<&'static Engine>> = Mutex::new(None);
+
+/// The runtime on which all nodes of the process run. It lasts until the process ends.
+pub(crate) struct Engine {
+    runtime: Runtime,
+    thread: OnceLock<Thread>,
+    /// Asks the background thread to stand by.
+    wanted: Notify,
+    is_standing_by: AtomicBool,
+    is_borrowed: AtomicBool,
+    /// Whether a loan has ended since the background thread last checked.
+    was_borrowed: AtomicBool,
+    is_inherited: AtomicBool,
+}
+
+impl Engine {
+    /// The engine of this process, started on first use.
+    pub(crate) fn current(_: Python<'_>) -> PyResult<&'static Self> {
+        let mut current = CURRENT.lock();
+        if let Some(engine) = *current {
+            return Ok(engine);
+        }
+        let engine: &Self = Box::leak(Box::new(Self {
+            runtime: Builder::new_current_thread().enable_all().build()?,
+            thread: OnceLock::new(),
+            wanted: Notify::new(),
+            is_standing_by: AtomicBool::new(false),
+            is_borrowed: AtomicBool::new(false),
+            was_borrowed: AtomicBool::new(false),
+            is_inherited: AtomicBool::new(false),
+        }));
+        let started = thread::Builder::new().name("zmesh".to_owned()).spawn(|| engine.run())?;
+        engine.thread.get_or_init(|| started.thread().clone());
+        Ok(*current.insert(engine))
+    }
+
+    /// Makes the runtime the current one of this thread, for timers and for spawning tasks.
+    pub(crate) fn enter(&self) -> EnterGuard<'_> {
+        self.runtime.enter()
+    }
+
+    /// Runs the runtime on this thread until `future` is complete, which must be soon. Returns
+    /// `None` if another thread has borrowed it.
+    pub(crate) fn borrow<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        if self.is_borrowed.swap(true, Ordering::SeqCst) {
+            return None;
+        }
+        let _loan = Loan(self);
+        if !self.is_standing_by.load(Ordering::SeqCst) {
+            self.wanted.notify_one();
+        }
+        Some(self.runtime.block_on(future))
+    }
+
+    /// Ends the standby early, because there is work that no borrower is about to do.
+    pub(crate) fn resume(&self) {
+        if self.is_standing_by.load(Ordering::SeqCst)
+            && self.was_borrowed.swap(false, Ordering::SeqCst)
+            && let Some(thread) = self.thread.get()
+        {
+            thread.unpark();
+        }
+    }
+
+    /// Fails in a child process that inherited this engine.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        match self.is_inherited.load(Ordering::Relaxed) {
+            true => {
+                let message = "the node belongs to the parent process of a fork";
+                let failure = Failure::new(ErrorCode::ShuttingDown, message).retry(false);
+                Err(failure.next_step("create another node in this process"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    fn run(&self) {
+        loop {
+            self.runtime.block_on(self.wanted.notified());
+            self.is_standing_by.store(true, Ordering::SeqCst);
+            loop {
+                thread::park_timeout(STANDBY);
+                let was_borrowed = self.was_borrowed.swap(false, Ordering::SeqCst);
+                if !was_borrowed && !self.is_borrowed.load(Ordering::SeqCst) {
+                    break;
+                }
+            }
+            self.is_standing_by.store(false, Ordering::SeqCst);
+        }
+    }
+}
+
+/// Ends a loan, also after a panic.
+struct Loan<'a>(&'a Engine);
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.0.was_borrowed.store(true, Ordering::SeqCst);
+        self.0.is_borrowed.store(false, Ordering::SeqCst);
+    }
+}
+
+/// Abandons the parent's engine. The package calls this in the child of every fork.
+#[pyfunction]
+pub(crate) fn forked() {
+    if let Some(engine) = CURRENT.lock().take() {
+        engine.is_inherited.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A handle of the library that a Python object owns. It is dropped within the runtime, and is
+/// neither usable nor dropped in a forked child.
+pub(crate) struct Owned<T> {
+    engine: &'static Engine,
+    /// `None` only while it is being dropped.
+    value: Option<T>,
+}
+
+impl<T> Owned<T> {
+    pub(crate) fn new(engine: &'static Engine, value: T) -> Self {
+        Self { engine, value: Some(value) }
+    }
+
+    pub(crate) fn engine(&self) -> &'static Engine {
+        self.engine
+    }
+
+    pub(crate) fn get(&self) -> Result<&T, Failure> {
+        self.engine.check()?;
+        Ok(self.value.as_ref().expect("the value is present until it is dropped"))
+    }
+
+    pub(crate) fn get_mut(&mut self) -> Result<&mut T, Failure> {
+        self.engine.check()?;
+        Ok(self.value.as_mut().expect("the value is present until it is dropped"))
+    }
+
+    /// Calls `call` within the runtime, for a method that does not wait but may start work.
+    pub(crate) fn with<R>(&self, call: impl FnOnce(&T) -> R) -> Result<R, Failure> {
+        let (value, _entered) = (self.get()?, self.engine.enter());
+        let result = call(value);
+        self.engine.resume();
+        Ok(result)
+    }
+}
+
+impl<T> Drop for Owned<T> {
+    fn drop(&mut self) {
+        let value = self.value.take();
+        if self.engine.check().is_err() {
+            return std::mem::forget(value);
+        }
+        let _entered = self.engine.enter();
+        drop(value);
+    }
+}
