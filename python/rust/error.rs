@@ -24,6 +24,21 @@ impl Failure {
         Self { code, message: message.to_string(), effect, retry, next_step: "", detail: 0 }
     }
 
+    /// The failure of an operation that found its node stopped.
+    pub(crate) fn stopped() -> Self {
+        let failure = Self::new(ErrorCode::ShuttingDown, "this node is closed");
+        failure.retry(false).next_step("create another node")
+    }
+
+    /// Adds to the message why configured addresses of the node have no link.
+    pub(crate) fn unlinked(mut self, node: &zmesh::Node) -> Self {
+        for unlinked in node.unlinked() {
+            let (address, cause) = (unlinked.address.with_key(None), unlinked.cause);
+            self.message = format!("{}; {address}: {cause}", self.message);
+        }
+        self
+    }
+
     pub(crate) fn effect(self, effect: Effect) -> Self {
         Self { effect, ..self }
     }
@@ -39,6 +54,10 @@ impl Failure {
     /// Sets the code-specific number, such as the oldest available revision.
     pub(crate) fn detail(self, detail: u64) -> Self {
         Self { detail, ..self }
+    }
+
+    pub(crate) fn is_retryable(&self) -> bool {
+        self.retry
     }
 
     fn exception(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {

@@ -7,20 +7,45 @@
 //! Invariant: no thread that Rust started runs Python code or takes the GIL.
 
 mod convert;
+mod data;
+mod documents;
 mod engine;
 mod error;
+mod events;
+mod feed;
+mod handlers;
+mod log;
+mod messages;
 mod node;
 mod operation;
 mod payload;
+mod publish;
+mod source;
+mod store;
 mod wakeups;
 
 use pyo3::prelude::*;
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<feed::Feed>()?;
+    module.add_class::<handlers::Job>()?;
+    module.add_class::<handlers::Jobs>()?;
     module.add_class::<node::Node>()?;
+    module.add_class::<source::Source>()?;
     module.add_class::<operation::Operation>()?;
     module.add_class::<wakeups::Wakeups>()?;
+    module.add_function(wrap_pyfunction!(data::encoded, module)?)?;
     module.add_function(wrap_pyfunction!(engine::forked, module)?)?;
-    Ok(())
+    module.add_function(wrap_pyfunction!(events::events, module)?)?;
+    module.add_function(wrap_pyfunction!(handlers::check_pattern, module)?)?;
+    module.add_function(wrap_pyfunction!(messages::request, module)?)?;
+    module.add_function(wrap_pyfunction!(messages::tick, module)?)?;
+    module.add_function(wrap_pyfunction!(messages::tick_all, module)?)?;
+    module.add_function(wrap_pyfunction!(node::public_key, module)?)?;
+    module.add_function(wrap_pyfunction!(publish::publish, module)?)?;
+    module.add_function(wrap_pyfunction!(publish::subscribe, module)?)?;
+    documents::register(module)?;
+    log::register(module)?;
+    store::register(module)
 }

@@ -1,11 +1,18 @@
-//! Shell: A node.
+//! Shell: A node: its start and end, and what it knows of its peers.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
-use zmesh::ErrorCode;
+use zmesh::keys::{AllowList, KeyPair};
+use zmesh::link::greeting::Heartbeat;
+use zmesh::{Builder, ErrorCode, Event, FarView, PeerView, StartError};
 
-use crate::convert::Seconds;
+use crate::convert::{Pairs, Seconds};
 use crate::engine::{Engine, Owned};
 use crate::error::Failure;
+use crate::messages::To;
 use crate::operation::Operation;
 
 /// A running node.
@@ -14,29 +21,216 @@ pub(crate) struct Node {
     pub(crate) inner: Owned<zmesh::Node>,
 }
 
+/// The attributes of `zmesh._settings.Settings`.
+#[derive(FromPyObject)]
+struct Settings {
+    name: String,
+    connect: Vec<String>,
+    bind: Option<String>,
+    advertise: Option<String>,
+    uplinks: Vec<String>,
+    labels: Pairs,
+    mesh: String,
+    secret: Option<Vec<u8>>,
+    allow: Option<String>,
+    insecure: bool,
+    timeout: Seconds,
+    ping_interval: Seconds,
+    silence: Seconds,
+}
+
+/// The fields of a `zmesh.Peer`.
+#[derive(IntoPyObject)]
+pub(crate) struct Peer(
+    pub(crate) String,
+    pub(crate) u64,
+    pub(crate) Option<String>,
+    pub(crate) BTreeMap<String, String>,
+);
+
 #[pymethods]
 impl Node {
     #[new]
-    fn new(
-        py: Python<'_>,
-        name: &str,
-        connect: Vec<String>,
-        mesh: &str,
-        timeout: Seconds,
-    ) -> PyResult<Self> {
-        let engine = Engine::current(py)?;
-        let _entered = engine.enter();
-        let builder = zmesh::Node::builder(name).cluster(mesh).request_timeout(timeout.0);
-        let builder = connect.into_iter().fold(builder, zmesh::Builder::connect);
-        let node = builder.start().map_err(|it| Failure::new(ErrorCode::InvalidAddress, it))?;
-        Ok(Self { inner: Owned::new(engine, node) })
+    fn new(py: Python<'_>, settings: Settings) -> PyResult<Self> {
+        let (engine, builder) = (Engine::current(py)?, settings.builder()?);
+        let started = py.detach(|| {
+            let _entered = engine.enter();
+            builder.start()
+        });
+        engine.resume();
+        Ok(Self { inner: Owned::new(engine, started.map_err(not_started)?) })
+    }
+
+    fn address(&self) -> PyResult<Option<String>> {
+        Ok(self.inner.get()?.address().map(ToString::to_string))
+    }
+
+    fn allow(&self, list: &str) -> PyResult<()> {
+        let (list, wrong) = AllowList::read_sound(list);
+        self.inner.with(|node| node.allow(list.at(std::time::SystemTime::now())))?;
+        wrong.first().map_or(Ok(()), |error| Err(PyValueError::new_err(error.to_string())))
+    }
+
+    fn peers(&self) -> PyResult<Vec<Peer>> {
+        Ok(self.inner.get()?.peers().into_iter().map(Peer::from).collect())
+    }
+
+    fn reachable(&self) -> PyResult<Vec<Peer>> {
+        Ok(self.inner.get()?.reachable().into_iter().map(Peer::from).collect())
+    }
+
+    fn peer(&self, id: &str) -> PyResult<Option<Peer>> {
+        Ok(find(self.inner.get()?, id))
+    }
+
+    fn peers_revision(&self) -> PyResult<u64> {
+        Ok(self.inner.get()?.peers_revision())
+    }
+
+    fn wait_for(&self, to: To, timeout: Seconds) -> PyResult<Operation> {
+        self.operation(|node| async move {
+            let mut events = node.events();
+            let joined = async {
+                loop {
+                    if let Some(peer) = to.find(&node) {
+                        return Ok(peer);
+                    }
+                    if events.next().await == Ok(None) {
+                        return Err(Failure::stopped());
+                    }
+                }
+            };
+            let joined = tokio::time::timeout(timeout.0, joined).await;
+            Ok(joined.unwrap_or_else(|_| Err(to.missing(&node)))?)
+        })
+    }
+
+    /// Waits until each configured address has been tried once.
+    fn first_links(&self, timeout: Seconds) -> PyResult<Operation> {
+        self.operation(|node| async move {
+            let tried = async {
+                while !node.is_stopped() && node.unlinked().iter().any(|it| it.is_untried()) {
+                    tokio::time::sleep(Duration::from_millis(2)).await;
+                }
+            };
+            Ok(tokio::time::timeout(timeout.0, tried).await.is_ok())
+        })
+    }
+
+    fn counters(&self) -> PyResult<BTreeMap<String, u64>> {
+        let node = self.inner.get()?;
+        let counters = node.status().counters;
+        let mut all = numbers("", &counters);
+        all.extend(numbers("rejected_", &counters.rejected));
+        all.extend(numbers("publications_", &node.publications()));
+        Ok(all)
+    }
+
+    fn drain(&self, timeout: Seconds) -> PyResult<Operation> {
+        self.operation(|node| async move { Ok(node.drain(timeout.0).await) })
     }
 
     fn stop(&self) -> PyResult<Operation> {
-        let node = self.inner.get()?.clone();
-        Ok(Operation::new(self.inner.engine(), async move {
+        self.operation(|node| async move {
             node.stop().await;
             Ok(())
-        }))
+        })
     }
+
+    fn stopped(&self) -> PyResult<Operation> {
+        self.operation(|node| async move {
+            let mut events = node.events();
+            while !matches!(events.next().await, Ok(None | Some(Event::Stopped))) {}
+            Ok(())
+        })
+    }
+}
+
+impl Node {
+    /// Makes an operation from a handle to this node.
+    pub(crate) fn operation<T, F>(&self, make: impl FnOnce(zmesh::Node) -> F) -> PyResult<Operation>
+    where
+        F: Future<Output = PyResult<T>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        Ok(Operation::new(self.inner.engine(), make(self.inner.get()?.clone())))
+    }
+}
+
+impl Settings {
+    fn builder(self) -> PyResult<Builder> {
+        let (ping_interval, ghost_timeout) = (self.ping_interval.0, self.silence.0);
+        let mut builder = zmesh::Node::builder(self.name)
+            .cluster(self.mesh)
+            .heartbeat(Heartbeat { ping_interval, ghost_timeout, ..Heartbeat::default() })
+            .insecure(self.insecure)
+            .request_timeout(self.timeout.0);
+        builder = self.connect.into_iter().fold(builder, Builder::connect);
+        builder = self.bind.into_iter().fold(builder, Builder::bind);
+        builder = self.advertise.into_iter().fold(builder, Builder::advertise);
+        builder = self.uplinks.into_iter().fold(builder, Builder::uplink);
+        builder = self.labels.0.into_iter().fold(builder, |it, (name, to)| it.label(name, to));
+        if let Some(secret) = self.secret {
+            builder = builder.keys(KeyPair::from_secret(&secret).map_err(invalid)?);
+        }
+        if let Some(list) = self.allow {
+            let list: AllowList = list.parse().map_err(invalid)?;
+            builder = builder.allow(list.at(std::time::SystemTime::now()));
+        }
+        Ok(builder)
+    }
+}
+
+/// The public key that belongs to a secret key.
+#[pyfunction]
+pub(crate) fn public_key(secret: &[u8]) -> PyResult<Vec<u8>> {
+    Ok(KeyPair::from_secret(secret).map_err(invalid)?.public().as_bytes().to_vec())
+}
+
+/// Finds a linked node, or one in another site.
+pub(crate) fn find(node: &zmesh::Node, id: &str) -> Option<Peer> {
+    let remote = || node.reachable().into_iter().find(|it| it.node.as_str() == id).map(Peer::from);
+    node.peer(id).map(Peer::from).or_else(remote)
+}
+
+impl From<PeerView> for Peer {
+    fn from(peer: PeerView) -> Self {
+        let address = peer.address.as_ref().map(ToString::to_string);
+        Self(peer.node.to_string(), peer.incarnation.0, address, peer.labels)
+    }
+}
+
+impl From<FarView> for Peer {
+    fn from(peer: FarView) -> Self {
+        Self(peer.node.to_string(), peer.incarnation.0, None, peer.labels)
+    }
+}
+
+/// The fields of `counters` that are numbers.
+fn numbers(prefix: &str, counters: &impl serde::Serialize) -> BTreeMap<String, u64> {
+    let fields = serde_json::to_value(counters).unwrap_or_default();
+    let fields = fields.as_object().into_iter().flatten();
+    fields.filter_map(|(name, it)| Some((format!("{prefix}{name}"), it.as_u64()?))).collect()
+}
+
+fn invalid(error: impl ToString) -> PyErr {
+    PyValueError::new_err(error.to_string())
+}
+
+fn not_started(error: StartError) -> PyErr {
+    let address = |message| Failure::new(ErrorCode::InvalidAddress, message);
+    let failure = match &error {
+        StartError::Address(_) => address(format!("invalid address: {error}")),
+        StartError::Advertise { .. } => address(error.to_string()).next_step("pass `advertise`"),
+        StartError::Bind(_) => Failure::new(ErrorCode::BindFailed, error),
+        StartError::Insecure { .. } => Failure::new(ErrorCode::Refused, error)
+            .next_step("pass `keys` and `allow`, or `insecure=True` on a network that you trust"),
+        StartError::NotDialed(_) => address(error.to_string()).next_step(
+            "an address on another machine needs `keys` here and the form tcp://HOST:PORT#KEY, \
+             and its node must be in `allow` if there is one; or pass `insecure=True`",
+        ),
+        StartError::Options(_) => return invalid(error),
+        StartError::NoRuntime | _ => return PyOSError::new_err(error.to_string()),
+    };
+    failure.into()
 }

@@ -4,6 +4,7 @@
 //! that one is cancelled or interrupted. So the cancel safety that the library documents holds in
 //! Python too: no result is produced for a caller that has left.
 
+use std::any::TypeId;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 
 use crate::engine::{Engine, Owned};
+use crate::error::Failure;
 use crate::wakeups::Wakeups;
 
 /// How long a blocking call runs the runtime itself before it sleeps.
@@ -36,7 +38,8 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Wraps a future. It is polled within the runtime, possibly without the GIL.
+    /// Wraps a future. It is polled within the runtime, possibly without the GIL. The result `()`
+    /// becomes `None`.
     pub(crate) fn new<T>(
         engine: &'static Engine,
         future: impl Future<Output = PyResult<T>> + Send + 'static,
@@ -46,7 +49,10 @@ impl Operation {
     {
         let future = async move {
             let result = future.await;
-            Box::new(move |py: Python<'_>| result?.into_py_any(py)) as Output
+            Box::new(move |py: Python<'_>| match TypeId::of::<T>() == TypeId::of::<()>() {
+                true => result.map(|_| py.None()),
+                false => result?.into_py_any(py),
+            }) as Output
         };
         Self { pending: Mutex::new(Some(Owned::new(engine, Box::pin(future)))) }
     }
@@ -54,6 +60,18 @@ impl Operation {
     fn take(&self) -> PyResult<Pending> {
         let pending = self.pending.lock().take();
         pending.ok_or_else(|| PyRuntimeError::new_err("the operation has ended"))
+    }
+}
+
+impl<H> Owned<H> {
+    /// Makes an operation from this handle.
+    pub(crate) fn start<T, F>(&self, make: impl FnOnce(&H) -> F) -> PyResult<Operation>
+    where
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let future = make(self.get()?);
+        Ok(Operation::new(self.engine(), async move { Ok(future.await?) }))
     }
 }
 

@@ -105,10 +105,27 @@ impl Serialize for Value<'_, '_> {
 /// A payload as it arrived. It converts to its value, or to a `zmesh.Raw` if it is raw bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Received {
-    pub(crate) format: Format,
-    pub(crate) bytes: Bytes,
+    format: Format,
+    bytes: Bytes,
+    is_value: bool,
     /// The effect to report if it cannot be decoded.
-    pub(crate) effect: Effect,
+    effect: Effect,
+}
+
+impl Received {
+    pub(crate) fn new(format: Format, bytes: Bytes) -> Self {
+        Self { format, bytes, is_value: false, effect: Effect::None }
+    }
+
+    /// Sets whether raw bytes are read as JSON.
+    pub(crate) fn expecting_value(self, is_value: bool) -> Self {
+        Self { is_value, ..self }
+    }
+
+    /// Marks it as the reply of a handler, which has run even if the reply cannot be decoded.
+    pub(crate) fn of_reply(self) -> Self {
+        Self { effect: Effect::Unknown, ..self }
+    }
 }
 
 impl<'py> IntoPyObject<'py> for Received {
@@ -117,12 +134,12 @@ impl<'py> IntoPyObject<'py> for Received {
     type Error = PyErr;
 
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
-        match self.format {
-            Format::MessagePack => match payload::decode(&self.bytes) {
-                Ok(Decoded(value)) => Ok(value.into_bound(py)),
-                Err(error) => Err(invalid(error).effect(self.effect).into()),
-            },
-            Format::Raw => raw_type(py)?.call1((PyBytes::new(py, &self.bytes),)),
+        if self.format == Format::Raw && !self.is_value {
+            return raw_type(py)?.call1((PyBytes::new(py, &self.bytes),));
+        }
+        match payload::decode_as(self.format, &self.bytes) {
+            Ok(Decoded(value)) => Ok(value.into_bound(py)),
+            Err(error) => Err(invalid(error).effect(self.effect).into()),
         }
     }
 }

@@ -355,7 +355,8 @@ impl Node {
     }
 
     /// A number that changes whenever a peer joins or leaves, or any node changes its labels.
-    pub(crate) fn peers_revision(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn peers_revision(&self) -> u64 {
         self.handle.shared.read(|core| core.peers().revision())
     }
 

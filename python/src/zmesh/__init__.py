@@ -12,7 +12,7 @@ from . import txn
 from ._entries import Change, Entry, Outcome, Revision
 from ._payload import Raw
 from ._group import GroupOptions
-from ._link import Peer
+from ._peers import Event, Peer
 from ._log import Record, Topic, TopicOptions
 from ._subscription import Publication
 from ._sync import Delivery, Lease, Lock, Log, Member, Node, Store, Subscription, Watch
@@ -35,6 +35,7 @@ __all__ = [
     "Delivery",
     "Entry",
     "Error",
+    "Event",
     "Gone",
     "GroupOptions",
     "HandlerError",

@@ -1,128 +1,253 @@
-"""Dispatches messages to their handlers.
+"""Runs a node's handlers: on a pool of threads, or on an event loop.
 
-Messages from one peer are handled sequentially; messages from different peers concurrently. The queue is
-bounded. When it is full, requests fail with ``BUSY``, and ticks are dropped and counted.
+The extension module decides which messages may run, and in which order. Whatever a handler does, its
+request is answered.
 """
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
 import threading
-import time
-from collections import Counter, deque
-from dataclasses import replace
-from typing import Any, Callable, Union
+from collections.abc import Awaitable, Coroutine
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from typing import Any, Callable
 
-from ._envelope import pack, unpack
-from ._link import Message
-from ._runtime import Runtime
-from .errors import Error, HandlerError, number_of
+from . import _native
+from ._annotations import Reader, is_bytes, payload_annotation, reader
+from ._peers import Peer
+from ._runtime import Loop
+from ._settings import AllowList
+from .errors import Error, HandlerError, error_of, number_of
 
 _LOG = logging.getLogger("zmesh")
-WAITING_MAX = 1_024
-WAITING_BYTES_MAX = 64 << 20
+_BATCH = 256
+"""The most handlers that start in one turn of the event loop."""
+_SENDERS_MAX = 4_096
 
 Handler = Callable[..., Any]
-Answer = Union["tuple[bytes, bool]", "tuple[int, str]"]
+
+current: ContextVar[_native.Job | None] = ContextVar("zmesh_job", default=None)
+"""The message whose handler is running."""
+
+
+@dataclass
+class _Entry:
+    pattern: str
+    function: Handler
+    read: Reader | None = None
+    """Converts the payload. The handlers of `serve` have one."""
+    as_value: bool = False
+    """Whether raw bytes are read as JSON."""
+    is_tick: bool = False
 
 
 class Handlers:
-    """The handlers of one node."""
+    """The handlers of one node. Subclasses decide where they run."""
 
-    def __init__(self, runtime: Runtime, reply: Callable[[Message, Answer], None]) -> None:
-        self._runtime, self._reply = runtime, reply
-        self._known: dict[tuple[bool, tuple[str, ...]], Handler] = {}
-        self._queues: dict[int, deque[tuple[Message, Handler]]] = {}
+    def __init__(self, node: _native.Node, allow: AllowList | None) -> None:
+        self._node, self._allow = node, allow
+        self._jobs = _native.Jobs(node)
         self._lock = threading.Lock()
-        self._waiting = self._waiting_bytes = 0
-        self.counters: Counter[str] = Counter()
+        self._entries: list[_Entry] = []
+        self._ticks: dict[str, _Entry] = {}
+        self._requests: dict[str, _Entry] = {}
+        self._senders: tuple[int, dict[tuple[str, str], Peer]] = (-1, {})
 
-    def add(self, subject: str, is_request: bool, handler: Handler) -> None:
-        """Registers a handler; ``*`` in a subject matches one word."""
-        if inspect.iscoroutinefunction(handler) and not self._runtime.is_async:
-            raise TypeError(f"{subject}: an `async` handler requires a zmesh.aio.Node")
-        self._known[is_request, tuple(subject.split("."))] = handler
+    def serve(self, pattern: str, function: Handler, concurrency: int) -> None:
+        """Registers a handler of concurrent requests, whose payload has the annotated type."""
+        annotation = payload_annotation(function)
+        entry = _Entry(pattern, function, reader(annotation), not is_bytes(annotation))
+        self._add(entry, lambda key: self._jobs.on_request(self._node, pattern, key, concurrency))
 
-    def _find(self, message: Message) -> Handler | None:
-        words = tuple(message.subject.split("."))
-        exact = self._known.get((message.request != 0, words))
-        if exact:
-            return exact
-        for (is_request, pattern), handler in list(self._known.items()):
-            fits = is_request == (message.request != 0) and len(pattern) == len(words)
-            if fits and all(one in ("*", other) for one, other in zip(pattern, words)):
-                return handler
-        return None
-
-    def deliver(self, message: Message) -> None:
-        """Accepts a message from the node's thread, without blocking that thread."""
-        handler = self._find(message)
-        if handler is None:
-            self._refuse(message, "NO_HANDLER", f"no handler for {message.subject}")
+    def on(self, pattern: str, function: Handler, *, is_tick: bool) -> None:
+        """Registers a handler of ordered messages, or replaces the one with this pattern."""
+        entry, known = _Entry(pattern, function, is_tick=is_tick), self._ticks if is_tick else self._requests
+        if pattern in known:
+            self._check(function)
+            known[pattern].function = function
             return
-        size, sender = len(message.payload), message.sender.incarnation
+        if is_tick:
+            self._add(entry, lambda key: self._jobs.on_tick(self._node, pattern, key))
+        else:
+            self._add(entry, lambda key: self._jobs.on_request(self._node, pattern, key, None))
+        known[pattern] = entry
+
+    def close(self) -> None:
+        """Refuses the messages whose handlers have not started."""
+        self._jobs.close()
+
+    def _check(self, function: Handler) -> None:
+        if not callable(function):
+            raise TypeError(f"a handler must be callable, not {type(function).__name__}")
+
+    def _add(self, entry: _Entry, register: Callable[[int], None]) -> None:
+        self._check(entry.function)
         with self._lock:
-            full = self._waiting >= WAITING_MAX or self._waiting_bytes + size > WAITING_BYTES_MAX
-            if not full:
-                self._waiting, self._waiting_bytes = self._waiting + 1, self._waiting_bytes + size
-                queue = self._queues.get(sender)
-                is_new = queue is None
-                if queue is None:
-                    queue = self._queues[sender] = deque()
-                queue.append((message, handler))
-        if full:
-            self._refuse(message, "BUSY", "too many messages are queued for handlers")
-        elif is_new:
-            self._runtime.handle(self._serve(sender))
+            self._entries.append(entry)
+            register(len(self._entries) - 1)
+            if not self._is_running():
+                self._start()
 
-    def _refuse(self, message: Message, code: str, text: str) -> None:
-        self.counters[code.lower()] += 1
-        if message.request:
-            self._reply(message, (number_of(code), text))
+    def _is_running(self) -> bool:
+        raise NotImplementedError
 
-    async def _serve(self, sender: int) -> None:
-        """Handles one peer's messages until its queue is empty."""
-        while True:
-            with self._lock:
-                queue = self._queues[sender]
-                if not queue:
-                    del self._queues[sender]
-                    return
-                message, handler = queue.popleft()
-            try:
-                await self._handle(message, handler)
-            except BaseException:  # The event loop is stopping. If it continues, later messages still run.
-                with self._lock:
-                    self._settled(*(waiting for waiting, _ in self._queues.pop(sender)))
-                raise
-            finally:
-                with self._lock:
-                    self._settled(message)
+    def _start(self) -> None:
+        raise NotImplementedError
 
-    def _settled(self, *messages: Message) -> None:
-        self._waiting -= len(messages)
-        self._waiting_bytes -= sum(len(message.payload) for message in messages)
+    def _continue(self, job: _native.Job, entry: _Entry, result: Awaitable[Any]) -> None:
+        """Completes a handler that returned an awaitable."""
+        raise NotImplementedError
 
-    async def _handle(self, message: Message, handler: Handler) -> None:
-        if message.deadline is not None and time.monotonic() >= message.deadline:
-            self._refuse(message, "EXPIRED", "the deadline passed before the handler started")
-            return
-        answer: Answer
+    def _run(self, job: _native.Job) -> None:
+        entry = self._entries[job.handler]
         try:
-            value = unpack(message.payload, message.raw)
+            sender = self._sender(*job.start())
+            payload = self._payload(job, entry)
         except Error as error:
-            self._refuse(message, error.code, error.args[0])
+            job.fail(number_of(error.code), error.args[0])
             return
+        if entry.is_tick and len(self._ticks) > 1 and self._best_for(sender.subject) is not entry:
+            job.reply(None)
+            return
+        token = current.set(job)
         try:
-            headers = message.headers
-            sender = replace(message.sender, headers=headers) if headers else message.sender
-            result = handler(sender, value)
-            answer = pack(await result if inspect.isawaitable(result) else result)
-        except HandlerError as error:
-            answer = (error.code, str(error))
-        except (Exception, SystemExit) as error:
-            _LOG.exception("the handler for %s failed", message.subject)
-            answer = (number_of("HANDLER_ERROR"), f"{type(error).__name__}: {error}")
-        if message.request:
-            self._reply(message, answer)
+            result = entry.function(sender, payload)
+            if inspect.isawaitable(result):
+                self._continue(job, entry, result)
+            else:
+                job.reply(None if entry.is_tick else result)
+        except BaseException as error:
+            _fail(job, entry, error)
+        finally:
+            current.reset(token)
+
+    def _sender(self, name: str, subject: str, headers: dict[str, str] | None) -> Peer:
+        if self._allow and not self._allow.admits(self._node, name):
+            raise error_of("REFUSED", f"the key of {name} is no longer allowed")
+        revision, senders = self._senders
+        if revision != (now := self._node.peers_revision()) or len(senders) > _SENDERS_MAX:
+            self._senders = now, (senders := {})
+        sender = senders.get((name, subject))
+        if sender is None:
+            fields = self._node.peer(name) or (name, 0, None, {})
+            sender = senders[name, subject] = Peer(*fields, subject=subject)
+        return replace(sender, headers=headers) if headers else sender
+
+    def _payload(self, job: _native.Job, entry: _Entry) -> Any:
+        payload = job.payload(entry.as_value)
+        try:
+            return entry.read(payload) if entry.read else payload
+        except ValueError as error:
+            raise error_of("INVALID_PAYLOAD", f"the payload does not fit the handler: {error}") from None
+        except Exception as error:
+            _LOG.exception("cannot read a payload for %s", entry.pattern)
+            raise error_of("HANDLER_ERROR", f"{type(error).__name__}: {error}") from None
+
+    def _best_for(self, subject: str) -> _Entry | None:
+        """A tick goes to one handler: that of its exact subject, or else the first that matches."""
+        words = subject.split(".")
+
+        def matches(pattern: list[str]) -> bool:
+            fits = len(pattern) == len(words) or (pattern[-1] == ">" and len(pattern) < len(words))
+            return fits and all(one in ("*", ">", other) for one, other in zip(pattern, words))
+
+        found = (entry for entry in list(self._ticks.values()) if matches(entry.pattern.split(".")))
+        return self._ticks.get(subject) or next(found, None)
+
+
+def _fail(job: _native.Job, entry: _Entry, error: BaseException) -> None:
+    if isinstance(error, HandlerError):
+        job.fail(error.code, str(error))
+        return
+    job.fail(number_of("HANDLER_ERROR"), f"{type(error).__name__}: {error}")
+    if isinstance(error, (KeyboardInterrupt, GeneratorExit)):
+        raise error
+    if not isinstance(error, asyncio.CancelledError):
+        _LOG.error("the handler for %s failed", entry.pattern, exc_info=error)
+
+
+class Pool(Handlers):
+    """Runs handlers on daemon threads, which start as they are needed."""
+
+    def __init__(self, node: _native.Node, allow: AllowList | None, workers: int) -> None:
+        super().__init__(node, allow)
+        self._workers, self._started, self._busy = workers, 0, 0
+
+    def _check(self, function: Handler) -> None:
+        super()._check(function)
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError("an `async` handler requires a zmesh.aio.Node")
+
+    def _is_running(self) -> bool:
+        return self._started > 0
+
+    def _start(self) -> None:
+        self._started += 1
+        threading.Thread(target=self._work, name="zmesh handler", daemon=True).start()
+
+    def _work(self) -> None:
+        while jobs := self._jobs.take(1).wait():
+            with self._lock:
+                self._busy += 1
+                if self._busy == self._started < self._workers:
+                    self._start()
+            try:
+                self._run(jobs.pop())
+            except (KeyboardInterrupt, GeneratorExit):
+                _LOG.exception("a handler failed")
+            with self._lock:
+                self._busy -= 1
+
+    def _continue(self, job: _native.Job, entry: _Entry, result: Awaitable[Any]) -> None:
+        if inspect.iscoroutine(result):
+            result.close()
+        raise TypeError("an `async` handler requires a zmesh.aio.Node")
+
+
+class Tasks(Handlers):
+    """Runs handlers on the event loop in which the node was created. They end with that loop."""
+
+    def __init__(self, node: _native.Node, allow: AllowList | None, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(node, allow)
+        self._loop, self._has_started = loop, False
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def _check(self, function: Handler) -> None:
+        super()._check(function)
+        if self._loop.is_closed():
+            raise RuntimeError("the event loop in which this node was created is closed")
+
+    def _is_running(self) -> bool:
+        return self._has_started
+
+    def _start(self) -> None:
+        self._has_started = True
+        self._loop.call_soon_threadsafe(lambda: self._spawn(self._dispatch()))
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _dispatch(self) -> None:
+        current.set(None)
+        try:
+            while jobs := await Loop().wait(self._jobs.take(_BATCH)):
+                for job in jobs:
+                    self._run(job)
+                await asyncio.sleep(0)  # Under load, `take` never suspends.
+        finally:
+            self.close()
+
+    def _continue(self, job: _native.Job, entry: _Entry, result: Awaitable[Any]) -> None:
+        self._spawn(self._finish(job, entry, result))
+
+    async def _finish(self, job: _native.Job, entry: _Entry, result: Awaitable[Any]) -> None:
+        try:
+            value = await result
+            job.reply(None if entry.is_tick else value)
+        except BaseException as error:
+            _fail(job, entry, error)

@@ -1,46 +1,49 @@
-"""`zmesh.aio.Node`: requests, ticks and handlers."""
+"""`zmesh.aio.Node`: calls, requests, ticks, publications and their handlers."""
 
 from __future__ import annotations
 
-import contextlib
+import asyncio
 import secrets
 import time
-from collections import Counter
 from collections.abc import Iterable, Mapping
-from concurrent.futures import Future, InvalidStateError
-from functools import partial
-from types import MappingProxyType, TracebackType
-from typing import Any, Callable, TypeVar, get_args
+from typing import Any, Callable, TypeVar
 
-from . import _native
+from . import _native, _process
+from ._handlers import Handler, Handlers, Tasks
 from ._log import Log
-from ._runtime import Loop, Runtime
 from ._store import Store
-from .errors import Error, error_of
+from ._peers import Events, Peer, To
+from ._runtime import Loop, Runtime
+from ._settings import Allow, AllowList, Settings
+from ._subscription import OnSlow, Options, Subscription
+from .errors import Unreachable, error_of
 from .keys import Keys
-from ._subscription import Subscription
+
 DEFAULT_ADDRESSES = ("tcp://127.0.0.1:7700", "tcp://127.0.0.1:7701", "tcp://127.0.0.1:7702")
-H = TypeVar("H")
-T = TypeVar("T")
+_STARTING = 1.0
+"""Seconds after the start during which messages wait for the first links."""
+
+H = TypeVar("H", bound=Handler)
 
 
 class Node:
     """A node of the mesh, which sends and handles requests and ticks.
 
     ``connect`` lists the addresses of one or more nodes; the rest are discovered through them. With ``bind``,
-    other nodes can also connect to this one. A background daemon thread establishes links and reconnects
-    them.
+    other nodes can also connect to this one. Links are established and kept up in the background.
 
     :param name: the node id, unique in the mesh; random by default
     :param connect: addresses such as ``tcp://10.0.0.1:7700``, followed by ``#KEY`` if that node uses keys.
-        Without ``connect`` and ``bind``, defaults to ports 7700 to 7702 on localhost
+        Without ``connect``, ``bind`` and ``uplinks``, defaults to ports 7700 to 7702 on localhost
     :param bind: address to listen on, such as ``tcp://127.0.0.1:0``
     :param advertise: address that other nodes should dial, if it differs from ``bind``
+    :param uplinks: addresses of hubs in another site, through which the two sites reach each other
     :param labels: labels to announce to peers, such as ``{"role": "math"}``
     :param mesh: name of the mesh; nodes of other meshes are refused
     :param keys: this node's key pair; required to connect to nodes that use keys
-    :param allow: the allow-list, which maps node ids to hexadecimal public keys. May be modified while the
-        node runs
+    :param allow: the allow-list: a file of `zmesh key allow`, or a mapping from node ids to hexadecimal public
+        keys, each optionally after a role (``"peer 8f..."``). Changes apply while the node runs
+    :param insecure: without keys, listen where other machines can connect, and dial them, in clear text
     :param timeout: default timeout of operations, in seconds
     :param copies: acknowledge a write once it is on disk on all in-sync members, and on at least this many.
         By default, a majority is enough
@@ -49,12 +52,12 @@ class Node:
     :param silence: the ghost timeout: seconds of silence after which a peer is considered lost
 
     >>> async with zmesh.aio.Node("adder", bind="tcp://127.0.0.1:0") as adder:
-    ...     @adder.on_request("math.sum")
+    ...     @adder.serve("math.sum")
     ...     async def total(sender, numbers):
     ...         return sum(numbers)
     ...
     ...     async with zmesh.aio.Node("asker", connect=adder.address) as asker:
-    ...         print(await asker.request("adder", "math.sum", [1, 2, 3]))
+    ...         print(await asker.call("math.sum", [1, 2, 3]))
     6
     """
 
@@ -65,55 +68,129 @@ class Node:
         connect: str | Iterable[str] = (),
         bind: str | None = None,
         advertise: str | None = None,
+        uplinks: str | Iterable[str] = (),
         labels: Mapping[str, str] | None = None,
         mesh: str = "zmesh",
         keys: Keys | None = None,
-        allow: Mapping[str, str] | None = None,
+        allow: Allow | None = None,
+        insecure: bool = False,
         timeout: float = 5.0,
         copies: int | None = None,
         workers: int = 8,
         ping_interval: float = 1.0,
         silence: float = 10.0,
     ) -> None:
-        addresses = [connect] if isinstance(connect, str) else list(connect)
-        if not addresses and not bind:
+        addresses, hubs = _addresses(connect), _addresses(uplinks)
+        if not (addresses or bind or hubs):
             addresses = list(DEFAULT_ADDRESSES)
+        if workers < 1:
+            raise ValueError(f"workers must be at least 1, not {workers}")
         self.id = name or f"py-{secrets.token_hex(8)}"
         """The node id, unique in the mesh."""
         self.timeout, self.copies = timeout, copies
         self._runtime = self._new_runtime()
-        self._native = _native.Node(self.id, addresses, mesh, timeout)
+        self._allow = AllowList(allow, addresses) if bind and allow is not None else None
+        settings = Settings(
+            name=self.id,
+            connect=addresses,
+            bind=bind,
+            advertise=advertise,
+            uplinks=hubs,
+            labels=labels or {},
+            mesh=mesh,
+            secret=keys.secret if keys else None,
+            allow=self._allow.text() if self._allow else None,
+            insecure=insecure,
+            timeout=timeout,
+            ping_interval=ping_interval,
+            silence=silence,
+        )
+        self._native = _native.Node(settings)
+        _process.opened(self._native, bind)
+        if self._allow:
+            self._allow.follow(self._native)
+        self._handlers = self._new_handlers(workers)
+        self._starting_until = time.monotonic() + _STARTING if addresses or hubs else 0.0
+        self._has_first_links = False
+        self._relay: str | None = None if bind or hubs else ""
         self.store = Store(self)
         """The key-value store."""
         self.log = Log(self)
         """The ordered, durable log."""
 
     def _new_runtime(self) -> Runtime:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            raise RuntimeError("create a zmesh.aio.Node inside a coroutine, or use zmesh.Node") from None
         return Loop()
+
+    def _new_handlers(self, workers: int) -> Handlers:
+        return Tasks(self._native, self._allow, asyncio.get_running_loop())
 
     @property
     def address(self) -> str:
         """The address that other nodes can dial, including the public key if the node uses keys."""
-        if self._driver.address is None:
+        address = self._native.address()
+        if address is None:
             raise error_of("INVALID_ADDRESS", "this node is not listening: start it with `bind`")
-        return self._driver.address
+        return address
 
     async def __aenter__(self) -> Node:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *error: object) -> None:
         await self.close()
 
     async def close(self) -> None:
-        """Leaves the mesh. In-flight requests fail with an error."""
-        await self._runtime.wait(self._native.stop())
+        """Leaves the mesh. In-flight requests fail with an error; `drain` completes them."""
+        if _process.is_open(self._native):
+            self._handlers.close()
+            if self._allow:
+                self._allow.close()
+            await self._runtime.wait(self._native.stop())
+            _process.closed(self._native)
 
-    # Messages
+    async def drain(self, timeout: float = 20.0) -> int:
+        """Sends new calls to other nodes, completes the work that this one holds, and closes it.
+
+        Returns the number of messages, deliveries, writes and locks that were unfinished after ``timeout``.
+
+        >>> await zmesh.aio.Node(bind="tcp://127.0.0.1:0").drain()
+        0
+        """
+        if not _process.is_open(self._native):
+            return 0
+        unfinished = await self._runtime.wait(self._native.drain(timeout))
+        await self.close()
+        return unfinished
+
+    async def wait_closed(self) -> None:
+        """Waits until the node is closed, for a program that has nothing to do but handle messages."""
+        await self._runtime.wait(self._native.stopped())
+
+    # Calls
+
+    def serve(self, pattern: str, *, concurrency: int = 1024) -> Callable[[H], H]:
+        """Registers a handler for `call` and `request`. ``*`` in a pattern matches one word, ``>`` the rest.
+
+        The handler receives the sender and the payload, and returns the reply. The payload is converted to
+        the parameter's annotation; if it does not fit, the caller gets ``INVALID_PAYLOAD``. Raise
+        :class:`HandlerError` to reply with an application error code; any other exception is reported as
+        ``HANDLER_ERROR``.
+
+        :param concurrency: how many requests are handled concurrently; more are queued. A blocking node
+            also needs one of its ``workers`` for each
+
+        >>> @node.serve("math.total")
+        ... async def total(sender, numbers: list[int]):
+        ...     return sum(numbers)
+        """
+        if concurrency < 1:
+            raise ValueError(f"concurrency must be at least 1, not {concurrency}")
+        return _decorator(pattern, lambda handler: self._handlers.serve(pattern, handler, concurrency))
+
+    # Messages to chosen nodes
 
     async def request(
         self,
@@ -130,7 +207,7 @@ class Node:
         to join; after that, it fails immediately if the destination is missing.
 
         :param to: a node id, or labels, which select among the matching nodes round-robin
-        :param payload: any value that MessagePack can encode, a dataclass, or :class:`Raw` bytes
+        :param payload: a value, as for `call`
         :param headers: string headers, which the handler finds in ``sender.headers``. Nodes of earlier
             releases receive the request without them
 
@@ -139,10 +216,10 @@ class Node:
         >>> await node.request({"role": "math"}, "math.sum", [1, 2, 3])
         6
         """
-        check_subject(subject)
-        beside = check_headers(headers)
-        reply, raw = await self._ask(to, subject, *pack(payload), self._deadline(timeout), headers=beside)
-        return unpack(reply, raw)
+        timeout = self.timeout if timeout is None else timeout
+        if self._starting_until:
+            timeout -= await self._joined(to, timeout)
+        return await self._runtime.wait(_native.request(self._native, to, subject, payload, headers, timeout))
 
     async def tick(
         self, to: To, subject: str, payload: Any = None, *, headers: Mapping[str, str] | None = None
@@ -151,9 +228,9 @@ class Node:
 
         >>> await node.tick("cache", "cache.flush")
         """
-        check_subject(subject)
-        beside = check_headers(headers)
-        await self._ask(to, subject, *pack(payload), self._deadline(None), tick=True, headers=beside)
+        if self._starting_until:
+            await self._joined(to, self.timeout)
+        _native.tick(self._native, to, subject, payload, headers)
 
     async def tick_all(
         self,
@@ -170,46 +247,41 @@ class Node:
         >>> await node.tick_all({"role": "cache"}, "cache.flush")
         3
         """
-        sent = 0
-        for peer in self.peers():
-            if labels.items() <= peer.labels.items():
-                try:
-                    await self.tick(peer, subject, payload, headers=headers)
-                    sent += 1
-                except Error as error:
-                    if not error.retry:
-                        raise
-        return sent
+        return _native.tick_all(self._native, labels, subject, payload, headers)
 
     def on_request(self, subject: str) -> Callable[[H], H]:
-        """Registers a request handler, which returns the reply. ``*`` in a subject matches one word.
+        """Registers a request handler that gets each peer's messages one at a time, in order.
 
-        The handler receives the sender and the payload. Raise :class:`HandlerError` to reply with an
-        application error code; any other exception is reported as ``HANDLER_ERROR``.
+        Use `serve` unless the order matters. The payload is not converted, and raw bytes arrive as
+        :class:`Raw`.
 
         >>> @node.on_request("math.sum")
         ... async def total(sender, numbers):
         ...     return sum(numbers)
         """
-        return self._registers(subject, True)
+        return _decorator(subject, lambda handler: self._handlers.on(subject, handler, is_tick=False))
 
     def on_tick(self, subject: str) -> Callable[[H], H]:
-        """Registers a handler for one-way messages.
+        """Registers a handler for one-way messages, which are ordered like those of `on_request`.
 
         >>> @node.on_tick("metrics.*")
         ... async def record(sender, value):
         ...     print(sender.id, value)
         """
-        return self._registers(subject, False)
+        return _decorator(subject, lambda handler: self._handlers.on(subject, handler, is_tick=True))
 
-    def _registers(self, subject: str, is_request: bool) -> Callable[[H], H]:
-        check_subject(subject.replace("*", "x"))
-
-        def register(handler: H) -> H:
-            self._handlers.add(subject, is_request, handler)
-            return handler
-
-        return register
+    async def _joined(self, to: To, timeout: float) -> float:
+        """Waits for a destination while the node is starting, and returns the time that this took."""
+        began = time.monotonic()
+        if began >= self._starting_until:
+            self._starting_until = 0.0
+        elif not isinstance(to, Peer):
+            try:
+                await self.wait_for(to, timeout=min(timeout, self._starting_until - began))
+            except Unreachable:
+                if timeout <= self._starting_until - began:
+                    raise
+        return time.monotonic() - began
 
     # Publish and subscribe
 
@@ -229,23 +301,10 @@ class Node:
         >>> await node.publish("orders.eu.created", {"id": 7})
         2
         """
-        check_subject(subject)
-        packed, raw = pack(payload)
-        if len(packed) > PAYLOAD_BYTES:
-            text = f"payload of {len(packed)} bytes is over the limit of {PAYLOAD_BYTES}"
-            raise error_of("PAYLOAD_TOO_LARGE", text)
-        content, deadline = Content(raw, subject, packed, check_headers(headers)), self._deadline(timeout)
-        await self._started(deadline)
-        if self._driver.address is None:
-            relay = await self._relaying_peer()
-            reply, _ = await self._ask(
-                relay, RELAY, content.encode(), True, deadline, headers=content.headers
-            )
-            return Fields(reply, "unknown").number()
-        sent: Future[int] = Future()
-        offer = Offer(self.id, content, time.monotonic(), deadline, partial(_settle, sent))
-        self._driver.do(lambda mesh, now: self._driver.publishing.publisher.publish(offer))
-        return await self._runtime.wait(sent)
+        await self._started()
+        via = None if self._relay is None else self._relaying_peer()
+        timeout = self.timeout if timeout is None else timeout
+        return await self._runtime.wait(_native.publish(self._native, subject, payload, headers, via, timeout))
 
     def subscribe(
         self,
@@ -271,28 +330,22 @@ class Node:
         ...     async for order in orders:
         ...         print(order.subject, order.payload)
         """
-        check_pattern(pattern)
-        if on_slow not in get_args(OnSlow):
-            raise ValueError(f"on_slow must be one of {get_args(OnSlow)}, not {on_slow!r}")
         if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
             raise ValueError("limit must be at least 1, wait 0 to 86400 seconds, and group at most 255 bytes")
-        return Subscription(self, Inbox(pattern, group, echo, on_slow, wait, int(limit)), timeout)
+        return Subscription(self, Options(pattern, group, echo, on_slow, wait, int(limit)), timeout)
 
-    async def _relaying_peer(self) -> str:
-        """Returns the relay peer. It stays the same while it is connected, to preserve message order."""
-        able = [peer.id for peer in self.peers() if LABEL in peer.labels]
-        if not able:
-            problems = await self._look(Mesh.problems) or "its peers run an earlier release"
-            raise error_of("NODE_NOT_FOUND", f"no peer can publish for this node ({problems})")
-        if self._relay not in able:
-            self._relay = able[0]
+    def _relaying_peer(self) -> str:
+        """Returns the relay peer, or "". It stays the same while it is connected, to preserve order."""
+        if not self._relay or self._native.peer(self._relay) is None:
+            able = (it.id for it in self.peers() if "_publish" in it.labels and "_draining" not in it.labels)
+            self._relay = next(able, "")
         return self._relay
 
-    async def _started(self, deadline: float) -> None:
-        """Waits for the initial links, so that the first messages can reach their subscribers."""
-        while self._is_starting and time.monotonic() < deadline:
-            await self._runtime.signal().wait(0.005)
-            self._is_starting = await self._look(lambda mesh: mesh.is_starting(time.monotonic()))
+    async def _started(self) -> None:
+        """Waits for the first links, so that the first messages reach their subscribers."""
+        if not self._has_first_links:
+            await self._runtime.wait(self._native.first_links(self._starting_until - time.monotonic()))
+            self._has_first_links = True
 
     # Peers
 
@@ -302,7 +355,15 @@ class Node:
         >>> [peer.id for peer in node.peers()]
         ['n1', 'n2', 'n3']
         """
-        return list(self._peers.values())
+        return [Peer(*fields) for fields in self._native.peers()]
+
+    def reachable(self) -> list[Peer]:
+        """Returns the nodes in other sites, which messages reach through a hub.
+
+        >>> node.reachable()
+        []
+        """
+        return [Peer(*fields) for fields in self._native.reachable()]
 
     async def wait_for(self, to: To, *, timeout: float | None = None) -> Peer:
         """Waits until a node with this id, or with these labels, has joined.
@@ -310,101 +371,33 @@ class Node:
         >>> (await node.wait_for({"role": "math"}, timeout=10)).id
         'adder'
         """
-        deadline = self._deadline(timeout)
-        while True:
-            changed = self._runtime.signal()
-            self._waiting.add(changed)
-            try:
-                found = next((peer for peer in self.peers() if fits(peer, to)), None)
-                if found:
-                    return found
-                if not await changed.wait(max(0, deadline - time.monotonic())):
-                    raise (await self._look(lambda mesh: [mesh.missing(to)]))[0]
-            finally:
-                self._waiting.discard(changed)
+        timeout = self.timeout if timeout is None else timeout
+        return Peer(*await self._runtime.wait(self._native.wait_for(to, timeout)))
 
-    def _changed(self, peers: dict[str, Peer]) -> None:
-        self._peers = dict(sorted(peers.items()))
-        for changed in list(self._waiting):
-            changed.set()
+    def events(self, *, timeout: float | None = None) -> Events:
+        """Iterates over what happens from now on: nodes join and leave, links fail, ticks are dropped.
+
+        :param timeout: stop iterating after this many seconds without an event
+
+        >>> async for event in node.events(timeout=0.1):
+        ...     print(event.kind, event.node, event.detail)
+        """
+        return Events(self._runtime, _native.events(self._native), timeout)
 
     async def counters(self) -> dict[str, int]:
-        """Returns the number of dropped, refused and lost messages, by cause."""
-        dropped = Counter(publications_dropped=self._driver.publishing.publisher.dropped)
-        return dict(await self._look(lambda mesh: mesh.counters + self._handlers.counters + dropped))
-
-    # Internals used by the store and the log
-
-    def _deadline(self, timeout: float | None) -> float:
-        return time.monotonic() + (self.timeout if timeout is None else timeout)
-
-    def _avoid(self, peer: Peer, seconds: float) -> None:
-        now = time.monotonic()
-        kept = {incarnation: until for incarnation, until in self._avoided.items() if until > now}
-        self._avoided = {**kept, peer.incarnation: now + seconds}
-
-    def _avoids(self, peer: Peer) -> bool:
-        return self._avoided.get(peer.incarnation, 0.0) > time.monotonic()
-
-    async def _ask(
-        self,
-        to: To,
-        subject: str,
-        payload: bytes,
-        raw: bool,
-        deadline: float,
-        *,
-        tick: bool = False,
-        grace: float = 0.0,
-        headers: Mapping[str, str] = MappingProxyType({}),
-    ) -> tuple[bytes, bool]:
-        future: Future[tuple[bytes, bool]] = Future()
-        done = partial(_settle, future)
-        self._send(Call(to, subject, payload, raw, deadline, done, tick, grace, headers=headers))
-        return await self._runtime.wait(future)
-
-    def _send(self, call: Call) -> None:
-        self._driver.do(lambda mesh, now: mesh.call(call, now))
-
-    async def _look(self, at: Callable[[Mesh], Any]) -> Any:
-        """Calls ``at`` with the node's state on the node's thread, and returns its result."""
-        future: Future[Any] = Future()
-        self._driver.do(lambda mesh, now: _settle(future, at(mesh)))
-        return await self._runtime.wait(future)
-
-    def _reply(self, message: Message, answer: Answer) -> None:
-        with contextlib.suppress(Error):  # The node was closed, which the peer detects.
-            self._driver.do(lambda mesh, now: mesh.reply(message, answer, now))
+        """Returns the number of sent, received, dropped, refused and lost messages, by cause."""
+        return self._native.counters()
 
 
-def _settle(future: Future[T], result: T | Error) -> None:
-    try:
-        if isinstance(result, Error):
-            future.set_exception(result)
-        else:
-            future.set_result(result)
-    except InvalidStateError:
-        pass  # The caller was cancelled.
+def _addresses(given: str | Iterable[str]) -> list[str]:
+    return [given] if isinstance(given, str) else list(given)
 
 
-def _check_settings(
-    name: str,
-    addresses: list[str],
-    keys: Keys | None,
-    allow: Mapping[str, str] | None,
-    bind: str | None,
-) -> None:
-    if not 1 <= len(name) <= 64 or not all(
-        char.isascii() and (char.isalnum() or char in "-_.") for char in name
-    ):
-        raise ValueError(f"invalid node name {name!r}: use 1 to 64 letters, digits, '-', '_' or '.'")
-    for address in addresses:
-        place, _, key = address.partition("#")
-        if not is_address(address):
-            raise error_of("INVALID_ADDRESS", f"invalid address {address!r}")
-        if key and keys is None:
-            raise error_of("INVALID_ADDRESS", f"{place} has a key, so this node needs `keys` as well")
-        if keys and not key:
-            raise error_of("INVALID_ADDRESS", f"{place} has no public key: use the form {place}#KEY")
-    if bind and keys and allow is None:
-        raise ValueError("a node that listens with keys needs `allow`: the public keys that may connect")
+def _decorator(pattern: str, register: Callable[[Handler], None]) -> Callable[[H], H]:
+    _native.check_pattern(pattern)
+
+    def decorate(handler: H) -> H:
+        register(handler)
+        return handler
+
+    return decorate

@@ -13,6 +13,7 @@ import inspect
 import itertools
 import re
 import threading
+import weakref
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Callable, Protocol, TypeVar
 
@@ -57,70 +58,56 @@ class Threads:
 
 
 class Loop:
-    """The runtime of the asyncio API. Must be created inside a running event loop."""
+    """The runtime of the asyncio API. It waits on whichever event loop is running."""
 
     is_async = True
 
-    def __init__(self) -> None:
-        try:
-            self.loop = asyncio.get_running_loop()
-        except RuntimeError:
-            raise RuntimeError("create a zmesh.aio.Node inside a coroutine, or use zmesh.Node") from None
-        self._wakeups = Wakeups()
-        self._tokens = itertools.count(1)
-        self._waiting: dict[int, asyncio.Future[None]] = {}
-        self._stop_watching: Callable[[], object] | None = None
-        self._is_closed = False
-
     async def wait(self, operation: Operation[T]) -> T:
         """Polls the operation from the calling task, whenever it can make progress."""
-        token, wakeups = next(self._tokens), self._wakeups
+        loop = asyncio.get_running_loop()
+        waiters = _WAITERS.get(loop) or _WAITERS.setdefault(loop, _Waiters(loop))
+        token, wakeups = next(waiters.tokens), waiters.wakeups
         result = operation.poll(wakeups, token)
-        if result is wakeups:
-            try:
-                if self._stop_watching is None:
-                    self._watch()
-                while result is wakeups:
-                    woken = self._waiting[token] = self.loop.create_future()
-                    await woken
-                    result = operation.poll(wakeups, token)
-            except BaseException:
-                operation.cancel()
-                raise
-            finally:
-                self._waiting.pop(token, None)
-                if self._is_closed:
-                    self.close()
+        try:
+            while result is wakeups:
+                woken = waiters.futures[token] = loop.create_future()
+                await woken
+                result = operation.poll(wakeups, token)
+        except BaseException:
+            operation.cancel()
+            raise
+        finally:
+            waiters.futures.pop(token, None)
         return result  # type: ignore[return-value]
 
-    def close(self) -> None:
-        """Detaches from the event loop whenever nothing is waiting."""
-        self._is_closed = True
-        if self._stop_watching and not self._waiting:
-            self._stop_watching()
-            self._stop_watching = None
 
-    def _watch(self) -> None:
-        wakeups = self._wakeups
+class _Waiters:
+    """The tasks of one event loop that wait for operations. It ends with the loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.wakeups = Wakeups()
+        self.tokens = itertools.count(1)
+        self.futures: dict[int, asyncio.Future[None]] = {}
         try:
-            self.loop.add_reader(wakeups, lambda: self._wake(wakeups.take()))
-            self._stop_watching = lambda: self.loop.remove_reader(wakeups)
+            loop.add_reader(self.wakeups, lambda: self._wake(self.wakeups.take()))
         except NotImplementedError:  # The default event loop of Windows cannot watch a pipe.
-            threading.Thread(target=self._relay, name="zmesh wakeups", daemon=True).start()
-            self._stop_watching = lambda: wakeups.wake(0)
+            threading.Thread(target=self._relay, args=(weakref.ref(loop),), daemon=True).start()
+            weakref.finalize(loop, self.wakeups.wake, 0)
 
-    def _relay(self) -> None:
-        tokens: list[int] = []
+    def _relay(self, reference: weakref.ref[asyncio.AbstractEventLoop]) -> None:
         with contextlib.suppress(RuntimeError):  # The loop is closed.
-            while 0 not in tokens:
-                tokens = self._wakeups.take()
-                self.loop.call_soon_threadsafe(self._wake, tokens)
+            while (tokens := self.wakeups.take()) and (loop := reference()):
+                loop.call_soon_threadsafe(self._wake, tokens)
+                del loop
 
     def _wake(self, tokens: list[int]) -> None:
         for token in tokens:
-            woken = self._waiting.get(token)
+            woken = self.futures.get(token)
             if woken is not None and not woken.done():
                 woken.set_result(None)
+
+
+_WAITERS: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters] = weakref.WeakKeyDictionary()
 
 
 def blocking(
@@ -130,6 +117,15 @@ def blocking(
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return run(method(self._inner, *args, **kwargs))
+
+    return _described(call, method)
+
+
+def direct(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Returns ``method``, which does not wait, for an object whose ``_inner`` is the asyncio object."""
+
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return method(self._inner, *args, **kwargs)
 
     return _described(call, method)
 

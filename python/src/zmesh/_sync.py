@@ -11,10 +11,10 @@ from typing import Any, Callable, Generic, Protocol, TypeVar
 
 from . import aio
 from ._entries import Change, Entry, Revision
-from ._link import Peer
 from ._log import Record
-from ._node import H
-from ._runtime import Runtime, Threads, arguments_of, blocking, plain, run, wrapping
+from ._handlers import Handlers, Pool
+from ._peers import Event
+from ._runtime import Runtime, Threads, arguments_of, blocking, direct, plain, run, wrapping
 from ._subscription import Publication
 
 T = TypeVar("T")
@@ -79,7 +79,7 @@ class Subscription(_Entered[aio.Subscription]):
 
     @property
     def missed(self) -> int:
-        """Number of messages lost so far: dropped locally, at the publisher, or in transit."""
+        """Number of messages lost before the last one read."""
         return self._inner.missed
 
     close = blocking(aio.Subscription.close)
@@ -88,6 +88,9 @@ class Subscription(_Entered[aio.Subscription]):
 class _Node(aio.Node):
     def _new_runtime(self) -> Runtime:
         return Threads()
+
+    def _new_handlers(self, workers: int) -> Handlers:
+        return Pool(self._native, self._allow, workers)
 
 
 class Node(_Entered[aio.Node]):
@@ -111,26 +114,21 @@ class Node(_Entered[aio.Node]):
         """The address that other nodes can dial, including the public key if the node uses keys."""
         return self._inner.address
 
-    def peers(self) -> list[Peer]:
-        return self._inner.peers()
-
-    def on_request(self, subject: str) -> Callable[[H], H]:
-        return self._inner.on_request(subject)
-
-    def on_tick(self, subject: str) -> Callable[[H], H]:
-        return self._inner.on_tick(subject)
-
-    peers.__doc__ = plain(aio.Node.peers.__doc__)
-    on_request.__doc__ = plain(aio.Node.on_request.__doc__)
-    on_tick.__doc__ = plain(aio.Node.on_tick.__doc__)
-
     close = blocking(aio.Node.close)
     counters = blocking(aio.Node.counters)
+    drain = blocking(aio.Node.drain)
+    events = wrapping(aio.Node.events, Steps[Event])
+    on_request = direct(aio.Node.on_request)
+    on_tick = direct(aio.Node.on_tick)
+    peers = direct(aio.Node.peers)
     publish = blocking(aio.Node.publish)
+    reachable = direct(aio.Node.reachable)
     request = blocking(aio.Node.request)
+    serve = direct(aio.Node.serve)
     subscribe = wrapping(aio.Node.subscribe, Subscription)
     tick = blocking(aio.Node.tick)
     tick_all = blocking(aio.Node.tick_all)
+    wait_closed = blocking(aio.Node.wait_closed)
     wait_for = blocking(aio.Node.wait_for)
 
 

@@ -6,7 +6,7 @@ import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import zmq
+from . import _native
 
 
 @dataclass(frozen=True)
@@ -28,10 +28,8 @@ class Keys:
     @classmethod
     def new(cls) -> Keys:
         """Generates a key pair."""
-        from zmq.utils import z85
-
-        public, secret = zmq.curve_keypair()
-        return cls(z85.decode(public), z85.decode(secret))
+        secret = os.urandom(32)
+        return cls(_native.public_key(secret), secret)
 
     @classmethod
     def load(cls, path: str | os.PathLike[str]) -> Keys:

@@ -20,6 +20,8 @@ const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 /// unauthenticated peers can invent any number of names.
 const FAILURES_MAX: usize = 1_024;
 const LINES_MAX: u32 = 30;
+/// The cause that is reported until the first attempt has a result.
+const UNTRIED: &str = "it has not answered yet";
 
 /// A configured address to which the node has no link.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
@@ -33,8 +35,14 @@ pub struct Unlinked {
 
 impl Unlinked {
     pub(super) fn new(cause: Option<&str>, address: Address) -> Self {
-        let cause = cause.unwrap_or("it has not answered yet").to_owned();
+        let cause = cause.unwrap_or(UNTRIED).to_owned();
         Self { address, cause }
+    }
+
+    /// Whether the first attempt to link is still in progress.
+    #[doc(hidden)]
+    pub fn is_untried(&self) -> bool {
+        self.cause == UNTRIED
     }
 }
 

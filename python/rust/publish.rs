@@ -1,0 +1,119 @@
+//! Shell: Publishes messages, and subscribes to them.
+
+use std::collections::BTreeMap;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use zmesh::publish::{Loss, OnSlow, PublishError, Subscription};
+use zmesh::ErrorCode;
+
+use crate::convert::{self, Pairs, Seconds};
+use crate::error::Failure;
+use crate::messages;
+use crate::node::Node;
+use crate::operation::Operation;
+use crate::payload::{Received, Value};
+use crate::source::{Items, Source};
+
+/// The most bytes that a subscription queues.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+
+/// Publishes directly, or through the peer `via`. That is empty if the node needs one and has none.
+#[pyfunction]
+pub(crate) fn publish(
+    node: &Node,
+    subject: &str,
+    payload: &Bound<'_, PyAny>,
+    headers: Option<Pairs>,
+    via: Option<&str>,
+    timeout: Seconds,
+) -> PyResult<Operation> {
+    let (from, value) = (messages::sender(node, headers)?, Value::new(payload));
+    if via == Some("") {
+        let message = "no peer can publish for this node";
+        Err(Failure::new(ErrorCode::NodeNotFound, message).unlinked(&from))?;
+    }
+    let publish = match value.raw()? {
+        Some(raw) => from.publish_raw(subject, raw),
+        None => from.publish(subject, &value),
+    };
+    let publish = via.into_iter().fold(publish, zmesh::publish::Publish::via);
+    Ok(Operation::new(node.inner.engine(), async move {
+        Ok(match tokio::time::timeout(timeout.0, publish).await {
+            Ok(Ok(subscribers)) => Ok(subscribers),
+            Ok(Err(PublishError::Via(error))) => Err(messages::explained(&from, error)),
+            Ok(Err(error)) => Err(Failure::new(error.code(), &error).effect(error.effect())),
+            Err(_) => {
+                let message = format!("not all subscribers were reached within {:?}", timeout.0);
+                Err(Failure::new(ErrorCode::RequestTimeout, message))
+            }
+        }?)
+    }))
+}
+
+/// The attributes of `zmesh._subscription.Options`.
+#[derive(FromPyObject)]
+pub(crate) struct Options {
+    pattern: String,
+    group: String,
+    echo: bool,
+    on_slow: String,
+    wait: Seconds,
+    limit: usize,
+}
+
+#[pyfunction]
+pub(crate) fn subscribe(node: &Node, options: Options) -> PyResult<Operation> {
+    let on_slow = match options.on_slow.as_str() {
+        "block" => OnSlow::Block(options.wait.0),
+        "drop_oldest" => OnSlow::DropOldest,
+        "fail" => OnSlow::Fail,
+        "keep_latest" => OnSlow::KeepLatest,
+        other => return Err(PyValueError::new_err(format!("unknown policy {other:?}"))),
+    };
+    let engine = node.inner.engine();
+    node.operation(|node| async move {
+        let mut subscribe =
+            node.subscribe(&options.pattern).on_slow(on_slow).queue(options.limit, QUEUE_BYTES_MAX);
+        if !options.group.is_empty() {
+            subscribe = subscribe.group(options.group);
+        }
+        if options.echo {
+            subscribe = subscribe.echo();
+        }
+        let subscription = subscribe.await.map_err(|error| Failure::new(error.code(), error))?;
+        Ok(Source::new(engine, Publications { subscription, missed: 0, has_gap: false }))
+    })
+}
+
+/// A subscription that reports each loss with the message that follows it.
+struct Publications {
+    subscription: Subscription,
+    missed: u64,
+    has_gap: bool,
+}
+
+impl Items for Publications {
+    /// The fields of a `zmesh.Publication`.
+    type Item = (String, Received, String, BTreeMap<String, String>, u64, bool);
+
+    async fn next(&mut self) -> PyResult<Option<Self::Item>> {
+        let message = loop {
+            match self.subscription.next().await {
+                Ok(Some(message)) => break message,
+                Ok(None) => return Ok(None),
+                Err(Loss::Missed { count: 0, .. }) => self.has_gap = true,
+                Err(Loss::Missed { count, .. }) => self.missed += count,
+                Err(loss) => Err(Failure::new(loss.code(), loss).next_step("subscribe again"))?,
+            }
+        };
+        Ok(Some((
+            message.subject().to_owned(),
+            Received::new(message.format, message.payload),
+            message.from.to_string(),
+            convert::header_pairs(&message.headers),
+            std::mem::take(&mut self.missed) + message.replaced,
+            std::mem::take(&mut self.has_gap),
+        )))
+    }
+}

@@ -1,0 +1,81 @@
+//! Shell: A source of items that Python iterates over, and may close from any thread or task.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use tokio::sync::{Mutex, watch};
+
+use crate::convert::Seconds;
+use crate::engine::{Engine, Owned};
+use crate::operation::Operation;
+
+/// Something whose items are awaited one by one.
+pub(crate) trait Items: Send + 'static {
+    type Item: for<'py> IntoPyObject<'py> + Send + 'static;
+
+    /// The next item, or `None` at the end. Must be cancel safe.
+    fn next(&mut self) -> impl Future<Output = PyResult<Option<Self::Item>>> + Send;
+}
+
+/// An open source. Dropping it closes it.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(crate) struct Source(Owned<Arc<dyn Erased>>);
+
+impl Source {
+    pub(crate) fn new(engine: &'static Engine, items: impl Items) -> Self {
+        let (items, is_closed) = (Mutex::new(Some(items)), watch::Sender::new(false));
+        Self(Owned::new(engine, Arc::new(Shared { items, is_closed })))
+    }
+}
+
+#[pymethods]
+impl Source {
+    /// Returns the next item; `None` at the end, once it is closed, and after the timeout.
+    fn next(&self, timeout: Option<Seconds>) -> PyResult<Operation> {
+        let timeout = timeout.map_or(Duration::MAX, |seconds| seconds.0);
+        Ok(Arc::clone(self.0.get()?).next(self.0.engine(), timeout))
+    }
+
+    fn close(&self) -> PyResult<Operation> {
+        Ok(Arc::clone(self.0.get()?).close(self.0.engine()))
+    }
+}
+
+struct Shared<I> {
+    items: Mutex<Option<I>>,
+    is_closed: watch::Sender<bool>,
+}
+
+/// A [`Shared`] without its type, which a Python class cannot have as a parameter.
+trait Erased: Send + Sync {
+    fn next(self: Arc<Self>, engine: &'static Engine, timeout: Duration) -> Operation;
+    fn close(self: Arc<Self>, engine: &'static Engine) -> Operation;
+}
+
+impl<I: Items> Erased for Shared<I> {
+    fn next(self: Arc<Self>, engine: &'static Engine, timeout: Duration) -> Operation {
+        Operation::new(engine, async move {
+            let next = async {
+                match &mut *self.items.lock().await {
+                    Some(items) => items.next().await,
+                    None => Ok(None),
+                }
+            };
+            let mut is_closed = self.is_closed.subscribe();
+            tokio::select! {
+                biased;
+                _ = is_closed.wait_for(|it| *it) => Ok(None),
+                item = tokio::time::timeout(timeout, next) => item.unwrap_or(Ok(None)),
+            }
+        })
+    }
+
+    fn close(self: Arc<Self>, engine: &'static Engine) -> Operation {
+        Operation::new(engine, async move {
+            self.is_closed.send_replace(true);
+            *self.items.lock().await = None;
+            Ok(())
+        })
+    }
+}

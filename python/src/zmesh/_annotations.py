@@ -1,0 +1,211 @@
+"""Turns a decoded payload into the type that an annotation names, or refuses it."""
+
+from __future__ import annotations
+
+import collections.abc as abc
+import dataclasses
+import datetime
+import enum
+import functools
+import inspect
+import sys
+import types
+import typing
+import uuid
+from decimal import Decimal
+from typing import Any, Callable, Literal, Union, get_args, get_origin
+
+from ._payload import Raw
+
+Reader = Callable[[Any], Any]
+"""Converts a value. Raises `ValueError` if it does not fit."""
+
+_UNIONS = (Union, getattr(types, "UnionType", Union))
+_COLLECTIONS: dict[Any, Callable[[Any], Any]] = {
+    list: list,
+    set: set,
+    frozenset: frozenset,
+    abc.Collection: list,
+    abc.Iterable: list,
+    abc.Sequence: list,
+    abc.Set: frozenset,
+}
+
+
+def payload_annotation(handler: Callable[..., Any]) -> Any:
+    """Returns the annotation of a handler's second parameter."""
+    signature = inspect.signature(handler)
+    try:
+        signature.bind(None, None)
+    except TypeError:
+        raise TypeError(f"{handler!r} must accept two arguments: the sender and the payload") from None
+    parameters = list(signature.parameters.values())
+    annotation = parameters[min(1, len(parameters) - 1)].annotation
+    if annotation is inspect.Parameter.empty:
+        return Any
+    function = inspect.unwrap(handler)
+    while isinstance(function, functools.partial):
+        function = function.func
+    names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
+    return _hints(types.SimpleNamespace(__annotations__={"payload": annotation}), names)["payload"]
+
+
+def is_bytes(annotation: Any) -> bool:
+    """Whether the annotation asks for a payload's bytes, instead of the JSON value that they hold."""
+    return annotation in (bytes, Raw)
+
+
+@functools.lru_cache(maxsize=1024)
+def reader(annotation: Any) -> Reader:
+    """Returns the reader for a type. Raises `TypeError` if payloads cannot have this type."""
+    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    if annotation in (Any, object) or isinstance(annotation, typing.TypeVar):
+        return lambda value: value
+    if origin in _UNIONS:
+        return _union([reader(it) for it in arguments])
+    if origin is Literal:
+        return lambda value: _fitting(value, any(type(value) is type(it) and value == it for it in arguments), annotation)
+    if origin in _COLLECTIONS:
+        item = reader(arguments[0] if arguments else Any)
+        return lambda value: _COLLECTIONS[origin](_each(item, value))
+    if origin in (dict, abc.Mapping, abc.MutableMapping):
+        return _mapping(*(arguments or (Any, Any)))
+    if origin is tuple:
+        return _tuple(arguments or (Any, ...))
+    if hasattr(annotation, "__supertype__"):
+        return reader(annotation.__supertype__)
+    if annotation is None or isinstance(origin, type):
+        return _class(origin or type(None))
+    raise TypeError(f"a payload cannot be read as {annotation!r}")
+
+
+def _class(kind: Any) -> Reader:
+    if hasattr(kind, "model_validate"):
+        return kind.model_validate  # type: ignore[no-any-return]
+    if dataclasses.is_dataclass(kind) or hasattr(kind, "_fields") or hasattr(kind, "__total__"):
+        return _record(kind)
+    if issubclass(kind, enum.Enum):
+        return kind  # type: ignore[no-any-return]
+    if kind not in _SCALARS:
+        raise TypeError(f"a payload cannot be read as {kind.__name__}: use a dataclass or a pydantic model")
+    parsers = _SCALARS[kind]
+
+    def read(value: Any) -> Any:
+        try:
+            return parsers[type(value)](value)
+        except (KeyError, TypeError, ValueError, ArithmeticError):
+            return _fitting(value, False, kind.__name__)
+
+    return read
+
+
+def _record(kind: Any) -> Reader:
+    """Reads a dataclass, a named tuple or a typed dictionary. Unknown fields are ignored."""
+    hints = _hints(kind)
+    if dataclasses.is_dataclass(kind):
+        hints = {field.name: hints[field.name] for field in dataclasses.fields(kind) if field.init}
+
+    def read(value: Any) -> Any:
+        if type(value) is list and len(value) == len(hints):
+            value = dict(zip(hints, value))
+        _fitting(value, type(value) is dict, kind.__name__)
+        # The readers of the fields are looked up late, since a type may contain itself.
+        fields = {name: _at(name, reader(hint), value[name]) for name, hint in hints.items() if name in value}
+        if missing := getattr(kind, "__required_keys__", set()) - fields.keys():
+            raise ValueError(f"{kind.__name__} lacks {', '.join(sorted(missing))}")
+        try:
+            return kind(**fields)
+        except TypeError as error:
+            raise ValueError(str(error)) from None
+
+    return read
+
+
+def _union(readers: list[Reader]) -> Reader:
+    def read(value: Any) -> Any:
+        problems, converted = [], []
+        for one in readers:
+            try:
+                converted.append(one(value))
+            except ValueError as error:
+                problems.append(str(error))
+        if not converted:
+            raise ValueError("; or ".join(problems))
+        return next((it for it in converted if type(it) is type(value)), converted[0])
+
+    return read
+
+
+def _mapping(key_type: Any, value_type: Any) -> Reader:
+    read_key, read_value = reader(key_type), reader(value_type)
+
+    def key_of(key: Any) -> Any:
+        return read_key(int(key) if key_type is int and type(key) is str else key)  # JSON has only text keys.
+
+    def read(value: Any) -> Any:
+        _fitting(value, type(value) is dict, "a map")
+        return {key_of(key): _at(key, read_value, item) for key, item in value.items()}
+
+    return read
+
+
+def _tuple(arguments: tuple[Any, ...]) -> Reader:
+    if arguments[-1] is ...:
+        item = reader(arguments[0])
+        return lambda value: tuple(_each(item, value))
+    readers = [reader(it) for it in arguments]
+
+    def read(value: Any) -> Any:
+        fits = type(value) in (list, tuple) and len(value) == len(readers)
+        _fitting(value, fits, f"{len(readers)} items")
+        return tuple(_at(at, one, item) for at, (one, item) in enumerate(zip(readers, value)))
+
+    return read
+
+
+def _each(read: Reader, value: Any) -> list[Any]:
+    _fitting(value, type(value) in (list, tuple), "a list")
+    return [_at(at, read, item) for at, item in enumerate(value)]
+
+
+def _at(place: object, read: Reader, value: Any) -> Any:
+    try:
+        return read(value)
+    except ValueError as error:
+        raise ValueError(f"{place}: {error}") from None
+
+
+def _fitting(value: Any, fits: bool, expected: object) -> Any:
+    if not fits:
+        raise ValueError(f"expected {expected}, not {type(value).__name__} {value!r:.60}")
+    return value
+
+
+def _hints(annotated: Any, names: dict[str, Any] | None = None) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(annotated, names)
+    except NameError as error:
+        raise TypeError(f"cannot resolve a payload's type: {error}; define it at module level") from None
+
+
+def _iso(kind: Any) -> dict[type, Reader]:
+    return {str: lambda text: kind.fromisoformat(text.replace("Z", "+00:00"))}
+
+
+_SCALARS: dict[type, dict[type, Reader]] = {
+    type(None): {type(None): lambda value: None},
+    bool: {bool: bool},
+    int: {int: int},
+    float: {float: float, int: float},
+    str: {str: str},
+    # Rust sends a `Vec<u8>` as a list.
+    bytes: {bytes: bytes, Raw: bytes, list: bytes},
+    Raw: {bytes: Raw, Raw: Raw},
+    Decimal: {str: Decimal, int: Decimal, float: lambda number: Decimal(str(number))},
+    uuid.UUID: {str: uuid.UUID, bytes: lambda data: uuid.UUID(bytes=data)},
+    datetime.datetime: _iso(datetime.datetime),
+    datetime.date: _iso(datetime.date),
+    datetime.time: _iso(datetime.time),
+    datetime.timedelta: dict.fromkeys((int, float), lambda seconds: datetime.timedelta(seconds=seconds)),
+}
+"""For each type, how to make it from the types that it may arrive as."""
