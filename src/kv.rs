@@ -37,6 +37,8 @@
 //! never cancels a write. Dropping a lock future removes the caller from the lock's wait queue.
 
 pub use zmesh_node::kv::Error;
+#[doc(hidden)]
+pub use zmesh_node::kv::KeptLease;
 pub use zmesh_node::kv::{
     Add, Clear, Fence, Get, Guard, InvalidRevision, Kv, List, Pages, Revision, SERVICE, Set, Stale,
     Txn, Watch, WatchFrom, Written,

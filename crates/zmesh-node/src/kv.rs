@@ -5,8 +5,8 @@ pub mod command;
 mod error;
 
 pub use client::{
-    Add, Clear, Fence, Get, Guard, InvalidRevision, Kv, List, Pages, Revision, SERVICE, Set,
-    Snapshot, Stale, Txn, Watch, WatchFrom, Written,
+    Add, Clear, Fence, Get, Guard, InvalidRevision, KeptLease, Kv, List, Pages, Revision, SERVICE,
+    Set, Snapshot, Stale, Txn, Watch, WatchFrom, Written,
 };
 pub use command::{
     Attributes, Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction,

@@ -30,7 +30,7 @@ mod write;
 
 use query::Reader;
 
-pub use lock::{Fence, Guard};
+pub use lock::{Fence, Guard, KeptLease};
 pub use read::{Get, List, Pages, Stale};
 pub use revision::{InvalidRevision, Revision};
 pub use snapshot::Snapshot;

@@ -14,7 +14,7 @@ use crate::id::NodeId;
 use crate::log::placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 use crate::node::Node;
 use crate::node::route::Filter;
-use crate::replica::{Client, ClientError, Replica};
+use crate::replica::{Acks, Client, ClientError, Replica};
 
 mod appended;
 mod batch;
@@ -64,6 +64,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Log {
     node: Node,
     timeout: Duration,
+    /// The level that writes wait for.
+    acks: Acks,
     /// The replicas running on this node, indexed by Raft group.
     local: Arc<Vec<Replica>>,
     groups: Arc<OnceLock<u16>>,
@@ -79,6 +81,7 @@ impl Log {
         Self {
             node: node.clone(),
             timeout: TIMEOUT,
+            acks: Acks::Quorum,
             local: Arc::default(),
             groups: Arc::default(),
             clients: Arc::default(),
@@ -111,8 +114,7 @@ impl Log {
     /// starts when its batch is sent. Before that, the append may wait up to one timeout for queue
     /// capacity and another for the preceding batch.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
-        // Each client stores its timeout, so new clients are needed. The existing clients and their
-        // sessions stay with the other clones of this handle.
+        // The existing sessions stay with the other clones of this handle.
         self.timeout = timeout;
         self.clients = Arc::default();
         self
@@ -122,6 +124,18 @@ impl Log {
     #[doc(hidden)]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with_timeout(timeout)
+    }
+
+    /// Returns a handle with another timeout that shares this handle's sessions.
+    #[doc(hidden)]
+    pub fn within(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Makes every write wait for [`Acks::All`].
+    #[doc(hidden)]
+    pub fn with_min_insync(self, min_insync: u8) -> Self {
+        Self { acks: Acks::All { min_insync }, ..self }
     }
 
     /// Returns a handle to a topic, which need not exist. If the name is invalid, every operation
@@ -222,10 +236,9 @@ impl Log {
         }
         let client = clients[at].get_or_insert_with(|| {
             let local = self.local.get(at).cloned();
-            let client = Client::with_local_replica(&self.node, service(group), local);
-            client.with_timeout(self.timeout)
+            Client::with_local_replica(&self.node, service(group), local)
         });
-        client.clone()
+        client.clone().with_timeout(self.timeout).with_acks(self.acks)
     }
 
     async fn client_of(&self, topic: &str) -> Result<Client, Error> {

@@ -95,6 +95,8 @@ pub struct Client {
     local: Option<Replica>,
     timeout: Duration,
     at_most_once: bool,
+    /// The level that [`command`](Self::command) waits for.
+    acks: Acks,
     /// The caller's idempotency key for the write, if any.
     key: Option<IdempotencyKey>,
     /// The cluster the client is pinned to, if any.
@@ -141,6 +143,7 @@ impl Client {
             local: None,
             timeout: Duration::from_secs(5),
             at_most_once: false,
+            acks: Acks::Quorum,
             key: None,
             cluster: None,
             labels: Arc::new(LabelNames::new(name)),
@@ -175,6 +178,11 @@ impl Client {
     #[doc(hidden)]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with_timeout(timeout)
+    }
+
+    /// Makes [`command`](Self::command) wait for `acks`, which must be at least a quorum.
+    pub(crate) fn with_acks(self, acks: Acks) -> Self {
+        Self { acks, ..self }
     }
 
     /// Disables sessions for this client, so that a write is retried only if it definitely had no
@@ -309,7 +317,7 @@ impl Client {
     ///
     /// Dropping the future does not cancel the command, and loses its id.
     pub async fn command(&self, command: Bytes) -> Result<(NodeId, Applied), ClientError> {
-        self.write(command, Acks::Quorum).await
+        self.write(command, self.acks).await
     }
 
     /// Like [`command`](Self::command), but returns once `acks` is reached. The result reports the

@@ -29,9 +29,11 @@ use crate::replica::ClientError;
 use crate::time::Clock;
 
 mod keeper;
+mod kept;
 mod leased;
 
 use keeper::Keeper;
+pub use kept::KeptLease;
 
 /// The key prefix for locks.
 const PREFIX: &str = "_lock/";
@@ -105,8 +107,24 @@ impl Kv {
     ///
     /// As [`lock`](Self::lock).
     pub async fn try_lock(&self, name: &str, ttl: Duration) -> Result<Option<Guard>, Error> {
+        self.elect_within(name, Bytes::new(), ttl, Duration::ZERO).await
+    }
+
+    /// Like [`elect`](Self::elect), but gives up after `wait`. With zero, it only tries.
+    #[doc(hidden)]
+    pub async fn elect_within(
+        &self,
+        name: &str,
+        value: Bytes,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Option<Guard>, Error> {
+        if !wait.is_zero() {
+            let give_up = tokio::time::sleep(wait);
+            return self.while_open(self.wait_unless(name, value, ttl, give_up)).await;
+        }
         self.while_open(async {
-            let guard = self.queue(name, Bytes::new(), ttl).await?;
+            let guard = self.queue(name, value, ttl).await?;
             match guard.predecessor().await? {
                 None => Ok(Some(guard.elected())),
                 Some(_) => {
@@ -322,6 +340,12 @@ impl Guard {
     /// Safe to drop and to call again.
     pub async fn lost(&self) {
         self.keeper.lost().await;
+    }
+
+    /// Like [`lost`](Self::lost), but does not borrow the guard, and also ends after a release.
+    #[doc(hidden)]
+    pub fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.keeper.lost()
     }
 
     /// Renews the lock immediately. This is for a process that was suspended for longer than the

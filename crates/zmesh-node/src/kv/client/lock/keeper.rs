@@ -75,6 +75,12 @@ impl Keeper {
         });
     }
 
+    /// Keeps trying to renew the lease after its TTL has elapsed, until it is known to be gone.
+    pub(super) fn outlast_gaps(&mut self, requested_at: Time) {
+        self.tasks.abort_all();
+        self.spawn(keep_despite_gaps(Arc::clone(&self.claim), self.clock, requested_at));
+    }
+
     /// Renews the lease after a gap in renewals, and restarts the background tasks.
     pub(super) async fn renew(&mut self, fence: &Fence) -> Result<(), Error> {
         let (claim, requested_at) = (Arc::clone(&self.claim), self.clock.now());
@@ -118,16 +124,20 @@ impl Keeper {
         self.claim.held.until() == Time::ZERO
     }
 
-    /// Waits until the lock may have been lost.
-    pub(super) async fn lost(&self) {
-        let mut until = self.claim.held.0.subscribe();
-        loop {
-            let end = self.clock.instant(*until.borrow_and_update());
-            tokio::select! {
-                biased;
-                () = self.claim.node().stopped() => return,
-                _ = until.changed() => {}
-                () = tokio::time::sleep_until(end) => return,
+    /// Waits until the lock may have been lost, or has been released.
+    pub(super) fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut until, clock) = (self.claim.held.0.subscribe(), self.clock);
+        let stopped = self.claim.node().stopped();
+        async move {
+            tokio::pin!(stopped);
+            loop {
+                let end = clock.instant(*until.borrow_and_update());
+                tokio::select! {
+                    biased;
+                    () = &mut stopped => return,
+                    changed = until.changed() => if changed.is_err() { return },
+                    () = tokio::time::sleep_until(end) => return,
+                }
             }
         }
     }
@@ -227,6 +237,22 @@ async fn keep(claim: Arc<Claim>, clock: Clock, requested_at: Time) {
         }
     }
     held.0.send_replace(Time::ZERO);
+}
+
+/// Like [`keep`], but resumes if the lease turns out to have survived a gap in the renewals.
+async fn keep_despite_gaps(claim: Arc<Claim>, clock: Clock, mut requested_at: Time) {
+    loop {
+        keep(Arc::clone(&claim), clock, requested_at).await;
+        if claim.held.until() == Time::ZERO {
+            return;
+        }
+        requested_at = clock.now();
+        match claim.kv.keep_alive(claim.lease.id).await {
+            Ok(_) => claim.held.extend(Time::ZERO, requested_at + claim.lease.ttl),
+            Err(error) if is_gone(&error) => _ = claim.held.0.send_replace(Time::ZERO),
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
+    }
 }
 
 /// Waits until the holder's key is deleted or its cluster is replaced.

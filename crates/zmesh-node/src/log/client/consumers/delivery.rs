@@ -138,6 +138,13 @@ impl Delivery {
         self.ticket.extend().await
     }
 
+    /// Returns the record to the consumer group without counting an attempt, for a binding that
+    /// has not passed it to its application.
+    #[doc(hidden)]
+    pub fn release(mut self) {
+        self.ticket.on_drop = Verdict::Release;
+    }
+
     /// The id of the receiving consumer.
     pub(crate) fn member(&self) -> u64 {
         self.ticket.member

@@ -1,0 +1,62 @@
+//! Shell: A lease that is renewed in the background, for language bindings.
+//!
+//! It has a lock's [keeper](super::keeper), so it is released by a drop and by a drain. Unlike a
+//! lock it excludes nobody, so it resumes after an outage that it has survived.
+
+use std::time::Duration;
+
+use super::keeper::Keeper;
+use crate::error::Effect;
+use crate::kv::client::{Kv, Revision};
+use crate::kv::error::Error;
+use crate::replica::ClientError;
+use crate::time::Clock;
+
+/// A lease that lives until it is revoked or dropped.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct KeptLease {
+    id: Revision,
+    keeper: Keeper,
+}
+
+impl Kv {
+    /// [Grants](Self::grant) a lease, and renews it in the background.
+    #[doc(hidden)]
+    pub async fn grant_kept(&self, ttl: Duration) -> Result<KeptLease, Error> {
+        loop {
+            let kv = self.pinned().await?;
+            let clock = Clock::start();
+            let requested_at = clock.now();
+            let lease = match kv.grant(ttl).await {
+                Err(error) if self.may_follow_cluster_change(&error) => continue,
+                granted => granted?,
+            };
+            let id = Revision { cluster: kv.client.cluster(), number: lease.id };
+            let mut keeper = Keeper::start(&kv, lease, clock, requested_at);
+            keeper.outlast_gaps(requested_at);
+            return Ok(KeptLease { id, keeper });
+        }
+    }
+}
+
+impl KeptLease {
+    /// The lease id, with the cluster that granted it.
+    pub fn id(&self) -> Revision {
+        self.id
+    }
+
+    /// Whether the lease is guaranteed to be alive, according to the local clock.
+    pub fn is_alive(&self) -> bool {
+        !self.keeper.time_left().is_zero()
+    }
+
+    /// Revokes the lease, even if the future is dropped.
+    pub fn revoke(mut self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let revoked = self.keeper.release();
+        async move {
+            let stopped = || Err(ClientError::Stopped { effect: Effect::Unknown }.into());
+            revoked.await.ok().flatten().unwrap_or_else(stopped)
+        }
+    }
+}
