@@ -28,7 +28,6 @@ use pyo3::prelude::*;
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
-    module.add_class::<feed::Feed>()?;
     module.add_class::<handlers::Job>()?;
     module.add_class::<handlers::Jobs>()?;
     module.add_class::<node::Node>()?;

@@ -16,6 +16,14 @@ pub(crate) trait Items: Send + 'static {
 
     /// The next item, or `None` at the end. Must be cancel safe.
     fn next(&mut self) -> impl Future<Output = PyResult<Option<Self::Item>>> + Send;
+
+    /// Like [`next`](Self::next), but returns `None` after `wait` without an item.
+    fn next_within(
+        &mut self,
+        wait: Duration,
+    ) -> impl Future<Output = PyResult<Option<Self::Item>>> + Send {
+        async move { tokio::time::timeout(wait, self.next()).await.unwrap_or(Ok(None)) }
+    }
 }
 
 /// An open source. Dropping it closes it.
@@ -57,16 +65,19 @@ impl<I: Items> Erased for Shared<I> {
     fn next(self: Arc<Self>, engine: &'static Engine, timeout: Duration) -> Operation {
         Operation::new(engine, async move {
             let next = async {
-                match &mut *self.items.lock().await {
-                    Some(items) => items.next().await,
-                    None => Ok(None),
+                let began = tokio::time::Instant::now();
+                match tokio::time::timeout(timeout, self.items.lock()).await.as_deref_mut() {
+                    Ok(Some(items)) => {
+                        items.next_within(timeout.saturating_sub(began.elapsed())).await
+                    }
+                    Ok(None) | Err(_) => Ok(None),
                 }
             };
             let mut is_closed = self.is_closed.subscribe();
             tokio::select! {
                 biased;
                 _ = is_closed.wait_for(|it| *it) => Ok(None),
-                item = tokio::time::timeout(timeout, next) => item.unwrap_or(Ok(None)),
+                item = next => item,
             }
         })
     }

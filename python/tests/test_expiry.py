@@ -17,7 +17,6 @@ from conftest import BINARY, Cluster
 import zmesh
 import zmesh.aio
 from zmesh import txn
-from zmesh._service import Service
 
 
 def test_ttl_is_set_read_and_removed(node: zmesh.Node) -> None:
@@ -50,17 +49,11 @@ def test_transaction_with_ttls_has_one_result_per_operation(cluster: Cluster) ->
     assert asyncio.run(scenario()) == [None, 2, False, True]
 
 
-def test_write_that_cannot_expire_writes_nothing(node: zmesh.Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The TTL is invalid, or the cluster is below the feature level."""
+def test_write_that_cannot_expire_writes_nothing(node: zmesh.Node) -> None:
+    """The TTL is invalid."""
     for ttl in 0, -1, math.inf, math.nan:
         with pytest.raises(ValueError, match="TTL"):
             node.store.set("never", "v", ttl=ttl)
-    assert node.store.get("never") is None
-    monkeypatch.setattr(Service, "level", lambda self: 3)
-    monkeypatch.setattr("zmesh._service._AGREEMENT", 0.05)
-    with pytest.raises(zmesh.Error) as caught:
-        node.store.set("never", "v", ttl=1)
-    assert (caught.value.code, caught.value.effect) == ("OUTDATED", "none")
     assert node.store.get("never") is None
 
 

@@ -9,8 +9,6 @@ import pytest
 from conftest import Cluster
 
 import zmesh
-from zmesh._group import grouped
-from zmesh._runtime import run
 
 
 def test_records_keep_their_offsets(node: zmesh.Node) -> None:
@@ -122,26 +120,6 @@ def test_each_record_goes_to_one_consumer(cluster: Cluster, node: zmesh.Node) ->
         with pytest.raises(zmesh.LockLost):
             job.done()
     node.log.delete_group("work", "g")
-
-
-def test_timed_out_consumer_rejoins(node: zmesh.Node) -> None:
-    """It can still settle its deliveries, unless they were redelivered to another consumer."""
-    node.log.extend("silent", ["a", "b"])
-    node.log.create_group("silent", "g", zmesh.GroupOptions(silence=1))
-    with node.log.join("silent", "g", prefetch=1, timeout=10) as member:
-        job, former = next(member), member._inner._id
-        member._inner._left.set()  # Stops the heartbeats.
-        deadline = time.monotonic() + 20
-        while _members(node):
-            assert time.monotonic() < deadline
-            time.sleep(0.1)
-        job.done()
-        assert next(member).record.text == "b" and member._inner._id != former
-
-
-def _members(node: zmesh.Node) -> int:
-    query = b"\x02\x01g" + bytes(8) + b"\x09\x00\x00\x00"
-    return grouped(run(node._inner.log._query(7, "silent", query, time.monotonic() + 5))[0]).number(4)
 
 
 def test_records_of_a_dead_consumer_go_to_another(cluster: Cluster, node: zmesh.Node) -> None:

@@ -15,7 +15,6 @@ from conftest import BINARY, Cluster
 import zmesh
 import zmesh.aio
 from zmesh import txn
-from zmesh._runtime import run
 
 
 def test_values_are_bytes_and_keys_are_text(node: zmesh.Node) -> None:
@@ -156,8 +155,8 @@ def test_lost_lock_writes_nothing_and_is_reported(node: zmesh.Node) -> None:
     """Another client breaks the lock."""
     lock = node.store.lock("taken")
     with pytest.raises(zmesh.LockLost, match="lost before it was released"), lock:
-        assert lock._inner._lease
-        run(lock._inner._lease.end())
+        node.store.clear(lock.key)
+        assert lock.wait_lost(20) and not lock.held
         with pytest.raises(zmesh.LockLost):
             node.store.set("protected", "late", lock=lock)
 

@@ -9,13 +9,14 @@
 """
 
 from . import txn
+from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
-from ._payload import Raw
 from ._group import GroupOptions
+from ._payload import Raw
 from ._peers import Event, Peer
-from ._log import Record, Topic, TopicOptions
+from ._records import Record, Topic, TopicOptions
 from ._subscription import Publication
-from ._sync import Delivery, Lease, Lock, Log, Member, Node, Store, Subscription, Watch
+from ._sync import Delivery, Document, Documents, Lease, Lock, Log, Member, Node, Store, Subscription, Watch
 from .errors import (
     Conflict,
     DeadlineExceeded,
@@ -33,6 +34,9 @@ __all__ = [
     "Conflict",
     "DeadlineExceeded",
     "Delivery",
+    "Document",
+    "DocumentChange",
+    "Documents",
     "Entry",
     "Error",
     "Event",
@@ -57,6 +61,7 @@ __all__ = [
     "Topic",
     "TopicOptions",
     "Unreachable",
+    "View",
     "Watch",
     "error_of",
     "txn",

@@ -10,6 +10,8 @@ from typing import Any, Callable, TypeVar
 
 from . import _native, _process
 from ._handlers import Handler, Handlers, Tasks
+from ._documents import Documents
+from ._locks import release_all
 from ._log import Log
 from ._store import Store
 from ._peers import Events, Peer, To
@@ -117,6 +119,8 @@ class Node:
         """The key-value store."""
         self.log = Log(self)
         """The ordered, durable log."""
+        self.documents = Documents(self)
+        """The shared JSON documents."""
 
     def _new_runtime(self) -> Runtime:
         try:
@@ -148,6 +152,8 @@ class Node:
             self._handlers.close()
             if self._allow:
                 self._allow.close()
+            await self.log._leave_all()
+            release_all(self.store)
             await self._runtime.wait(self._native.stop())
             _process.closed(self._native)
 

@@ -2,47 +2,27 @@
 
 from __future__ import annotations
 
-import contextlib
-import time
+import math
+from collections import deque
 from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from . import txn
-from ._entries import (
-    Annotations,
-    Change,
-    Entry,
-    Outcome,
-    Revision,
-    as_collection,
-    checked,
-    entry_of,
-    optional,
-    page,
-    result,
-)
+from . import _native, txn
+from ._entries import Change, Entry, Outcome, Revision, Text, entry_of
 from ._locks import Lease, Lock
-from ._service import Answer, Service
 from ._stream import Stream
-from ._wire import Fields, Text, encoded, name, number, sized
-from .errors import Error, error_of
+from .errors import error_of
 
 if TYPE_CHECKING:
     from ._node import Node
-
-_Page = tuple[int, list[Entry]]
-"""The number of matching keys in a page, and its entries."""
-_PAGE = 1_000
-_EXPIRY_LEVEL = 4
-"""The lowest feature level at which keys can expire."""
-_UNKNOWN_QUERY = b"\x03\x03"
+    from ._runtime import Runtime
 
 
 class Store:
     """The linearizable key-value store: a read sees every write acknowledged before it.
 
-    Keys are text. Values are bytes; text is stored as UTF-8. An unanswered write is retried and deduplicated.
-    All methods accept a ``timeout`` in seconds.
+    Keys are text. Values are bytes; text is stored as UTF-8, and any other type is a `TypeError`. An
+    unanswered write is retried and deduplicated. All methods accept a ``timeout`` in seconds.
 
     >>> await node.store.set("colour", "green")
     5
@@ -51,8 +31,8 @@ class Store:
     """
 
     def __init__(self, node: Node) -> None:
-        self._node = node
-        self._service = Service(node, "kv")
+        self._node, self._runtime = node, node._runtime
+        self._native = _native.Store(node._native, node.timeout, node.copies)
 
     async def get(self, key: Text, *, timeout: float | None = None) -> bytes | None:
         """Returns the value of a key, or None if the key does not exist. A collection is ``WRONG_TYPE``.
@@ -60,8 +40,7 @@ class Store:
         >>> await store.get("colour")
         b'green'
         """
-        entry = await self.entry(key, timeout=timeout)
-        return entry.value if entry else None
+        return await self._runtime.wait(self._native.get(key, timeout))
 
     async def entry(
         self, key: Text, *, revision: int | None = None, timeout: float | None = None
@@ -87,12 +66,8 @@ class Store:
         >>> entry.kind, entry.ttl
         ('string', None)
         """
-        query = b"\x02" + number(revision or 0) + encoded(key)
-        answer, notes = await self._read(query, self._node._deadline(timeout), _cluster(revision))
-        if answer.fields.number(1) == 2:
-            return None
-        answer.fields.number()
-        return notes.apply(entry_of(answer.fields, answer.cluster), 0)
+        row = await self._runtime.wait(self._native.describe(key, revision, timeout))
+        return row and entry_of(row)
 
     async def set(
         self,
@@ -118,10 +93,7 @@ class Store:
         6
         """
         if ttl is None and if_revision is None and lease is None and lock is None:
-            command = b"\x01" + sized(txn._unreserved(key), 4) + encoded(value)
-            answer = await self._command(command, timeout)
-            answer.fields.number(1)
-            return Revision(answer.fields.number(), answer.cluster)
+            return Revision(*await self._runtime.wait(self._native.set(key, value, timeout)))
         outcome = await self._if(txn.set(key, value, lease=lease, ttl=ttl), key, if_revision, lock, timeout)
         return outcome.revision
 
@@ -195,7 +167,7 @@ class Store:
             when.append(txn.compare(key, "revision", "==", revision))
         outcome = await self.transact([do], when=when, timeout=timeout)
         if not outcome:
-            raise error_of("CAS_FAILED", f"{name(encoded(key))} is not at revision {revision}")
+            raise error_of("CAS_FAILED", f"{do.key.decode(errors='replace')} is not at revision {revision}")
         return outcome
 
     async def transact(
@@ -217,41 +189,15 @@ class Store:
         >>> outcome.ok, outcome.results
         (True, [None, 1])
         """
-        conditions, branches = tuple(when), (tuple(do), tuple(otherwise))
-        operations = branches[0] + branches[1]
-        clusters = ({item.cluster for item in conditions} | {item.cluster for item in operations}) - {
-            None,
-            "",
-        }
-        if len(clusters) > 1:
+        when, do, otherwise = tuple(when), tuple(do), tuple(otherwise)
+        clusters = {item.cluster for item in when} | {item.cluster for item in do + otherwise}
+        bound = [Revision(0, cluster) for cluster in clusters if cluster]
+        if len(bound) > 1:
             raise error_of("OTHER_CLUSTER", "the revisions, leases or locks belong to different clusters")
-        is_edit = any(item.expiry for item in operations)
-        command = b"\x0c" if is_edit else b"\x03"
-        command += number(len(conditions), 1) + b"".join(item.data for item in conditions)
-        for branch in branches:
-            steps = [step for item in branch for step in (item.data, item.expiry) if step]
-            command += number(len(steps), 1) + b"".join(steps)
-        deadline = self._node._deadline(timeout)
-        if is_edit and self._service.level() < _EXPIRY_LEVEL:
-            await self._service.query(b"\x08", deadline)  # The level is unknown until a replica answers.
-            await self._service.require_level(_EXPIRY_LEVEL, deadline)
-        answer = await self._service.command(command, deadline, cluster=clusters.pop() if clusters else None)
-        fields, cluster = checked(answer)
-        fields.number(1)
-        revision = Revision(fields.number(), cluster)
-        failed = None
-        if fields.number(1):
-            failed = fields.number(1)
-            fields.number()
-        fields.number(1)
-        results = []
-        for item in branches[failed is not None]:
-            own = result(fields, cluster) if item.data else None
-            exists = bool(item.expiry) and result(fields, cluster) is not None
-            if isinstance(own, Entry):
-                own = await self._typed(own, revision, deadline)
-            results.append(own if item.data else exists)
-        return Outcome(failed is None, revision, results, failed)
+        operation = self._native.transact(when, do, otherwise, bound[0] if bound else None, timeout)
+        revision, failed, rows = await self._runtime.wait(operation)
+        results = [entry_of(row) if isinstance(row, tuple) else row for row in rows]
+        return Outcome(failed is None, Revision(*revision), results, failed)
 
     def list(
         self,
@@ -270,37 +216,8 @@ class Store:
         >>> async for entry in store.list("user/"):
         ...     print(entry.key, entry.text)
         """
-        flags = 1 * keys_only + 2 * reverse
-        return _entries(self._pages(encoded(prefix), flags, limit, revision, timeout))
-
-    async def _pages(
-        self,
-        prefix: bytes,
-        flags: int,
-        limit: int | None,
-        revision: int | None,
-        timeout: float | None,
-    ) -> AsyncIterator[_Page]:
-        first, behind = _ends(txn.range_of(prefix))
-        as_of = 0
-        while limit is None or limit > 0:
-            most = _PAGE if limit is None else min(limit, _PAGE)
-            selection = number(flags, 1) + number(revision or 0) + number(most, 4) + number(1 << 20, 4)
-            query = b"\x03" + selection + sized(first, 2) + sized(behind, 2)
-            answer, notes = await self._read(query, self._node._deadline(timeout), _cluster(revision), as_of)
-            if not revision:  # The time of the first page decides which keys have expired.
-                as_of = notes.now
-            answer.fields.number(1)
-            revision, count, further, entries = page(answer.fields, answer.cluster)
-            yield count, [notes.apply(entry, position) for position, entry in enumerate(entries)]
-            if not further:
-                return
-            if limit is not None:
-                limit -= len(entries)
-            if flags & 2:  # In reverse order, the next page ends with this key.
-                behind = further + b"\0"
-            else:
-                first = further
+        pages = self._native.list(prefix, limit, bool(reverse), bool(keys_only), revision, timeout)
+        return _Listing(self._runtime, pages, limit)
 
     async def count(self, prefix: Text = "", *, timeout: float | None = None) -> int:
         """Returns the number of keys with this prefix. A collection counts as one key.
@@ -308,7 +225,7 @@ class Store:
         >>> await store.count("user/")
         2
         """
-        return sum([count async for count, _ in self._pages(encoded(prefix), 4, None, None, timeout)])
+        return await self._runtime.wait(self._native.count(prefix, timeout))
 
     def watch(
         self,
@@ -332,8 +249,8 @@ class Store:
         ...     async for change in changes:
         ...         print(change.revision, change.key, change.value)
         """
-        only = None if key is None else sized(encoded(key), 2) + sized(encoded(key) + b"\0", 2)
-        return Watch(self, only or txn.range_of(prefix), after, previous, timeout)
+        only = None if key is None else _native.encoded(key)
+        return Watch(self, _native.encoded(prefix), only, after, bool(previous), timeout)
 
     def lease(self, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
         """Returns a lease as a context manager. Keys attached to the lease are deleted when it ends.
@@ -354,102 +271,87 @@ class Store:
         are not protected unless they check the fencing token, :attr:`Lock.token`.
 
         :param ttl: seconds after which the lock is released if this program dies
-        :param timeout: seconds to wait for the lock
+        :param timeout: seconds to wait for the lock; 0 only tries, and `math.inf` waits indefinitely
 
         >>> async with store.lock("nightly", timeout=60) as lock:
         ...     await store.set("last-run", "today", lock=lock)
         """
-        return Lock(self, lock_name, ttl, timeout)
+        return Lock(self, lock_name, self._node.id, ttl, timeout)
 
-    async def _read(
-        self, query: bytes, deadline: float, cluster: str | None, as_of: int = 0, how: str = "query"
-    ) -> tuple[Answer, Annotations]:
-        """Sends a query about keys, or about rows if a member of an earlier release refuses that."""
-        logical = b"\x0c" + number(as_of) + query
-        answer = await self._service.query(logical, deadline, how=how, cluster=cluster)
-        if answer.fields.is_exactly(_UNKNOWN_QUERY):
-            answer = await self._service.query(query, deadline, how=how, cluster=cluster)
-        notes = Annotations.read(answer.fields)
-        return checked(answer), notes
+    def elect(self, election: str, value: Text, *, ttl: float = 10.0, timeout: float | None = None) -> Lock:
+        """Returns a candidacy as a context manager, which is entered when this program is elected.
 
-    async def _typed(self, entry: Entry, revision: Revision, deadline: float) -> Entry:
-        """Adds the type to an entry that was current just before or just after ``revision``.
+        An election is a :meth:`lock` whose holder publishes a value, such as its address.
 
-        Events and results have no type, and a string may look like the description of a collection. Unless
-        the store confirms that it is a string, it counts as a collection.
+        :param timeout: seconds to wait until elected; indefinitely by default
+
+        >>> async with store.elect("scheduler", "10.0.0.7:8080") as term:
+        ...     await store.set("schedule", "hourly", lock=term)
         """
-        collection = as_collection(entry)
-        if collection is None:
-            return entry
-        for at in (max(revision - 1, entry.revision), revision):
-            with contextlib.suppress(Error):
-                left = deadline - time.monotonic()
-                found = await self.describe(entry.key, revision=Revision(at, revision.cluster), timeout=left)
-                if found and found.revision == entry.revision:
-                    return entry if found.kind == "string" else collection
-        return collection
+        return Lock(self, election, value, ttl, math.inf if timeout is None else timeout)
 
-    async def _command(self, command: bytes, timeout: float | None, cluster: str | None = None) -> Answer:
-        return checked(await self._service.command(command, self._node._deadline(timeout), cluster=cluster))
+    async def elected(self, election: str, *, timeout: float | None = None) -> Entry | None:
+        """Returns the entry of an election's winner or a lock's holder, or None if there is none.
+
+        Its `value` is what the winner published, and its `created` is the fencing token.
+
+        >>> await store.elected("scheduler")
+        """
+        row = await self._runtime.wait(self._native.elected(election, timeout))
+        return row and entry_of(row)
 
 
 class Watch(Stream[Change]):
     """An iterator over changes to keys; see :meth:`Store.watch`."""
 
     def __init__(
-        self, store: Store, keys: bytes, after: int | None, previous: bool, timeout: float | None
+        self,
+        store: Store,
+        prefix: bytes,
+        key: bytes | None,
+        after: int | None,
+        previous: bool,
+        timeout: float | None,
     ) -> None:
         super().__init__(timeout)
-        self._store, self._keys, self._previous = store, keys, previous
-        self._cluster: str | None = getattr(after, "cluster", None)
-        self._position = None if after is None else number(after + 1) + number(0, 4)
+        self._store, self._runtime = store, store._runtime
+        self._arguments = prefix, key, after, previous
 
     async def __aenter__(self) -> Watch:
         await self._begin()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._ready.clear()
+        if self._source:
+            await self._runtime.wait(self._source.close())
 
-    async def _begin(self, timeout: float | None = None) -> None:
-        if self._position is None:
-            deadline = self._store._node._deadline(timeout)
-            answer = checked(await self._store._service.query(b"\x08", deadline))
-            answer.fields.number(1)
-            self._position = number(answer.fields.number() + 1) + number(0, 4)
-            self._cluster = answer.cluster
+    async def _open(self) -> _native.Source[Any]:
+        return await self._runtime.wait(self._store._native.watch(*self._arguments))
 
-    async def _fetch(self, deadline: float) -> None:
-        await self._begin(deadline - time.monotonic())
-        assert self._position is not None, "`_begin` sets the position"
-        query = b"\x05" + number(self._previous, 1) + self._position + number(_PAGE, 4) + number(1 << 20, 4)
-        answer, _ = await self._store._read(query + self._keys, deadline, self._cluster, how="query.wait")
-        fields, cluster = answer
-        fields.number(1)
-        position, changes = fields.take(12), []
-        fields.number()
-        lookups = self._store._node._deadline(None)
-        for _index in range(fields.number(4)):
-            revision, key = Revision(fields.number(), cluster), name(fields.sized(2))
-            entry, previous = optional(fields, cluster), optional(fields, cluster)
-            entry = entry and await self._store._typed(entry, revision, lookups)
-            previous = previous and await self._store._typed(previous, revision, lookups)
-            changes.append(Change(key, entry.value if entry else None, revision, entry, previous))
-        # The position advances last, so that a cancelled call loses no change.
-        self._position, self._cluster = position, self._cluster or cluster
-        self._ready.extend(changes)
+    def _item(self, row: _native._ChangeRow) -> Change:
+        key, revision, after, before = row
+        entry, previous = after and entry_of(after), before and entry_of(before)
+        return Change(key, entry.value if entry else None, Revision(*revision), entry, previous)
 
 
-async def _entries(pages: AsyncIterator[_Page]) -> AsyncIterator[Entry]:
-    async for _, entries in pages:
-        for entry in entries:
-            yield entry
+class _Listing:
+    """The entries of a listing. Unlike a generator, it survives the cancellation of a step."""
 
+    def __init__(self, runtime: Runtime, pages: _native.Pages, limit: int | None) -> None:
+        self._runtime, self._pages = runtime, pages
+        self._left = math.inf if limit is None else limit
+        self._ready: deque[_native._EntryRow] = deque()
 
-def _cluster(revision: int | None) -> str | None:
-    return getattr(revision, "cluster", None)
+    def __aiter__(self) -> _Listing:
+        return self
 
-
-def _ends(keys: bytes) -> tuple[bytes, bytes]:
-    fields = Fields(keys)
-    return fields.sized(2), fields.sized(2)
+    async def __anext__(self) -> Entry:
+        while self._left > 0:
+            if self._ready:
+                self._left -= 1
+                return entry_of(self._ready.popleft())
+            page = await self._runtime.wait(self._pages.next())
+            if page is None:
+                break
+            self._ready.extend(page)
+        raise StopAsyncIteration

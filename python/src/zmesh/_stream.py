@@ -1,54 +1,46 @@
-"""The long-polling loop shared by watches, tails and consumers."""
+"""The iterator that watches, tails, consumers and document changes share."""
 
 from __future__ import annotations
 
-import time
-from collections import deque
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from .errors import Error
+if TYPE_CHECKING:
+    from ._native import Source
+    from ._runtime import Runtime
 
 T = TypeVar("T")
 S = TypeVar("S")
 
-_WAIT = 5.0
-"""Duration of one long poll, in seconds. Replicas answer sooner if data is available."""
-_LEAST = 0.05
-"""Minimum duration of a poll in seconds, however short the timeout is."""
-_PATIENCE = 30.0
-"""Seconds without any reply after which the iterator raises the error."""
-
 
 class Stream(Generic[T]):
-    """An asynchronous iterator that fetches items in batches."""
+    """An asynchronous iterator. A step that is cancelled or times out loses no item."""
+
+    _runtime: Runtime
 
     def __init__(self, timeout: float | None) -> None:
         self._timeout = timeout
-        self._ready: deque[T] = deque()
+        self._source: Source[Any] | None = None
 
     def __aiter__(self: S) -> S:
         return self
 
     async def __anext__(self) -> T:
-        began = answered = time.monotonic()
-        asked, problem = False, None
-        while not self._ready:
-            now = time.monotonic()
-            left = _WAIT if self._timeout is None else began + self._timeout - now
-            if left <= 0 and asked:
-                if answered == began and problem:
-                    raise problem  # No replica has confirmed that there are no items.
-                raise StopAsyncIteration
-            try:
-                await self._fetch(now + min(max(left, _LEAST), _WAIT))
-                answered = time.monotonic()
-            except Error as error:
-                if not error.retry or now - answered > _PATIENCE:
-                    raise
-                problem = error
-            asked = True
-        return self._ready.popleft()
+        source = self._source or await self._begin()
+        row = await self._runtime.wait(source.next(self._timeout))
+        if row is None:
+            raise StopAsyncIteration
+        return self._item(row)
 
-    async def _fetch(self, deadline: float) -> None:
-        """Adds to ``_ready`` the items that are available, or that arrive before the deadline."""
+    async def _begin(self) -> Source[Any]:
+        if self._source is None:
+            source = await self._open()
+            self._source = self._source or source  # Another caller may have been faster.
+        return self._source
+
+    async def _open(self) -> Source[Any]:
+        """Starts the source."""
+        raise NotImplementedError
+
+    def _item(self, row: Any) -> T:
+        """Builds an item from what the source returns."""
         raise NotImplementedError

@@ -10,10 +10,11 @@ from collections.abc import AsyncIterator, Coroutine
 from typing import Any, Callable, Generic, Protocol, TypeVar
 
 from . import aio
+from ._documents import DocumentChange
 from ._entries import Change, Entry, Revision
-from ._log import Record
 from ._handlers import Handlers, Pool
 from ._peers import Event
+from ._records import Record
 from ._runtime import Runtime, Threads, arguments_of, blocking, direct, plain, run, wrapping
 from ._subscription import Publication
 
@@ -103,6 +104,8 @@ class Node(_Entered[aio.Node]):
         """The key-value store."""
         self.log = Log(self._inner.log)
         """The ordered, durable log."""
+        self.documents = Documents(self._inner.documents)
+        """The shared JSON documents."""
 
     @property
     def id(self) -> str:
@@ -178,11 +181,17 @@ class Lock(_Entered[aio.Lock]):
 
     @property
     def held(self) -> bool:
-        """Whether the lock is guaranteed to be held, according to the local clock."""
+        """Whether the lock is guaranteed to be held. Once it is lost or broken, it stays lost."""
         return self._inner.held
+
+    @property
+    def time_left(self) -> float:
+        """Seconds for which the lock is held even without another renewal, unless it is broken."""
+        return self._inner.time_left
 
     acquire = blocking(aio.Lock.acquire)
     release = blocking(aio.Lock.release)
+    wait_lost = blocking(aio.Lock.wait_lost)
 
 
 class Store(_Counterpart[aio.Store]):
@@ -192,6 +201,8 @@ class Store(_Counterpart[aio.Store]):
     clear = blocking(aio.Store.clear)
     count = blocking(aio.Store.count)
     describe = blocking(aio.Store.describe)
+    elect = wrapping(aio.Store.elect, Lock)
+    elected = blocking(aio.Store.elected)
     entry = blocking(aio.Store.entry)
     expire = blocking(aio.Store.expire)
     get = blocking(aio.Store.get)
@@ -260,3 +271,26 @@ class Log(_Counterpart[aio.Log]):
     topic = blocking(aio.Log.topic)
     topics = blocking(aio.Log.topics)
     trim = blocking(aio.Log.trim)
+
+
+class Document(_Counterpart[aio.Document]):
+    __doc__ = plain(aio.Document.__doc__)
+
+    change = blocking(aio.Document.change)
+    changes = wrapping(aio.Document.changes, Steps[DocumentChange])
+    patch = blocking(aio.Document.patch)
+    refresh = blocking(aio.Document.refresh)
+    set = blocking(aio.Document.set)
+    view = direct(aio.Document.view)
+
+
+class Documents(_Counterpart[aio.Documents]):
+    __doc__ = plain(aio.Documents.__doc__)
+
+    delete = blocking(aio.Documents.delete)
+    list = blocking(aio.Documents.list)
+
+    def open(self, name: str, *, timeout: float | None = None) -> Document:
+        return Document(run(self._inner.open(name, timeout=timeout)))
+
+    open.__doc__ = plain(aio.Documents.open.__doc__)

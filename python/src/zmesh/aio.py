@@ -6,6 +6,7 @@ It has the same names as `zmesh`, with coroutines instead of blocking functions:
 ...     total = await node.request("adder", "math.sum", [1, 2, 3])
 """
 
+from ._documents import Document, DocumentChanges, Documents
 from ._group import Delivery, Member
 from ._locks import Lease, Lock
 from ._log import Log, Tail
@@ -13,4 +14,18 @@ from ._node import Node
 from ._store import Store, Watch
 from ._subscription import Subscription
 
-__all__ = ["Delivery", "Lease", "Lock", "Log", "Member", "Node", "Store", "Subscription", "Tail", "Watch"]
+__all__ = [
+    "Delivery",
+    "Document",
+    "DocumentChanges",
+    "Documents",
+    "Lease",
+    "Lock",
+    "Log",
+    "Member",
+    "Node",
+    "Store",
+    "Subscription",
+    "Tail",
+    "Watch",
+]

@@ -10,16 +10,13 @@
 
 from __future__ import annotations
 
-import builtins
 import math
+import operator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import Literal, Protocol, get_args
 
-from ._wire import Text, encoded, number, sized
-from .errors import error_of
-
-if TYPE_CHECKING:
-    from ._entries import Revision
+from ._entries import Revision, Text
+from ._native import encoded
 
 
 class HeldLease(Protocol):
@@ -50,7 +47,10 @@ Comparison = Literal["==", "!=", "<", ">"]
 class Condition:
     """A condition of a transaction."""
 
-    data: bytes
+    kind: str
+    key: bytes
+    how: Comparison = "=="
+    operand: int | bytes = 0
     cluster: str | None = None
     """The cluster that its revision or token belongs to, if known."""
 
@@ -59,36 +59,35 @@ class Condition:
 class Operation:
     """An operation of a transaction."""
 
-    data: bytes
+    kind: str
+    key: bytes
+    operand: int | bytes = 0
+    previous: bool = False
+    ttl: float | None = None
+    lease: int | None = None
     cluster: str | None = None
-    expiry: bytes = b""
-    """A step that follows `data`, or replaces it if that is empty, and changes the key's expiry."""
+    """The cluster that its lease belongs to."""
 
 
-def _unreserved(key: Text) -> bytes:
-    data = encoded(key)
-    if data.startswith(b"\xffredis/"):
-        raise error_of("INVALID_PAYLOAD", "keys that start with \\xffredis/ are reserved")
-    return data
-
-
-def _key(key: Text) -> bytes:
-    return sized(_unreserved(key), 2)
+def _checked(ttl: float) -> float:
+    if not 0 < ttl < math.inf:
+        raise ValueError(f"a TTL must be a finite number of seconds above 0, not {ttl}")
+    return max(ttl, 0.001)
 
 
 def exists(key: Text) -> Condition:
     """Requires that the key exists."""
-    return Condition(b"\x01" + _key(key))
+    return Condition("exists", encoded(key))
 
 
 def absent(key: Text) -> Condition:
     """Requires that the key does not exist."""
-    return Condition(b"\x02" + _key(key))
+    return Condition("absent", encoded(key))
 
 
 def held(lock: HeldLock) -> Condition:
     """Requires that the lock is still held; otherwise the transaction raises :class:`zmesh.LockLost`."""
-    return Condition(b"\x03" + _key(lock.key) + number(lock.token), lock.token.cluster)
+    return Condition("held", encoded(lock.key), operand=lock.token, cluster=lock.token.cluster)
 
 
 def compare(key: Text, field: Number | Literal["value"], how: Comparison, value: int | Text) -> Condition:
@@ -100,13 +99,12 @@ def compare(key: Text, field: Number | Literal["value"], how: Comparison, value:
     if field == "value":
         if isinstance(value, int) or how not in ("==", "!="):
             raise TypeError("a value must be text or bytes, and can only be compared with == or !=")
-        return Condition(b"\x05" + _key(key) + number(how == "==", 1) + sized(encoded(value), 4))
+        return Condition(field, encoded(key), how, encoded(value))
     if not isinstance(value, int):
         raise TypeError(f"the {field} field of a key must be compared with an integer")
-    which = {"created": 1, "lease": 2, "revision": 3, "version": 4}[field]
-    comparison = {"==": 1, ">": 2, "<": 3, "!=": 4}[how]
-    head = b"\x04" + _key(key) + number(which, 1) + number(comparison, 1)
-    return Condition(head + number(value), getattr(value, "cluster", None))
+    if field not in get_args(Number) or how not in get_args(Comparison):
+        raise ValueError(f"cannot compare the field {field!r} with {how!r}")
+    return Condition(field, encoded(key), how, value, getattr(value, "cluster", None))
 
 
 def set(
@@ -118,52 +116,38 @@ def set(
     ttl: float | None = None,
 ) -> Operation:
     """Sets a key, for ``ttl`` seconds if given. The result is None or, with ``previous``, the old entry."""
-    head = b"\x01" + number(previous, 1) + number(lease.id if lease else 0)
-    data = head + _key(key) + sized(encoded(value), 4)
-    return Operation(
-        data, lease.id.cluster if lease else None, b"" if ttl is None else expire(key, ttl).expiry
-    )
+    ttl = None if ttl is None else _checked(ttl)
+    lease_id, cluster = (None, None) if lease is None else (lease.id, lease.id.cluster)
+    return Operation("set", encoded(key), encoded(value), previous, ttl, lease_id, cluster)
 
 
 def expire(key: Text, ttl: float) -> Operation:
     """Makes a key expire after ``ttl`` seconds. The result is whether the key exists."""
-    if not 0 < ttl < math.inf:
-        raise ValueError(f"a TTL must be a finite number of seconds above 0, not {ttl}")
-    # Rounded up, so that no key expires early.
-    return Operation(b"", expiry=b"\x07" + _key(key) + b"\x01" + number(math.ceil(ttl * 1000)))
+    return Operation("expire", encoded(key), ttl=_checked(ttl))
 
 
 def persist(key: Text) -> Operation:
     """Removes a key's expiry. The result is whether the key exists."""
-    return Operation(b"", expiry=b"\x07" + _key(key) + b"\x00" + number(0))
+    return Operation("expire", encoded(key))
 
 
 def clear(key: Text, *, previous: bool = False) -> Operation:
     """Deletes a key. The result is whether it existed or, with ``previous``, the previous entry."""
-    return Operation(b"\x02" + number(previous, 1) + _key(key))
+    return Operation("clear", encoded(key), previous=previous)
 
 
 def clear_all(prefix: Text) -> Operation:
     """Deletes up to 4,096 keys with this prefix. The result is the number of deleted keys."""
-    return Operation(b"\x03" + range_of(prefix))
+    return Operation("clear_all", encoded(prefix))
 
 
 def add(key: Text, amount: int = 1) -> Operation:
     """Adds to a counter, which is stored as a decimal number. The result is the new value."""
-    try:
-        return Operation(b"\x04" + amount.to_bytes(8, "little", signed=True) + _key(key))
-    except OverflowError:
-        raise ValueError(f"{amount} does not fit in a signed 64-bit integer") from None
+    if not -(1 << 63) <= operator.index(amount) < 1 << 63:
+        raise ValueError(f"{amount} does not fit in a signed 64-bit integer")
+    return Operation("add", encoded(key), amount)
 
 
 def get(key: Text) -> Operation:
     """Reads a key. The result is its entry, or None."""
-    return Operation(b"\x05" + _key(key))
-
-
-def range_of(prefix: Text) -> bytes:
-    """Encodes the range of all keys with this prefix."""
-    first = encoded(prefix)
-    end = first.rstrip(b"\xff")
-    behind = end[:-1] + builtins.bytes([end[-1] + 1]) if end else b""
-    return sized(first, 2) + sized(behind, 2)
+    return Operation("get", encoded(key))

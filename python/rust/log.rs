@@ -1,0 +1,323 @@
+//! Shell: The log: topics, records, cursors and the administration of consumer groups.
+//!
+//! Every call gets a topic handle of its own, so a name always means the current topic.
+
+use std::future::Future;
+
+use pyo3::prelude::*;
+use zmesh::log::groups::GroupError;
+use zmesh::log::{self, PAGE_ROWS_MAX, ReadLimits, Refusal, Start, Topic};
+use zmesh::replica::Acks;
+
+use crate::convert::Seconds;
+use crate::data::Unsigned;
+use crate::engine::Owned;
+use crate::error::Failure;
+use crate::feed::Feed;
+use crate::node::Node;
+use crate::operation::Operation;
+
+mod consumer;
+mod job;
+mod rows;
+mod tail;
+
+use consumer::Consumer;
+use rows::{GroupOptions, NewRecord, TopicOptions, record, topic_row};
+
+/// A node's client of the log.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(crate) struct Log {
+    log: Owned<log::Log>,
+    node: Owned<zmesh::Node>,
+    acks: Acks,
+}
+
+impl Log {
+    fn on_topic<F, T>(
+        &self,
+        topic: &str,
+        timeout: Option<Seconds>,
+        call: impl FnOnce(Topic) -> F,
+    ) -> PyResult<Operation>
+    where
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        self.log.start(|log| call(within(log, timeout).topic(topic)))
+    }
+}
+
+#[pymethods]
+impl Log {
+    #[new]
+    fn new(node: &Node, timeout: Seconds, copies: Option<Unsigned<u8>>) -> PyResult<Self> {
+        let (engine, node) = (node.inner.engine(), node.inner.get()?);
+        let log = log::Log::new(node).with_timeout(timeout.0);
+        let log = copies.into_iter().fold(log, |log, copies| log.with_min_insync(copies.0));
+        let acks = copies.map_or(Acks::Quorum, |copies| Acks::All { min_insync: copies.0 });
+        Ok(Self { log: Owned::new(engine, log), node: Owned::new(engine, node.clone()), acks })
+    }
+
+    /// Returns the offset of the first record.
+    fn append(
+        &self,
+        topic: &str,
+        records: Vec<NewRecord>,
+        expect: Option<Unsigned>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        let (records, acks) = (records.into_iter().map(|it| it.0).collect::<Vec<_>>(), self.acks);
+        self.on_topic(topic, timeout, |topic| async move {
+            Ok(match expect {
+                Some(expect) => Some(topic.append_at(expect.0, &records).await?.first),
+                None => topic.append_with(&records, acks).await?.first,
+            })
+        })
+    }
+
+    fn read(
+        &self,
+        topic: &str,
+        offset: Option<Unsigned>,
+        limit: Unsigned<u32>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        let limits = ReadLimits { records: limit.0, ..ReadLimits::default() };
+        self.on_topic(topic, timeout, |topic| async move {
+            let mut from = offset.map_or(0, |offset| offset.0);
+            let (found, headers) = loop {
+                match topic.read_with_headers(from, limits).await {
+                    Err(log::Error::Refused(Refusal::OffsetTooOld { first }))
+                        if offset.is_none() && first > from =>
+                    {
+                        from = first;
+                    }
+                    read => break read?,
+                }
+            };
+            let records = found.records.into_iter().zip(&headers);
+            Ok(records.map(|(stored, headers)| record(stored, headers)).collect::<Vec<_>>())
+        })
+    }
+
+    fn tail(&self, topic: &str, offset: Option<Unsigned>, only_new: bool) -> PyResult<Operation> {
+        let engine = self.log.engine();
+        self.on_topic(topic, None, |topic| async move {
+            Ok(tail::Tail::start(topic, start(offset, only_new)).await?.into_source(engine))
+        })
+    }
+
+    fn create(
+        &self,
+        topic: &str,
+        options: TopicOptions,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |it| async move { Ok(it.create(options.0).await.map(drop)?) })
+    }
+
+    fn configure(
+        &self,
+        topic: &str,
+        options: TopicOptions,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            Ok(topic.configure(options.0).await.map(drop)?)
+        })
+    }
+
+    fn delete(&self, topic: &str, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move { Ok(topic.delete().await?) })
+    }
+
+    fn trim(&self, topic: &str, before: Unsigned, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move { Ok(topic.trim(before.0).await?) })
+    }
+
+    fn topic(&self, topic: &str, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            let view = unless_unknown(topic.view().await)?;
+            Ok(view.map(|view| topic_row(topic.name().to_owned(), &view)))
+        })
+    }
+
+    fn topics(&self, prefix: String, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.log.start(|log| {
+            let log = within(log, timeout);
+            async move {
+                let (mut all, mut after) = (Vec::new(), String::new());
+                loop {
+                    let page = log.topics(&prefix, &after, PAGE_ROWS_MAX).await?;
+                    all.extend(page.iter().map(|(name, view)| topic_row(name.clone(), view)));
+                    match page.get(usize::from(PAGE_ROWS_MAX) - 1) {
+                        Some((last, _)) => after.clone_from(last),
+                        None => return Ok(all),
+                    }
+                }
+            }
+        })
+    }
+
+    fn offset_at(
+        &self,
+        topic: &str,
+        unix_ms: Unsigned,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move { Ok(topic.offset_at(unix_ms.0).await?) })
+    }
+
+    fn cursor(&self, topic: &str, name: String, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move { Ok(topic.cursor(name).load().await?) })
+    }
+
+    /// Checks `expect` only if `is_conditional` is set.
+    fn set_cursor(
+        &self,
+        topic: &str,
+        name: String,
+        offset: Unsigned,
+        is_conditional: bool,
+        expect: Option<Unsigned>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            let cursor = topic.cursor(name);
+            Ok(match is_conditional {
+                true => cursor.store_if(expect.map(|it| it.0), offset.0).await?,
+                false => cursor.store(offset.0).await?,
+            })
+        })
+    }
+
+    fn clear_cursor(
+        &self,
+        topic: &str,
+        name: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move { Ok(topic.cursor(name).clear().await?) })
+    }
+
+    fn create_group(
+        &self,
+        topic: &str,
+        group: String,
+        options: GroupOptions,
+        offset: Option<Unsigned>,
+        only_new: bool,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            Ok(topic.group(group).create(start(offset, only_new), options.0).await?)
+        })
+    }
+
+    fn delete_group(
+        &self,
+        topic: &str,
+        group: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move { Ok(topic.group(group).delete().await?) })
+    }
+
+    fn join(
+        &self,
+        topic: &str,
+        group: String,
+        name: String,
+        prefetch: Unsigned<usize>,
+    ) -> PyResult<Operation> {
+        let (engine, node) = (self.node.engine(), self.node.get()?.clone());
+        self.on_topic(topic, None, |topic| {
+            Consumer::join(engine, node, topic.group(group), name, prefetch.0)
+        })
+    }
+
+    fn dead_letters(
+        &self,
+        topic: &str,
+        group: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            let dead = topic.group(group).dead_letters(0).await?;
+            Ok(dead.iter().map(|letter| letter.offset).collect::<Vec<_>>())
+        })
+    }
+
+    /// Requeues the dead letters if `retry` is set, and otherwise drops them.
+    fn settle_dead_letters(
+        &self,
+        topic: &str,
+        group: String,
+        offsets: Vec<Unsigned>,
+        retry: bool,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        let offsets: Vec<_> = offsets.into_iter().map(|offset| offset.0).collect();
+        self.on_topic(topic, timeout, |topic| async move {
+            let group = topic.group(group);
+            if retry { group.requeue(&offsets).await } else { group.drop_dead(&offsets).await }?;
+            Ok(())
+        })
+    }
+}
+
+impl From<log::Error> for Failure {
+    fn from(error: log::Error) -> Self {
+        let failure = Self::new(error.code(), &error);
+        let failure = failure.effect(error.effect()).retry(error.is_retryable());
+        let log::Error::Refused(refusal) = error else { return failure };
+        if let Refusal::CursorMismatch { current: detail }
+        | Refusal::CursorsFull { limit: detail }
+        | Refusal::GroupsFull { limit: detail }
+        | Refusal::OffsetMismatch { current: detail }
+        | Refusal::OffsetTooOld { first: detail }
+        | Refusal::TooLarge { limit: detail }
+        | Refusal::TopicsFull { limit: detail } = refusal
+        {
+            failure.detail(detail)
+        } else if refusal == Refusal::Mirror {
+            failure.next_step("append to the topic in the source cluster")
+        } else {
+            failure
+        }
+    }
+}
+
+impl From<GroupError> for Failure {
+    fn from(error: GroupError) -> Self {
+        if let GroupError::Log(error) = error {
+            return error.into();
+        }
+        Self::new(error.code(), &error).effect(error.effect()).retry(error.is_retryable())
+    }
+}
+
+fn within(log: &log::Log, timeout: Option<Seconds>) -> log::Log {
+    timeout.map_or_else(|| log.clone(), |timeout| log.within(timeout.0))
+}
+
+fn start(offset: Option<Unsigned>, only_new: bool) -> Start {
+    let unless_given = if only_new { Start::End } else { Start::First };
+    offset.map_or(unless_given, |offset| Start::Offset(offset.0))
+}
+
+/// Turns the error for a missing topic into `None`.
+fn unless_unknown<T>(result: Result<T, log::Error>) -> Result<Option<T>, log::Error> {
+    match result {
+        Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Adds the classes of the log to the module.
+pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<Consumer>()?;
+    module.add_class::<job::Delivery>()?;
+    module.add_class::<Log>()
+}

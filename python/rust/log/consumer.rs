@@ -1,0 +1,197 @@
+//! Shell: A consumer in a consumer group.
+//!
+//! Records are fetched in batches. The time of those that wait for their turn is extended, so that
+//! a slow worker does not use up their attempts.
+//!
+//! Invariant: a fetched record is either given to Python or returned without counting an attempt.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use zmesh::ErrorCode;
+use zmesh::log::groups::{Group, GroupError, Member};
+
+use super::job::{Delivery, Job, Membership};
+use super::rows::{GroupRow, group_row};
+use crate::convert::Seconds;
+use crate::engine::{Engine, Owned};
+use crate::error::Failure;
+use crate::feed::Feed;
+use crate::operation::Operation;
+use crate::source::Source;
+
+/// Extensions per `record_time`, for a record that waits for its turn.
+const EXTENSIONS: u32 = 3;
+/// How long an iteration outlasts its timeout for records that are available. Other consumers may
+/// take them, and limits may withhold them.
+const OVERDUE_MAX: Duration = Duration::from_secs(2);
+
+/// The records that are fetched and not yet given to Python.
+type Waiting = Arc<Mutex<VecDeque<Arc<Job>>>>;
+
+/// A consumer that has joined.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(super) struct Consumer {
+    joined: Owned<Joined>,
+    #[pyo3(get)]
+    options: GroupRow,
+}
+
+struct Joined {
+    node: zmesh::Node,
+    jobs: Arc<tokio::sync::Mutex<Jobs>>,
+    left: watch::Sender<bool>,
+}
+
+impl Consumer {
+    pub(super) async fn join(
+        engine: &'static Engine,
+        node: zmesh::Node,
+        group: Group,
+        name: String,
+        batch: usize,
+    ) -> Result<Self, Failure> {
+        let member = Some(group.member(&name).join().await?);
+        let options = group.status().await?.options;
+        let (left, record_time) = (watch::Sender::new(false), options.ack_timeout);
+        let membership = Membership { node: node.clone(), record_time, left: left.subscribe() };
+        let waiting = Waiting::default();
+        node.spawn(keep(Arc::clone(&waiting), record_time, membership.ending()));
+        let seen = Vec::new();
+        let jobs = Jobs { engine, group, name, batch, member, membership, waiting, seen };
+        let joined = Joined { node, jobs: Arc::new(jobs.into()), left };
+        Ok(Self { joined: Owned::new(engine, joined), options: group_row(&options) })
+    }
+}
+
+#[pymethods]
+impl Consumer {
+    fn jobs(&self) -> PyResult<Source> {
+        Ok(Arc::clone(&self.joined.get()?.jobs).into_source(self.joined.engine()))
+    }
+
+    /// Returns the unsettled records and leaves, even if the operation is dropped or `wait`
+    /// elapses. It does not fail: at worst, the consumer group removes the consumer when it falls
+    /// silent.
+    fn leave(&self, wait: Seconds) -> PyResult<Operation> {
+        self.joined.start(|Joined { node, jobs, left }| {
+            left.send_replace(true);
+            let jobs = Arc::clone(jobs);
+            let leaving = node.spawn(async move { jobs.lock().await.leave().await });
+            async move {
+                let _outcome = timeout(wait.0, leaving).await;
+                Ok(())
+            }
+        })
+    }
+}
+
+/// The source of a consumer's records.
+struct Jobs {
+    engine: &'static Engine,
+    group: Group,
+    name: String,
+    batch: usize,
+    /// `None` once it has left.
+    member: Option<Member>,
+    membership: Membership,
+    waiting: Waiting,
+    /// The records that Python has received and may not have settled.
+    seen: Vec<Weak<Job>>,
+}
+
+impl Jobs {
+    /// Fetches a batch. Returns false if the consumer has left or its node is shutting down.
+    async fn fetch(&mut self) -> Result<bool, GroupError> {
+        let Some(member) = &mut self.member else { return Ok(false) };
+        let fetched = tokio::select! {
+            biased;
+            _ = self.membership.left.wait_for(|left| *left) => return Ok(false),
+            fetched = member.fetch(self.batch) => fetched,
+        };
+        match fetched {
+            Ok(fetched) => self.waiting.lock().extend(fetched.into_iter().map(Job::new)),
+            Err(error) if error.code() == ErrorCode::ShuttingDown && !error.is_retryable() => {
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+
+    fn take(&mut self) -> Option<Delivery> {
+        let job = self.waiting.lock().pop_front()?;
+        if self.membership.node.is_draining() {
+            self.waiting.lock().clear();
+        }
+        self.forget_settled();
+        self.seen.push(Arc::downgrade(&job));
+        Some(Delivery::new(self.engine, job, self.membership.clone()))
+    }
+
+    fn forget_settled(&mut self) {
+        self.seen.retain(|job| job.upgrade().is_some_and(|job| !job.is_settled()));
+    }
+
+    async fn leave(&mut self) -> Result<(), GroupError> {
+        self.waiting.lock().clear();
+        for job in std::mem::take(&mut self.seen).iter().filter_map(Weak::upgrade) {
+            drop(job.take().await);
+        }
+        self.member.take().ok_or(GroupError::Left)?.leave().await
+    }
+}
+
+impl Feed for Jobs {
+    type Item = Delivery;
+
+    async fn next(&mut self) -> Result<Option<Delivery>, Failure> {
+        loop {
+            if let Some(delivery) = self.take() {
+                return Ok(Some(delivery));
+            }
+            if !self.fetch().await? {
+                return Ok(None);
+            }
+        }
+    }
+
+    async fn has_backlog(&mut self, overdue: Duration) -> Result<bool, Failure> {
+        let status = self.group.status().await?;
+        let is_available = status.lag > status.in_flight + status.delayed;
+        if overdue > OVERDUE_MAX || is_available || status.in_flight == 0 {
+            return Ok(is_available && overdue <= OVERDUE_MAX);
+        }
+        // Records may be assigned to this consumer and still be on their way.
+        let own = self.group.members().await?.into_iter().find(|it| it.name == self.name);
+        self.forget_settled();
+        Ok(own.is_some_and(|own| usize::try_from(own.in_flight).is_ok_and(|n| n > self.seen.len())))
+    }
+}
+
+/// Extends the time of the waiting records, and returns them once `ending` is complete.
+async fn keep(waiting: Waiting, record_time: Duration, ending: impl Future<Output = ()>) {
+    let extend = async {
+        loop {
+            tokio::time::sleep(record_time / EXTENSIONS).await;
+            let mut extensions = tokio::task::JoinSet::new();
+            for job in waiting.lock().iter().cloned() {
+                extensions.spawn(async move { (job.extend().await, job) });
+            }
+            while let Some(Ok((extended, job))) = extensions.join_next().await {
+                if let Err(GroupError::Stale { .. }) = extended {
+                    waiting.lock().retain(|other| !Arc::ptr_eq(other, &job));
+                }
+            }
+        }
+    };
+    tokio::select! {
+        () = ending => waiting.lock().clear(),
+        () = extend => {}
+    }
+}

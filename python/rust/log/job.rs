@@ -1,0 +1,151 @@
+//! Shell: Records that are assigned to a consumer, until they are settled.
+//!
+//! The library takes a dropped delivery for a failure and redelivers it immediately. Python drops
+//! objects implicitly, so a delivery that it forgets stays assigned until its time is up.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use tokio::sync::{Mutex, watch};
+use zmesh::ErrorCode;
+use zmesh::log::Stored;
+use zmesh::log::groups::{self, GroupError, TIMEOUT_MAX};
+
+use super::rows::{Record, record};
+use crate::convert::Seconds;
+use crate::engine::{Engine, Owned};
+use crate::error::Failure;
+use crate::operation::Operation;
+
+/// A record that is assigned to the consumer.
+pub(super) struct Job {
+    record: Record,
+    tries: u32,
+    /// `None` once it is settled.
+    delivery: Mutex<Option<groups::Delivery>>,
+    /// Whether Python has received it. If not, dropping it does not count as an attempt.
+    is_seen: AtomicBool,
+}
+
+impl Job {
+    pub(super) fn new(delivery: groups::Delivery) -> Arc<Self> {
+        let (offset, timestamp, tries) = (delivery.offset, delivery.timestamp, delivery.tries);
+        let stored = Stored { offset, timestamp, record: delivery.record.clone() };
+        let record = record(stored, delivery.headers());
+        Arc::new(Self { record, tries, delivery: Some(delivery).into(), is_seen: false.into() })
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.delivery.try_lock().is_ok_and(|delivery| delivery.is_none())
+    }
+
+    pub(super) async fn extend(&self) -> Result<(), GroupError> {
+        self.delivery.lock().await.as_ref().ok_or_else(|| self.stale())?.extend().await
+    }
+
+    /// Takes the right to settle the record.
+    pub(super) async fn take(&self) -> Result<groups::Delivery, GroupError> {
+        self.delivery.lock().await.take().ok_or_else(|| self.stale())
+    }
+
+    fn stale(&self) -> GroupError {
+        GroupError::Stale { offset: self.record.0 }
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        if let Some(delivery) = self.delivery.get_mut().take()
+            && !*self.is_seen.get_mut()
+        {
+            delivery.release();
+        }
+    }
+}
+
+/// What the jobs of one consumer share.
+#[derive(Clone)]
+pub(super) struct Membership {
+    pub(super) node: zmesh::Node,
+    pub(super) record_time: Duration,
+    /// Closes or becomes true when the consumer leaves.
+    pub(super) left: watch::Receiver<bool>,
+}
+
+impl Membership {
+    /// Waits until the consumer leaves or its node drains. Does not keep the node running.
+    pub(super) fn ending(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut left, draining) = (self.left.clone(), self.node.draining());
+        async move {
+            tokio::select! {
+                _ = left.wait_for(|left| *left) => {}
+                () = draining => {}
+            }
+        }
+    }
+}
+
+/// A job that Python has received.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(super) struct Delivery(Owned<Seen>);
+
+struct Seen(Arc<Job>, Membership);
+
+impl Drop for Seen {
+    fn drop(&mut self) {
+        let Self(job, membership) = self;
+        if !job.is_settled() {
+            let (job, time, ending) =
+                (Arc::clone(job), membership.record_time, membership.ending());
+            membership.node.spawn(async move {
+                let _elapsed = tokio::time::timeout(time, ending).await;
+                drop(job);
+            });
+        }
+    }
+}
+
+impl Delivery {
+    pub(super) fn new(engine: &'static Engine, job: Arc<Job>, membership: Membership) -> Self {
+        job.is_seen.store(true, Ordering::SeqCst);
+        Self(Owned::new(engine, Seen(job, membership)))
+    }
+
+    fn with_job<F>(&self, call: impl FnOnce(Arc<Job>) -> F) -> PyResult<Operation>
+    where
+        F: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        self.0.start(|seen| call(Arc::clone(&seen.0)))
+    }
+}
+
+#[pymethods]
+impl Delivery {
+    /// The record, and the number of its deliveries.
+    fn content(&self) -> PyResult<(Record, u32)> {
+        let job = &self.0.get()?.0;
+        Ok((job.record.clone(), job.tries))
+    }
+
+    fn ack(&self) -> PyResult<Operation> {
+        self.with_job(|job| async move { Ok(job.take().await?.ack().await?) })
+    }
+
+    fn nack(&self, after: Seconds) -> PyResult<Operation> {
+        if after.0 > TIMEOUT_MAX {
+            let message = "a record can be delayed by at most one day";
+            return Err(Failure::new(ErrorCode::InvalidPayload, message).into());
+        }
+        self.with_job(|job| async move { Ok(job.take().await?.nack(after.0).await?) })
+    }
+
+    fn bury(&self) -> PyResult<Operation> {
+        self.with_job(|job| async move { Ok(job.take().await?.bury().await?) })
+    }
+
+    fn extend(&self) -> PyResult<Operation> {
+        self.with_job(|job| async move { Ok(job.extend().await?) })
+    }
+}

@@ -1,0 +1,115 @@
+//! Records and options of the log, from the package's dataclasses and as the tuples that it builds
+//! them from.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use zmesh::Headers;
+use zmesh::log::{self, Compaction, Stored, TopicView, WithHeaders, groups};
+
+use crate::convert::{Pairs, Seconds, header_pairs, headers};
+use crate::data::{Data, Key, Unsigned};
+
+/// The fields of `zmesh.Record`.
+pub(super) type Record = (u64, Option<Key>, Data, f64, BTreeMap<String, String>);
+
+pub(super) fn record(stored: Stored, headers: &Headers) -> Record {
+    let Stored { offset, timestamp, record } = stored;
+    let timestamp = Duration::from_millis(timestamp).as_secs_f64();
+    (offset, record.key.map(Key), Data(record.value), timestamp, header_pairs(headers))
+}
+
+/// A record to append, from its key, value and headers. An empty key is no key.
+pub(super) struct NewRecord(pub(super) WithHeaders);
+
+impl<'py> FromPyObject<'_, 'py> for NewRecord {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let (key, Data(value), pairs): (Option<Data>, Data, Option<Pairs>) = object.extract()?;
+        let key = key.map(|key| key.0).filter(|key| !key.is_empty());
+        Ok(Self(log::Record { key, value }.with_headers(headers(pairs)?)))
+    }
+}
+
+/// A `zmesh.TopicOptions`. A limit of 0 is no limit, and times are rounded down to seconds.
+pub(super) struct TopicOptions(pub(super) log::TopicOptions);
+
+impl<'py> FromPyObject<'_, 'py> for TopicOptions {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let time = |name| -> PyResult<_> {
+            let time = object.getattr(name)?.extract::<Option<Seconds>>()?;
+            Ok(time.filter(|time| !time.0.is_zero()).map(|time| rounded(time, 1_000_000_000)))
+        };
+        let limit = |name| -> PyResult<_> {
+            let limit = object.getattr(name)?.extract::<Option<Unsigned>>()?;
+            Ok(limit.map(|limit| limit.0).filter(|limit| *limit > 0))
+        };
+        let after = time("compact_after")?.unwrap_or_default();
+        let tombstones_for = time("keep_tombstones")?.unwrap_or_default();
+        let percent = object.getattr("compact")?.extract::<Option<Unsigned<u8>>>()?;
+        Ok(Self(log::TopicOptions {
+            age: time("max_age")?,
+            bytes: limit("max_bytes")?,
+            records: limit("max_records")?,
+            compaction: percent.map(|it| Compaction { after, tombstones_for, dirty_percent: it.0 }),
+            record_bytes_max: object.getattr("record_bytes")?.extract::<Unsigned<u32>>()?.0,
+        }))
+    }
+}
+
+/// The fields of `zmesh.Topic`, whose options are a tuple too.
+pub(super) type TopicRow = (String, OptionsRow, u64, u64, u64, u32);
+type OptionsRow = (Option<u64>, Option<u64>, Option<u64>, u32, Option<u8>, u64, u64);
+
+pub(super) fn topic_row(name: String, view: &TopicView) -> TopicRow {
+    let log::TopicOptions { age, bytes, records, compaction, record_bytes_max } = view.options;
+    let Compaction { after, tombstones_for, .. } = compaction.unwrap_or_default();
+    let options = (
+        age.map(|age| age.as_secs()),
+        bytes,
+        records,
+        record_bytes_max,
+        compaction.map(|compaction| compaction.dirty_percent),
+        after.as_secs(),
+        tombstones_for.as_secs(),
+    );
+    (name, options, view.first, view.next, view.bytes, view.cursors)
+}
+
+/// A `zmesh.GroupOptions`. Times are rounded down to milliseconds.
+pub(super) struct GroupOptions(pub(super) groups::GroupOptions);
+
+impl<'py> FromPyObject<'_, 'py> for GroupOptions {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let time = |name| object.getattr(name)?.extract().map(|time| rounded(time, 1_000_000));
+        let count = |name| object.getattr(name)?.extract::<Unsigned<u32>>().map(|count| count.0);
+        Ok(Self(groups::GroupOptions {
+            ack_timeout: time("record_time")?,
+            session_timeout: time("silence")?,
+            tries_max: count("tries")?,
+            pending_max: count("pending")?,
+            member_pending_max: count("pending_of_member")?,
+            dead_max: count("dead_letters")?,
+        }))
+    }
+}
+
+/// The fields of `zmesh.GroupOptions`.
+pub(super) type GroupRow = (f64, f64, u32, u32, u32, u32);
+
+pub(super) fn group_row(it: &groups::GroupOptions) -> GroupRow {
+    let (record_time, silence) = (it.ack_timeout.as_secs_f64(), it.session_timeout.as_secs_f64());
+    (record_time, silence, it.tries_max, it.pending_max, it.member_pending_max, it.dead_max)
+}
+
+/// Rounds down to a multiple of `unit_nanos`, but keeps the duration that means no limit.
+fn rounded(Seconds(time): Seconds, unit_nanos: u32) -> Duration {
+    let nanos = time.subsec_nanos() / unit_nanos * unit_nanos;
+    if time == Duration::MAX { time } else { Duration::new(time.as_secs(), nanos) }
+}

@@ -1,0 +1,220 @@
+//! Shell: The key-value store.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use tokio::sync::Mutex;
+use zmesh::ErrorCode;
+use zmesh::kv::{self, KeyRange, Kv, Revision};
+use zmesh::replica::Acks;
+
+use crate::convert::Seconds;
+use crate::data::{Data, Unsigned};
+use crate::engine::Owned;
+use crate::error::Failure;
+use crate::feed::Feed;
+use crate::node::Node;
+use crate::operation::Operation;
+
+mod entry;
+mod lock;
+mod transaction;
+mod watch;
+
+use entry::{Entry, cluster_of};
+use lock::{Lease, Lock};
+
+/// The most keys that one request of a listing returns.
+const PAGE_KEYS: u32 = 1_000;
+
+/// A node's client of the store.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(crate) struct Store {
+    pub(crate) kv: Owned<Kv>,
+}
+
+impl Store {
+    fn run<F, T>(&self, timeout: Option<Seconds>, call: impl FnOnce(Kv) -> F) -> PyResult<Operation>
+    where
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        self.kv.start(|kv| call(within(kv, timeout)))
+    }
+}
+
+#[pymethods]
+impl Store {
+    #[new]
+    fn new(node: &Node, timeout: Seconds, copies: Option<Unsigned<u8>>) -> PyResult<Self> {
+        let acks = copies.map_or(Acks::Quorum, |copies| Acks::All { min_insync: copies.0 });
+        let kv = node.inner.with(|node| Kv::new(node).with_timeout(timeout.0).with_acks(acks))?;
+        Ok(Self { kv: Owned::new(node.inner.engine(), kv) })
+    }
+
+    fn get(&self, key: Data, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move { Ok(kv.get(key.0).await?.map(|it| Data(it.value))) })
+    }
+
+    fn describe(&self, key: Data, at: Option<At>, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move {
+            let at = at.map_or(0.into(), |at| at.0);
+            let found = kv.get(key.0).at(at).with_attributes().await?;
+            Ok(found.map(|(entry, attributes)| Entry::new(entry, attributes, cluster_of(&kv))))
+        })
+    }
+
+    /// Writes without a condition, a lease or a TTL. Returns the revision and its cluster.
+    fn set(&self, key: Data, value: Data, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move {
+            Ok((kv.set(key.0, value.0).await?.revision, cluster_of(&kv)))
+        })
+    }
+
+    /// `bound` is a revision of the cluster that the conditions and operations refer to.
+    fn transact(
+        &self,
+        when: Vec<transaction::Condition>,
+        then: Vec<transaction::Operation>,
+        otherwise: Vec<transaction::Operation>,
+        bound: Option<At>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.run(timeout, |kv| {
+            let kv = bound.map_or_else(|| kv.clone(), |bound| kv.of_revision(bound.0));
+            transaction::run(kv, when, then, otherwise)
+        })
+    }
+
+    fn list(
+        &self,
+        prefix: Data,
+        limit: Option<Unsigned>,
+        reverse: bool,
+        keys_only: bool,
+        at: Option<At>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Pages> {
+        let limit = limit.and_then(|limit| u32::try_from(limit.0).ok()).unwrap_or(PAGE_KEYS);
+        let listing = self.kv.with(|kv| {
+            let kv = within(kv, timeout);
+            let list = kv.list(KeyRange::prefix(prefix.0)).limit(limit.clamp(1, PAGE_KEYS));
+            let list = list.at(at.map_or(0.into(), |at| at.0));
+            let list = if reverse { list.reverse() } else { list };
+            let list = if keys_only { list.keys_only() } else { list };
+            (kv, Arc::new(Mutex::new(list.pages())))
+        })?;
+        Ok(Pages(Owned::new(self.kv.engine(), listing)))
+    }
+
+    fn count(&self, prefix: Data, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move { Ok(kv.count(KeyRange::prefix(prefix.0)).await?) })
+    }
+
+    /// Watches `key`, or else the keys with `prefix`.
+    fn watch(
+        &self,
+        prefix: Data,
+        key: Option<Data>,
+        after: Option<At>,
+        previous: bool,
+    ) -> PyResult<Operation> {
+        let range = key.map_or_else(|| KeyRange::prefix(prefix.0), |key| KeyRange::key(key.0));
+        let engine = self.kv.engine();
+        self.run(None, |kv| async move {
+            let after = after.map(|after| after.0);
+            Ok(watch::Watch::start(kv, range, after, previous).await?.into_source(engine))
+        })
+    }
+
+    fn lease(&self, ttl: Seconds, timeout: Option<Seconds>) -> PyResult<Operation> {
+        let engine = self.kv.engine();
+        self.run(timeout, |kv| async move { Ok(Lease::new(engine, kv.grant_kept(ttl.0).await?)) })
+    }
+
+    /// Returns the lock, or `None` if it is still taken after `wait`.
+    fn lock(&self, name: String, value: Data, ttl: Seconds, wait: Seconds) -> PyResult<Operation> {
+        let engine = self.kv.engine();
+        self.run(None, |kv| async move {
+            let guard = kv.elect_within(&name, value.0, ttl.0, wait.0).await?;
+            Ok(guard.map(|guard| Lock::new(engine, guard)))
+        })
+    }
+
+    fn elected(&self, name: String, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move {
+            let entry = kv.elected(&name).await?;
+            Ok(entry.map(|entry| Entry::new(entry, kv::Attributes::default(), cluster_of(&kv))))
+        })
+    }
+}
+
+/// The pages of a listing.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(crate) struct Pages(Owned<(Kv, Arc<Mutex<kv::Pages>>)>);
+
+#[pymethods]
+impl Pages {
+    /// Returns the entries of the next page, which may be empty, or `None` after the last.
+    fn next(&self) -> PyResult<Operation> {
+        self.0.start(|(kv, pages)| {
+            let (kv, pages) = (kv.clone(), Arc::clone(pages));
+            async move {
+                let page = pages.lock().await.next_with_attributes().await?;
+                let cluster = cluster_of(&kv);
+                let entry = |(entry, attributes)| Entry::new(entry, attributes, cluster.clone());
+                let entries = |(page, all): (kv::Page, Vec<_>)| page.entries.into_iter().zip(all);
+                Ok(page.map(|page| entries(page).map(entry).collect::<Vec<_>>()))
+            }
+        })
+    }
+}
+
+/// A `zmesh.Revision` or a bare number.
+struct At(Revision);
+
+impl<'py> FromPyObject<'_, 'py> for At {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let Unsigned::<u64>(number) = object.extract()?;
+        let cluster = object.getattr_opt("cluster")?.map(|it| it.extract::<Option<String>>());
+        let Some(cluster) = cluster.transpose()?.flatten() else { return Ok(Self(number.into())) };
+        let unknown = |_| Failure::new(ErrorCode::OtherCluster, format!("no cluster is {cluster}"));
+        Ok(Self(Revision { cluster: Some(cluster.parse().map_err(unknown)?), number }))
+    }
+}
+
+impl From<kv::Error> for Failure {
+    fn from(error: kv::Error) -> Self {
+        let failure = Self::new(error.code(), &error);
+        let failure = failure.effect(error.effect()).retry(error.is_retryable());
+        let kv::Error::Failed(failed) = error else { return failure };
+        if let kv::Failure::Behind { revision: detail }
+        | kv::Failure::Compacted { first: detail }
+        | kv::Failure::LeaseUnknown { lease: detail }
+        | kv::Failure::Quota { bytes_max: detail } = failed
+        {
+            failure.detail(detail)
+        } else if failed == kv::Failure::LeaseFull {
+            failure.next_step("end unused leases, and give expiring keys a `ttl` instead")
+        } else if failed == kv::Failure::Mirrored {
+            failure.next_step("write the key in the source cluster")
+        } else {
+            failure
+        }
+    }
+}
+
+fn within(kv: &Kv, timeout: Option<Seconds>) -> Kv {
+    timeout.map_or_else(|| kv.clone(), |timeout| kv.clone().with_timeout(timeout.0))
+}
+
+/// Adds the classes of the store to the module.
+pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<Lease>()?;
+    module.add_class::<Lock>()?;
+    module.add_class::<Pages>()?;
+    module.add_class::<Store>()
+}

@@ -1,0 +1,132 @@
+//! Shell: Transactions, from the conditions and operations that `zmesh.txn` describes.
+
+use std::time::Duration;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use zmesh::kv::{self, Comparison, Field, KeyRange, Kv, StepResult};
+
+use super::entry::{Entry, cluster_of};
+use crate::convert::Seconds;
+use crate::data::{Data, Unsigned};
+use crate::error::Failure;
+
+/// A `zmesh.txn.Condition`.
+pub(super) struct Condition(kv::Condition);
+
+impl<'py> FromPyObject<'_, 'py> for Condition {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let text = |name| object.getattr(name)?.extract::<String>();
+        let (Data(key), operand) = (object.getattr("key")?.extract()?, object.getattr("operand")?);
+        let comparison = match text("how")?.as_str() {
+            "==" => Comparison::Equal,
+            "!=" => Comparison::NotEqual,
+            "<" => Comparison::Less,
+            ">" => Comparison::Greater,
+            other => return Err(unknown("comparison", other)),
+        };
+        let number = || operand.extract::<Unsigned>().map(|number| number.0);
+        let field = match text("kind")?.as_str() {
+            "absent" => return Ok(Self(kv::Condition::Absent { key })),
+            "exists" => return Ok(Self(kv::Condition::Exists { key })),
+            "held" => return Ok(Self(kv::Condition::Held { key, token: number()? })),
+            "value" => {
+                let (Data(value), is_equal) = (operand.extract()?, comparison == Comparison::Equal);
+                return Ok(Self(kv::Condition::Value { key, is_equal, value }));
+            }
+            "created" => Field::Created,
+            "lease" => Field::Lease,
+            "revision" => Field::Revision,
+            "version" => Field::Version,
+            other => return Err(unknown("field", other)),
+        };
+        Ok(Self(kv::Condition::Number { key, field, comparison, number: number()? }))
+    }
+}
+
+/// A `zmesh.txn.Operation`: one or two steps of the library's transaction.
+pub(super) struct Operation {
+    main: Option<kv::Operation>,
+    /// The key whose TTL is then set or removed.
+    expiry: Option<(bytes::Bytes, Option<Duration>)>,
+}
+
+impl<'py> FromPyObject<'_, 'py> for Operation {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let (Data(key), operand) = (object.getattr("key")?.extract()?, object.getattr("operand")?);
+        let wants_previous = object.getattr("previous")?.is_truthy()?;
+        let ttl = object.getattr("ttl")?.extract::<Option<Seconds>>()?.map(|ttl| ttl.0);
+        let expiry = ttl.map(|ttl| (key.clone(), Some(ttl)));
+        let main = match object.getattr("kind")?.extract::<String>()?.as_str() {
+            "add" => kv::Operation::Add { key, delta: operand.extract()? },
+            "clear" => kv::Operation::Clear { key, wants_previous },
+            "clear_all" => kv::Operation::ClearRange { range: KeyRange::prefix(key) },
+            "expire" => return Ok(Self { main: None, expiry: Some((key, ttl)) }),
+            "get" => kv::Operation::Get { key },
+            "set" => {
+                let (Data(value), lease) =
+                    (operand.extract()?, object.getattr("lease")?.extract()?);
+                kv::Operation::Set { key, value, lease, wants_previous }
+            }
+            other => return Err(unknown("operation", other)),
+        };
+        Ok(Self { main: Some(main), expiry })
+    }
+}
+
+/// The result of one operation.
+#[derive(IntoPyObject)]
+pub(super) enum Returned {
+    Entry(Option<Entry>),
+    Flag(bool),
+    Number(i64),
+}
+
+/// The revision and its cluster, the index of the condition that failed, and the results.
+type Outcome = ((u64, Option<String>), Option<u8>, Vec<Returned>);
+
+pub(super) async fn run(
+    kv: Kv,
+    when: Vec<Condition>,
+    then: Vec<Operation>,
+    otherwise: Vec<Operation>,
+) -> Result<Outcome, Failure> {
+    let mut txn = when.into_iter().fold(kv.txn(), |txn, condition| txn.when(condition.0));
+    for Operation { main, expiry } in &then {
+        txn = main.iter().cloned().fold(txn, kv::Txn::then);
+        txn = expiry.iter().fold(txn, |txn, (key, ttl)| txn.then_expire(key.clone(), *ttl));
+    }
+    for Operation { main, expiry } in &otherwise {
+        txn = main.iter().cloned().fold(txn, kv::Txn::otherwise);
+        txn = expiry.iter().fold(txn, |txn, (key, ttl)| txn.otherwise_expire(key.clone(), *ttl));
+    }
+    let kv::Settled { revision, unmet, results } = txn.await?;
+    let revision_in = (revision, cluster_of(&kv));
+    let (mut results, mut returned) = (results.into_iter(), Vec::new());
+    for Operation { main, expiry } in if unmet.is_none() { then } else { otherwise } {
+        let (main, expiry) =
+            (main.and_then(|_| results.next()), expiry.and_then(|_| results.next()));
+        returned.push(match main {
+            None => Returned::Flag(matches!(expiry, Some(StepResult::Got(Some(_))))),
+            Some(StepResult::Added(sum)) => Returned::Number(sum),
+            Some(StepResult::Cleared { was_there, previous: None }) => Returned::Flag(was_there),
+            Some(StepResult::ClearedRange { cleared, .. }) => Returned::Number(cleared.into()),
+            Some(
+                StepResult::Cleared { previous: entry, .. }
+                | StepResult::Got(entry)
+                | StepResult::Set { previous: entry },
+            ) => Returned::Entry(Entry::typed(&kv, entry, revision).await),
+            // The package has no operation that lists.
+            Some(StepResult::Listed(_)) => Returned::Entry(None),
+        });
+    }
+    Ok((revision_in, unmet.map(|unmet| unmet.condition), returned))
+}
+
+fn unknown(what: &str, name: &str) -> PyErr {
+    PyValueError::new_err(format!("a transaction has no {what} {name:?}"))
+}
