@@ -46,6 +46,8 @@ const LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 /// status for these answers is refreshed.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a replica may be blocked on disk before it rejects blocking queries.
+const HUNG_AFTER: Duration = Duration::from_secs(1);
 
 /// Runs a replica until its handle or its node is gone, or its disk fails.
 pub(super) async fn run<M: Machine>(
@@ -137,10 +139,17 @@ async fn serve_status_during<D>(
     shared: &Shared,
     done: impl Future<Output = D>,
 ) -> D {
-    let mut done = pin!(done);
+    let (mut done, mut blocked) = (pin!(done), Duration::ZERO);
     loop {
         if let Ok(done) = tokio::time::timeout(SILENCE_MAX, &mut done).await {
+            if blocked >= HUNG_AFTER {
+                shared.is_hung.send_replace(false);
+            }
             return done;
+        }
+        blocked += SILENCE_MAX;
+        if blocked >= HUNG_AFTER {
+            shared.is_hung.send_replace(true);
         }
         for reply in shared.take_status_requests() {
             // The caller may have stopped waiting.
@@ -150,11 +159,13 @@ async fn serve_status_during<D>(
 }
 
 /// Caps commands and messages at the node's payload size. An entry too large for any message would
-/// never be committed, nor would any later entry. Also caps the waiting proposals at their part of
-/// the node's memory.
+/// never be committed, nor would any later entry. Also caps the entries that wait for a quorum or
+/// for the disk at their part of the node's memory.
 fn fit(options: &mut Options, node: &Node) {
     let proposal_bytes_max = node.memory().replication_bytes_max();
     options.proposal_bytes_max = options.proposal_bytes_max.min(proposal_bytes_max);
+    let unwritten = &mut options.consensus.uncommitted_bytes_max;
+    *unwritten = (*unwritten).min((proposal_bytes_max as u64).saturating_mul(2));
     let bytes = node.system_bytes_max().saturating_sub(FRAME_BYTES).max(1);
     options.command_bytes_max = options.command_bytes_max.min(bytes);
     let message_bytes_max = &mut options.consensus.message_bytes_max;
