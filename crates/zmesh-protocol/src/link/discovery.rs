@@ -280,8 +280,9 @@ impl Discovery {
         }
         self.changed(now, peer);
         // Gossip even if the new peer cannot be dialed, because it needs to learn about the other
-        // nodes.
+        // nodes. But not in this step: it would drop gossip that precedes its `Welcome`.
         self.gossip_soon(now);
+        self.gossip_at = self.gossip_at.max(Some(now + Duration::from_millis(1)));
     }
 
     fn gossip_soon(&mut self, now: Time) {

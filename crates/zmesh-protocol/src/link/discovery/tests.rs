@@ -351,3 +351,13 @@ fn own_address_is_neither_dialed_nor_reported_unlinked() {
     assert_eq!(discovery.unlinked(), [other]);
     assert_eq!(run(&mut discovery, 3_600.0), []);
 }
+
+/// The peer has not been welcomed yet, and would wait for the next round, ten seconds later.
+#[test]
+fn gossip_that_is_due_when_a_peer_joins_follows_the_join() {
+    let mut node = discovery();
+    feed(&mut node, 0.0, Input::Joined { dialed: None, peer: peer("a") });
+    let joined = feed(&mut node, 0.15, Input::Joined { dialed: None, peer: peer("b") });
+    assert!(!joined.iter().any(|output| output.starts_with("tell")), "{joined:?}");
+    assert!(run(&mut node, 0.25).iter().any(|(_, output)| output == "tell a b"));
+}
