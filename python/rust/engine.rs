@@ -10,7 +10,7 @@
 
 use std::future::Future;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub(crate) struct Engine {
     /// Asks the background thread to stand by.
     wanted: Notify,
     is_standing_by: AtomicBool,
-    is_borrowed: AtomicBool,
+    borrowers: AtomicUsize,
     /// Whether a loan has ended since the background thread last checked.
     was_borrowed: AtomicBool,
     is_inherited: AtomicBool,
@@ -54,7 +54,7 @@ impl Engine {
             thread: OnceLock::new(),
             wanted: Notify::new(),
             is_standing_by: AtomicBool::new(false),
-            is_borrowed: AtomicBool::new(false),
+            borrowers: AtomicUsize::new(0),
             was_borrowed: AtomicBool::new(false),
             is_inherited: AtomicBool::new(false),
         }));
@@ -68,17 +68,15 @@ impl Engine {
         self.runtime.enter()
     }
 
-    /// Runs the runtime on this thread until `future` is complete, which must be soon. Returns
-    /// `None` if another thread has borrowed it.
-    pub(crate) fn borrow<T>(&self, future: impl Future<Output = T>) -> Option<T> {
-        if self.is_borrowed.swap(true, Ordering::SeqCst) {
-            return None;
-        }
+    /// Runs the runtime on this thread until `future` is complete, which must be soon. Of several
+    /// borrowers, one runs it, and another takes over when that one leaves.
+    pub(crate) fn borrow<T>(&self, future: impl Future<Output = T>) -> T {
+        self.borrowers.fetch_add(1, Ordering::SeqCst);
         let _loan = Loan(self);
         if !self.is_standing_by.load(Ordering::SeqCst) {
             self.wanted.notify_one();
         }
-        Some(self.runtime.block_on(future))
+        self.runtime.block_on(future)
     }
 
     /// Ends the standby early, because there is work that no borrower is about to do.
@@ -110,7 +108,7 @@ impl Engine {
             loop {
                 thread::park_timeout(STANDBY);
                 let was_borrowed = self.was_borrowed.swap(false, Ordering::SeqCst);
-                if !was_borrowed && !self.is_borrowed.load(Ordering::SeqCst) {
+                if !was_borrowed && self.borrowers.load(Ordering::SeqCst) == 0 {
                     break;
                 }
             }
@@ -125,7 +123,7 @@ struct Loan<'a>(&'a Engine);
 impl Drop for Loan<'_> {
     fn drop(&mut self) {
         self.0.was_borrowed.store(true, Ordering::SeqCst);
-        self.0.is_borrowed.store(false, Ordering::SeqCst);
+        self.0.borrowers.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

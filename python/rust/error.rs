@@ -5,6 +5,12 @@ use pyo3::prelude::*;
 use pyo3::{PyErrArguments, intern};
 use zmesh::{Effect, ErrorCode, RequestError, TickError};
 
+/// What to do about a refusal, in the terms of the package, by the words of its cause.
+const STEPS: [(&str, &str); 2] = [
+    ("another cluster", "to join another mesh, pass its name as `mesh`"),
+    ("not allow our key", "a key that is not allowed can be added with `zmesh key allow`"),
+];
+
 /// A `zmesh.Error` that has not been raised yet. Creating and converting one needs no GIL.
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -35,6 +41,9 @@ impl Failure {
         for unlinked in node.unlinked() {
             let (address, cause) = (unlinked.address.with_key(None), unlinked.cause);
             self.message = format!("{}; {address}: {cause}", self.message);
+            if let Some((_, step)) = STEPS.iter().find(|(words, _)| cause.contains(words)) {
+                self.next_step = step;
+            }
         }
         self
     }
@@ -54,6 +63,19 @@ impl Failure {
     /// Sets the code-specific number, such as the oldest available revision.
     pub(crate) fn detail(self, detail: u64) -> Self {
         Self { detail, ..self }
+    }
+
+    /// The failure of an operation on the replicas. Finding none of them is a `zmesh.Unreachable`.
+    pub(crate) fn of_replicas(code: ErrorCode, message: impl ToString) -> Self {
+        Self::new(
+            if code == ErrorCode::NoReplica { ErrorCode::NodeNotFound } else { code },
+            message,
+        )
+    }
+
+    /// Like [`unlinked`](Self::unlinked), but only if no node was found.
+    pub(crate) fn explained(self, node: &zmesh::Node) -> Self {
+        if self.code == ErrorCode::NodeNotFound { self.unlinked(node) } else { self }
     }
 
     pub(crate) fn is_retryable(&self) -> bool {

@@ -45,9 +45,11 @@ impl Events {
             Event::PeerLeft { peer, direction, reason, .. } => {
                 self.leave(peer, Some(direction), reason.to_string())
             }
-            Event::TicksDropped { peer, subject, ticks } => {
-                of("ticks_dropped", peer, format!("this node dropped {ticks}, the last of {subject}"))
-            }
+            Event::TicksDropped { peer, subject, ticks } => of(
+                "ticks_dropped",
+                peer,
+                format!("this node dropped {ticks}, the last of {subject}"),
+            ),
             Event::Unlinked(it) => {
                 Some(("unlinked", String::new(), format!("{}: {}", it.address, it.cause)))
             }

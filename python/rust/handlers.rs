@@ -13,7 +13,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
+use zmesh::call::{Answer, Context, Offer, OfferOptions, Sender};
 use zmesh::protocol::handlers::Pattern;
 use zmesh::{Call, ErrorCode, HandlerError, Outcome, RegisterError};
 
@@ -28,6 +29,7 @@ use crate::payload::{Received, Value};
 #[pyclass(frozen, module = "zmesh._native")]
 pub(crate) struct Jobs {
     queue: Owned<Arc<Queue>>,
+    offers: Owned<Mutex<Vec<Offer>>>,
 }
 
 struct Queue {
@@ -42,7 +44,8 @@ impl Jobs {
     #[new]
     fn new(node: &Node) -> Self {
         let (engine, jobs) = (node.inner.engine(), Mutex::new(Some(VecDeque::new())));
-        Self { queue: Owned::new(engine, Arc::new(Queue { engine, jobs, changed: Notify::new() })) }
+        let queue = Arc::new(Queue { engine, jobs, changed: Notify::new() });
+        Self { queue: Owned::new(engine, queue), offers: Owned::new(engine, Mutex::default()) }
     }
 
     /// Queues requests as jobs of `handler`: this many concurrently, or else each peer's in order.
@@ -59,16 +62,41 @@ impl Jobs {
                 Some(max) => node.on(pattern).concurrent(max).backlog(usize::MAX),
                 None => node.on(pattern),
             };
-            on.request_call(move |call| queue.submit(handler, call))
+            on.request_call(move |call| queue.submit(handler, call, None))
         })?;
         registered.map(drop).map_err(not_registered)
+    }
+
+    /// Queues calls as jobs that [send](Job::send) their replies.
+    fn on_stream(
+        &self,
+        node: &Node,
+        pattern: &str,
+        handler: usize,
+        concurrency: usize,
+    ) -> PyResult<()> {
+        let queue = Arc::clone(self.queue.get()?);
+        let offer = node.inner.with(|node| {
+            let options = OfferOptions::new().concurrent(concurrency);
+            node.offer_stream(pattern, options, move |call, replies| {
+                let (open, ended) = watch::channel(());
+                let handled =
+                    queue.submit(handler, call, Some(Arc::new(Stream { replies, ended })));
+                async move {
+                    let _open = open;
+                    handled.await.map(drop)
+                }
+            })
+        })?;
+        self.offers.get()?.lock().push(offer.map_err(not_registered)?);
+        Ok(())
     }
 
     fn on_tick(&self, node: &Node, pattern: &str, handler: usize) -> PyResult<()> {
         let queue = Arc::clone(self.queue.get()?);
         let registered = node.inner.with(|node| {
             node.on(pattern).tick_raw(move |call| {
-                let handled = queue.submit(handler, call);
+                let handled = queue.submit(handler, call, None);
                 async { handled.await.map(|_| Bytes::new()) }
             })
         })?;
@@ -103,9 +131,14 @@ impl Jobs {
 }
 
 impl Queue {
-    fn submit(&self, handler: usize, call: Call) -> impl Future<Output = Outcome> + use<> {
+    fn submit(
+        &self,
+        handler: usize,
+        call: Call,
+        stream: Option<Arc<Stream>>,
+    ) -> impl Future<Output = Outcome> + use<> {
         let (reply, outcome) = oneshot::channel();
-        let running = Mutex::new(Some(Running { call, reply }));
+        let running = Mutex::new(Some(Running { call, reply, stream }));
         let job = Job { handler, running: Owned::new(self.engine, running) };
         match &mut *self.jobs.lock() {
             Some(jobs) => jobs.push_back(job),
@@ -131,6 +164,13 @@ pub(crate) struct Job {
 struct Running {
     call: Call,
     reply: oneshot::Sender<Outcome>,
+    stream: Option<Arc<Stream>>,
+}
+
+struct Stream {
+    replies: Sender<Answer>,
+    /// Closes when the library drops its handler.
+    ended: watch::Receiver<()>,
 }
 
 /// The sender's id, the subject, and the headers if there are any.
@@ -142,7 +182,10 @@ impl Job {
     fn start(&self) -> PyResult<Origin> {
         let Call { peer, .. } = self.call()?;
         if peer.time_left().is_some_and(|left| left.is_zero()) {
-            Err(Failure::new(ErrorCode::Expired, "the deadline passed before the handler started"))?;
+            Err(Failure::new(
+                ErrorCode::Expired,
+                "the deadline passed before the handler started",
+            ))?;
         }
         let headers = (!peer.headers().is_empty()).then(|| convert::header_pairs(peer.headers()));
         Ok((peer.id().to_string(), peer.subject().to_owned(), headers))
@@ -158,6 +201,33 @@ impl Job {
         Ok(self.finish(Ok(answer))?)
     }
 
+    /// Sends one reply of a stream, once there is capacity. Returns false if the stream has ended.
+    fn send(&self, value: &Bound<'_, PyAny>) -> PyResult<Operation> {
+        let ((format, payload), stream) = (Value::new(value).encode()?, self.stream()?);
+        Ok(Operation::new(self.running.engine(), async move {
+            let mut ended = stream.ended.clone();
+            tokio::select! {
+                biased;
+                _ = ended.changed() => Ok(false),
+                sent = stream.replies.send_raw(Answer::new(format, payload)) => match sent {
+                    Err(error) if stream.ended.has_changed().is_ok() => {
+                        Err(Failure::new(error.code, error.message).into())
+                    }
+                    sent => Ok(sent.is_ok()),
+                },
+            }
+        }))
+    }
+
+    /// Waits until a stream has ended, for example because its caller has left.
+    fn ended(&self) -> PyResult<Operation> {
+        let mut ended = self.stream()?.ended.clone();
+        Ok(Operation::new(self.running.engine(), async move {
+            drop(ended.changed().await);
+            Ok(())
+        }))
+    }
+
     fn fail(&self, code: u16, message: &Bound<'_, pyo3::types::PyString>) -> PyResult<()> {
         let error = HandlerError::new(ErrorCode::from_number(code), message.to_string_lossy());
         Ok(self.finish(Err(error))?)
@@ -165,11 +235,18 @@ impl Job {
 }
 
 impl Job {
-    /// The message, until it is answered.
-    pub(crate) fn call(&self) -> Result<Call, Failure> {
-        let running = self.running.get()?.lock();
-        let call = running.as_ref().map(|running| running.call.clone());
-        call.ok_or_else(|| Failure::new(ErrorCode::Expired, "the request has been answered"))
+    /// Reads the job, until it is answered.
+    fn read<T>(&self, read: impl FnOnce(&Running) -> Option<T>) -> Result<T, Failure> {
+        let found = self.running.get()?.lock().as_ref().and_then(read);
+        found.ok_or_else(|| Failure::new(ErrorCode::Expired, "the request has been answered"))
+    }
+
+    fn call(&self) -> Result<Call, Failure> {
+        self.read(|running| Some(running.call.clone()))
+    }
+
+    fn stream(&self) -> Result<Arc<Stream>, Failure> {
+        self.read(|running| running.stream.clone())
     }
 
     fn finish(&self, outcome: Outcome) -> Result<(), Failure> {
@@ -181,6 +258,13 @@ impl Job {
         let error = HandlerError::new(ErrorCode::ShuttingDown, "the node's handlers have stopped");
         drop(self.finish(Err(error)));
     }
+}
+
+/// What a message inherits from the handler that sends it. A task that outlives its handler
+/// inherits nothing.
+pub(crate) fn context(within: Option<&Job>) -> Context {
+    let context = within.map(|job| job.read(|running| Some(running.call.peer.context())));
+    context.and_then(Result::ok).unwrap_or_default()
 }
 
 /// Fails unless a program may handle, or subscribe to, the subjects of this pattern.

@@ -6,6 +6,7 @@
 //!
 //! Invariant: no thread that Rust started runs Python code or takes the GIL.
 
+mod calls;
 mod convert;
 mod data;
 mod documents;
@@ -28,6 +29,7 @@ use pyo3::prelude::*;
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<calls::Call>()?;
     module.add_class::<handlers::Job>()?;
     module.add_class::<handlers::Jobs>()?;
     module.add_class::<node::Node>()?;

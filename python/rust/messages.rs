@@ -3,10 +3,11 @@
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 use zmesh::route::{Choice, Filter};
-use zmesh::{ErrorCode, RequestError, TickError};
+use zmesh::{RequestError, TickError};
 
 use crate::convert::{self, Pairs, Seconds};
 use crate::error::Failure;
+use crate::handlers::{self, Job};
 use crate::node::{self, Node, Peer};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
@@ -72,7 +73,8 @@ pub(crate) fn request(
     subject: &str,
     payload: &Bound<'_, PyAny>,
     headers: Option<Pairs>,
-    timeout: Seconds,
+    timeout: Option<Seconds>,
+    within: Option<&Job>,
 ) -> PyResult<Operation> {
     let (from, value) = (sender(node, headers)?, Value::new(payload));
     to.check(&from)?;
@@ -83,13 +85,19 @@ pub(crate) fn request(
         (To::Id(id) | To::Incarnation(id, _), None) => {
             from.request::<_, ()>(id, subject, &value).undecoded()
         }
-        (To::Labels(labels), Some(raw)) => any(&from, &labels).request_raw(subject, raw).undecoded(),
-        (To::Labels(labels), None) => any(&from, &labels).request::<_, ()>(subject, &value).undecoded(),
+        (To::Labels(labels), Some(raw)) => {
+            any(&from, &labels).request_raw(subject, raw).undecoded()
+        }
+        (To::Labels(labels), None) => {
+            any(&from, &labels).request::<_, ()>(subject, &value).undecoded()
+        }
     };
-    Ok(Operation::new(node.inner.engine(), async move {
-        let reply = request.timeout(timeout.0).await.map_err(|error| explained(&from, error))?;
+    let request = timeout.into_iter().fold(request, |request, it| request.timeout(it.0));
+    let replied = handlers::context(within).scope(async move {
+        let reply = request.await.map_err(|error| explained(&from, error))?;
         Ok(Received::new(reply.format, reply.payload).of_reply())
-    }))
+    });
+    Ok(Operation::new(node.inner.engine(), replied))
 }
 
 #[pyfunction]
@@ -147,11 +155,10 @@ pub(crate) fn sender(node: &Node, headers: Option<Pairs>) -> Result<zmesh::Node,
 
 /// Converts an error. If the destination is missing, it adds why addresses have no link.
 pub(crate) fn explained(node: &zmesh::Node, error: RequestError) -> Failure {
-    match error.code() {
-        ErrorCode::NodeNotFound | ErrorCode::NoNodesMatchFilter => {
-            Failure::from(error).unlinked(node)
-        }
-        _ => error.into(),
+    use RequestError::{NoNodesMatchFilter, NoPeer, NotServed};
+    match matches!(error, NoNodesMatchFilter | NoPeer { .. } | NotServed { .. }) {
+        true => Failure::from(error).unlinked(node),
+        false => error.into(),
     }
 }
 

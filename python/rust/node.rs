@@ -7,7 +7,7 @@ use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 use zmesh::keys::{AllowList, KeyPair};
 use zmesh::link::greeting::Heartbeat;
-use zmesh::{Builder, ErrorCode, Event, FarView, PeerView, StartError};
+use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, PeerView, StartError};
 
 use crate::convert::{Pairs, Seconds};
 use crate::engine::{Engine, Owned};
@@ -117,6 +117,13 @@ impl Node {
         })
     }
 
+    fn announced(&self) -> PyResult<Operation> {
+        self.operation(|node| async move {
+            node.announced().await;
+            Ok(())
+        })
+    }
+
     fn counters(&self) -> PyResult<BTreeMap<String, u64>> {
         let node = self.inner.get()?;
         let counters = node.status().counters;
@@ -159,6 +166,8 @@ impl Node {
 
 impl Settings {
     fn builder(self) -> PyResult<Builder> {
+        NodeId::new(&self.name)
+            .map_err(|error| invalid(format!("invalid node name {:?}: {error}", self.name)))?;
         let (ping_interval, ghost_timeout) = (self.ping_interval.0, self.silence.0);
         let mut builder = zmesh::Node::builder(self.name)
             .cluster(self.mesh)
@@ -226,8 +235,8 @@ fn not_started(error: StartError) -> PyErr {
         StartError::Insecure { .. } => Failure::new(ErrorCode::Refused, error)
             .next_step("pass `keys` and `allow`, or `insecure=True` on a network that you trust"),
         StartError::NotDialed(_) => address(error.to_string()).next_step(
-            "an address on another machine needs `keys` here and the form tcp://HOST:PORT#KEY, \
-             and its node must be in `allow` if there is one; or pass `insecure=True`",
+            "encryption needs `keys`, the form tcp://HOST:PORT#KEY, and that key in `allow` if \
+             this node listens; clear text to another machine needs `insecure=True`",
         ),
         StartError::Options(_) => return invalid(error),
         StartError::NoRuntime | _ => return PyOSError::new_err(error.to_string()),

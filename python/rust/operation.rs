@@ -93,7 +93,7 @@ impl Operation {
             return output(py);
         }
         let briefly = async { tokio::time::timeout(LOAN, poll_fn(&mut poll)).await.ok() };
-        if let Some(output) = py.detach(|| engine.borrow(briefly).flatten()) {
+        if let Some(output) = py.detach(|| engine.borrow(briefly)) {
             return output(py);
         }
         loop {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use zmesh::publish::{Loss, OnSlow, PublishError, Subscription};
 use zmesh::ErrorCode;
+use zmesh::publish::{Loss, OnSlow, PublishError, Subscription};
 
 use crate::convert::{self, Pairs, Seconds};
 use crate::error::Failure;

@@ -25,6 +25,8 @@ SHOWN: list[Any] = [
     zmesh.Node,
     zmesh.Store,
     zmesh.Log,
+    zmesh.Document,
+    zmesh.Documents,
     zmesh.Lease,
     zmesh.Lock,
 ]
@@ -60,6 +62,8 @@ def names(cluster: Cluster) -> Iterator[dict[str, Any]]:
             "node": node,
             "store": node.store,
             "log": node.log,
+            "documents": node.documents,
+            "plan": node.documents.open("plan"),
             "lock": node.store.lock("documented"),
             "lease": node.store.lease().__enter__(),
             "HandlerError": zmesh.HandlerError,
@@ -79,7 +83,16 @@ def _prepare(node: zmesh.Node, *, creates: bool) -> None:
 def test_every_method_has_an_example() -> None:
     """The exceptions are self-explanatory."""
     without = [name for name, text in _texts() if "." in name and ">>>" not in text]
-    assert set(without) == {"zmesh.keys", "Keys.load", "Keys.new", "Keys.save", "Node.close", "Node.counters"}
+    assert set(without) == {
+        "zmesh.keys",
+        "Keys.load",
+        "Keys.new",
+        "Keys.save",
+        "Node.announced",
+        "Node.close",
+        "Node.wait_closed",
+        "Node.counters",
+    }
 
 
 def test_examples_run(cluster: Cluster, names: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,6 +105,7 @@ def test_examples_run(cluster: Cluster, names: dict[str, Any], monkeypatch: pyte
         _prepare(names["node"], creates=name.startswith("Log.create"))
         here = text.replace('"tcp://127.0.0.1:7700"', f"{names['addresses']}, mesh={cluster.name!r}")
         known = dict(names)
+        names["plan"].set({"title": "Plan A", "tasks": []})
         if name.startswith("Delivery."):
             known["job"] = next(names["log"].join("jobs", "mailers").__enter__())
         for example in doctest.DocTestParser().get_examples(here, name):

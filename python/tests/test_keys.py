@@ -89,3 +89,20 @@ def test_member_with_keys_is_reached_with_an_allowed_one(tmp_path: Path) -> None
     finally:
         process.terminate()
         process.wait(10)
+
+
+def test_clear_text_beyond_this_machine_is_refused() -> None:
+    """The node is refused before it opens a socket."""
+    with pytest.raises(zmesh.Error, match="insecure=True"):
+        zmesh.Node(bind="tcp://0.0.0.0:0", advertise="tcp://127.0.0.1:1")
+
+
+def test_allow_list_may_be_a_file_that_changes(tmp_path: Path) -> None:
+    own, friend, path = zmesh.Keys.new(), zmesh.Keys.new(), tmp_path / "node.allow"
+    path.write_text(f"friend client {friend.public.hex()}\n")
+    with zmesh.Node("shop", bind="tcp://127.0.0.1:0", keys=own, allow=path) as shop:
+        events = shop.events(timeout=30)
+        with zmesh.Node("friend", connect=shop.address, keys=friend):
+            assert next(events) == zmesh.Event("joined", "friend", "")
+            path.write_text("")
+            assert next(it for it in events if it.kind == "left").node == "friend"

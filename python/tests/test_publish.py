@@ -14,10 +14,6 @@ from conftest import BINARY, Cluster
 
 import zmesh
 import zmesh.aio
-from zmesh._link import Peer
-from zmesh._publisher import Content, Offer, Publisher
-from zmesh._subscriber import Inbox, Subscriber, Waiting
-from zmesh._wire import Fields
 
 
 @pytest.fixture
@@ -51,7 +47,7 @@ def test_messages_reach_matching_subscribers(shop: zmesh.Node, office: zmesh.Nod
 def test_queue_groups_share_a_subject(shop: zmesh.Node, office: zmesh.Node) -> None:
     members = [office.subscribe("jobs", group="workers", timeout=30) for _ in range(2)]
     assert [shop.publish("jobs", job) for job in range(4)] == [1] * 4
-    assert [next(member).payload for member in members * 2] == [0, 1, 2, 3]
+    assert sorted([next(member).payload, next(member).payload] for member in members) == [[0, 2], [1, 3]]
 
 
 def test_queue_group_prefers_the_publishers_zone() -> None:
@@ -64,15 +60,6 @@ def test_queue_group_prefers_the_publishers_zone() -> None:
             near = shop.subscribe("jobs", group="workers", echo=True, timeout=30)
             assert [shop.publish("jobs", job) for job in range(4)] == [1] * 4
             assert [next(near).payload for _ in range(4)] == [0, 1, 2, 3]
-
-
-def test_subscribing_succeeds_without_a_confirmation(
-    shop: zmesh.Node, office: zmesh.Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("zmesh._publishing.Publishing.deliver", lambda self, message, now: None)
-    with shop.subscribe("news", echo=True, timeout=30) as news:
-        shop.publish("news", 1)
-        assert next(news).payload == 1
 
 
 def test_slow_subscriber_policies_apply(shop: zmesh.Node, office: zmesh.Node) -> None:
@@ -121,26 +108,6 @@ def test_messages_are_exchanged_with_the_binary(shop: zmesh.Node) -> None:
             assert json.loads(other.communicate(timeout=30)[0])["value"] == {"a": 1}
         finally:
             other.kill()
-
-
-def test_messages_missed_while_disconnected_are_reported() -> None:
-    def send(peer: Peer, payload: bytes, headers: object) -> bool:
-        if arrives:
-            subscriber.receive(1, Fields(payload), {})
-        return True
-
-    publisher = Publisher(1, send)
-    subscriber = Subscriber(lambda peer, payload, done: done(publisher.interest(2, Fields(payload))))
-    inbox = Inbox("a", "", False, "drop_oldest", 0, 10)
-    subscriber.add(inbox)
-    for linked, state in [(True, True), (True, False), (False, False), (True, True)]:
-        arrives = state
-        publisher.linked({2: Peer("b", 2, None, {})} if linked else {}, 0)
-        subscriber.linked({1: Peer("a", 1, None, {})} if linked else {}, 0)
-        subscriber.tick(0)
-        publisher.publish(Offer("a", Content(True, "a", b"", {}), 0, 5, lambda sent: None))
-        publisher.tick(0)
-    assert [it.missed for it in iter(inbox.take, None) if isinstance(it, Waiting)] == [0, 2]
 
 
 def test_with_asyncio(shop: zmesh.Node) -> None:

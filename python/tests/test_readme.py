@@ -1,10 +1,12 @@
-"""The code blocks in the README work as described."""
+"""The code blocks in the README and in the guide work as described."""
 
 from __future__ import annotations
 
 import contextlib
 import io
 import re
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +14,12 @@ from conftest import Cluster
 
 import zmesh
 
-PROGRAMS = re.findall(
-    r"```python\n(.*?)```", (Path(__file__).parents[1] / "README.md").read_text("utf-8"), re.DOTALL
-)
+
+def blocks(path: Path) -> list[str]:
+    return re.findall(r"```python\n(.*?)```", path.read_text("utf-8"), re.DOTALL)
+
+
+PROGRAMS = blocks(Path(__file__).parents[1] / "README.md")
 
 
 def run(program: str, cluster: Cluster, **names: Any) -> str:
@@ -40,3 +45,14 @@ def test_api_and_error_examples_run(cluster: Cluster, node: zmesh.Node) -> None:
     assert run(PROGRAMS[1].replace("timeout=5", "timeout=0.1"), cluster, node=node) == ""
     assert node.store.get("colour") == b"blue"
     assert run(PROGRAMS[2], cluster, node=node) == ""
+
+
+def test_guide_runs_as_one_program() -> None:
+    program = "\n".join(blocks(Path(__file__).parents[2] / "docs" / "guide" / "python.md"))
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_guide_to_the_store_runs_as_one_program(own_cluster: Cluster) -> None:
+    program = "\n".join(blocks(Path(__file__).parents[2] / "docs" / "guide" / "python-state.md"))
+    assert run(program, own_cluster) == "welcome {'tenant': 'a'} 1\nreminder {} 1\ninvoice {} 1\n"

@@ -52,7 +52,6 @@ fn outcome(client: Client, situation: Situation) -> Outcome {
     use Client::{Cli, Http, Plain, Python, Redis, Rust};
     use Outcome::{NotApplicable, Refused, Works};
     match (situation, client) {
-        (Situation::BehindHub, Python) => NotApplicable("It reaches only its own site."),
         (Situation::BehindHub, Plain) => NotApplicable("These protocols have no messaging."),
         (Situation::StopsReading, Plain) => NotApplicable("These protocols have no streams."),
         (Situation::Denied, Plain) => NotApplicable("These protocols have no authentication."),

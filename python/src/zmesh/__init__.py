@@ -2,7 +2,7 @@
 
 >>> import zmesh
 >>> with zmesh.Node(connect="tcp://127.0.0.1:7700") as node:
-...     total = node.request("adder", "math.sum", [1, 2, 3])
+...     total = node.call("math.sum", [1, 2, 3])
 ...     node.store.set("total", str(total))
 
 `zmesh.aio` provides the same API for asyncio.
@@ -16,7 +16,20 @@ from ._payload import Raw
 from ._peers import Event, Peer
 from ._records import Record, Topic, TopicOptions
 from ._subscription import Publication
-from ._sync import Delivery, Document, Documents, Lease, Lock, Log, Member, Node, Store, Subscription, Watch
+from ._sync import (
+    Delivery,
+    Document,
+    Documents,
+    Lease,
+    Lock,
+    Log,
+    Member,
+    Node,
+    Replies,
+    Store,
+    Subscription,
+    Watch,
+)
 from .errors import (
     Conflict,
     DeadlineExceeded,
@@ -55,6 +68,7 @@ __all__ = [
     "Publication",
     "Raw",
     "Record",
+    "Replies",
     "Revision",
     "Store",
     "Subscription",

@@ -55,16 +55,22 @@ def is_bytes(annotation: Any) -> bool:
     return annotation in (bytes, Raw)
 
 
-@functools.lru_cache(maxsize=1024)
 def reader(annotation: Any) -> Reader:
     """Returns the reader for a type. Raises `TypeError` if payloads cannot have this type."""
+    return _reader(annotation)
+
+
+@functools.lru_cache(maxsize=1024)
+def _reader(annotation: Any) -> Reader:
     origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if annotation in (Any, object) or isinstance(annotation, typing.TypeVar):
         return lambda value: value
     if origin in _UNIONS:
         return _union([reader(it) for it in arguments])
     if origin is Literal:
-        return lambda value: _fitting(value, any(type(value) is type(it) and value == it for it in arguments), annotation)
+        return lambda value: _fitting(
+            value, any(type(value) is type(it) and value == it for it in arguments), annotation
+        )
     if origin in _COLLECTIONS:
         item = reader(arguments[0] if arguments else Any)
         return lambda value: _COLLECTIONS[origin](_each(item, value))
@@ -111,7 +117,7 @@ def _record(kind: Any) -> Reader:
         _fitting(value, type(value) is dict, kind.__name__)
         # The readers of the fields are looked up late, since a type may contain itself.
         fields = {name: _at(name, reader(hint), value[name]) for name, hint in hints.items() if name in value}
-        if missing := getattr(kind, "__required_keys__", set()) - fields.keys():
+        if missing := getattr(kind, "__required_keys__", frozenset[str]()) - fields.keys():
             raise ValueError(f"{kind.__name__} lacks {', '.join(sorted(missing))}")
         try:
             return kind(**fields)

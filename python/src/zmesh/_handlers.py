@@ -7,10 +7,11 @@ request is answered.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import logging
 import threading
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any, Callable
@@ -26,6 +27,7 @@ _LOG = logging.getLogger("zmesh")
 _BATCH = 256
 """The most handlers that start in one turn of the event loop."""
 _SENDERS_MAX = 4_096
+_NEEDS_ASYNCIO = "an `async` handler requires a zmesh.aio.Node"
 
 Handler = Callable[..., Any]
 
@@ -42,6 +44,7 @@ class _Entry:
     as_value: bool = False
     """Whether raw bytes are read as JSON."""
     is_tick: bool = False
+    is_stream: bool = False
 
 
 class Handlers:
@@ -50,7 +53,7 @@ class Handlers:
     def __init__(self, node: _native.Node, allow: AllowList | None) -> None:
         self._node, self._allow = node, allow
         self._jobs = _native.Jobs(node)
-        self._lock = threading.Lock()
+        self._lock, self._has_started = threading.Lock(), False
         self._entries: list[_Entry] = []
         self._ticks: dict[str, _Entry] = {}
         self._requests: dict[str, _Entry] = {}
@@ -59,8 +62,10 @@ class Handlers:
     def serve(self, pattern: str, function: Handler, concurrency: int) -> None:
         """Registers a handler of concurrent requests, whose payload has the annotated type."""
         annotation = payload_annotation(function)
-        entry = _Entry(pattern, function, reader(annotation), not is_bytes(annotation))
-        self._add(entry, lambda key: self._jobs.on_request(self._node, pattern, key, concurrency))
+        is_stream = _is_generator(function) or _is_generator(inspect.unwrap(function))
+        entry = _Entry(pattern, function, reader(annotation), not is_bytes(annotation), is_stream=is_stream)
+        register = self._jobs.on_stream if is_stream else self._jobs.on_request
+        self._add(entry, lambda key: register(self._node, pattern, key, concurrency))
 
     def on(self, pattern: str, function: Handler, *, is_tick: bool) -> None:
         """Registers a handler of ordered messages, or replaces the one with this pattern."""
@@ -88,17 +93,15 @@ class Handlers:
         with self._lock:
             self._entries.append(entry)
             register(len(self._entries) - 1)
-            if not self._is_running():
+            if not self._has_started:
+                self._has_started = True
                 self._start()
-
-    def _is_running(self) -> bool:
-        raise NotImplementedError
 
     def _start(self) -> None:
         raise NotImplementedError
 
-    def _continue(self, job: _native.Job, entry: _Entry, result: Awaitable[Any]) -> None:
-        """Completes a handler that returned an awaitable."""
+    def _continue(self, job: _native.Job, entry: _Entry, result: Any) -> None:
+        """Completes a handler that returned an awaitable or a generator."""
         raise NotImplementedError
 
     def _run(self, job: _native.Job) -> None:
@@ -115,7 +118,7 @@ class Handlers:
         token = current.set(job)
         try:
             result = entry.function(sender, payload)
-            if inspect.isawaitable(result):
+            if entry.is_stream or hasattr(result, "__await__"):
                 self._continue(job, entry, result)
             else:
                 job.reply(None if entry.is_tick else result)
@@ -158,6 +161,31 @@ class Handlers:
         return self._ticks.get(subject) or next(found, None)
 
 
+def _is_generator(function: Handler) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+async def _send_all(job: _native.Job, values: Any) -> None:
+    if inspect.isgenerator(values):
+        with contextlib.closing(values):
+            for value in values:
+                if not await _send(job, value):
+                    break
+        return
+    try:
+        async for value in values:
+            if not await _send(job, value):
+                break
+    finally:
+        await values.aclose()
+
+
+async def _send(job: _native.Job, value: Any) -> bool:
+    is_open = await Loop().wait(job.send(value))
+    await asyncio.sleep(0)  # While the caller keeps up, sending never suspends.
+    return is_open
+
+
 def _fail(job: _native.Job, entry: _Entry, error: BaseException) -> None:
     if isinstance(error, HandlerError):
         job.fail(error.code, str(error))
@@ -179,10 +207,7 @@ class Pool(Handlers):
     def _check(self, function: Handler) -> None:
         super()._check(function)
         if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError("an `async` handler requires a zmesh.aio.Node")
-
-    def _is_running(self) -> bool:
-        return self._started > 0
+            raise TypeError(_NEEDS_ASYNCIO)
 
     def _start(self) -> None:
         self._started += 1
@@ -201,10 +226,14 @@ class Pool(Handlers):
             with self._lock:
                 self._busy -= 1
 
-    def _continue(self, job: _native.Job, entry: _Entry, result: Awaitable[Any]) -> None:
-        if inspect.iscoroutine(result):
-            result.close()
-        raise TypeError("an `async` handler requires a zmesh.aio.Node")
+    def _continue(self, job: _native.Job, entry: _Entry, result: Any) -> None:
+        with contextlib.closing(result):
+            if not inspect.isgenerator(result):
+                raise TypeError(_NEEDS_ASYNCIO)
+            for value in result:
+                if not job.send(value).wait():
+                    break
+        job.reply(None)
 
 
 class Tasks(Handlers):
@@ -212,7 +241,7 @@ class Tasks(Handlers):
 
     def __init__(self, node: _native.Node, allow: AllowList | None, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(node, allow)
-        self._loop, self._has_started = loop, False
+        self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _check(self, function: Handler) -> None:
@@ -220,34 +249,47 @@ class Tasks(Handlers):
         if self._loop.is_closed():
             raise RuntimeError("the event loop in which this node was created is closed")
 
-    def _is_running(self) -> bool:
-        return self._has_started
-
     def _start(self) -> None:
-        self._has_started = True
-        self._loop.call_soon_threadsafe(lambda: self._spawn(self._dispatch()))
+        try:
+            is_on_loop = asyncio.get_running_loop() is self._loop
+        except RuntimeError:
+            is_on_loop = False
+        if is_on_loop:
+            self._start_dispatch()
+        else:
+            self._loop.call_soon_threadsafe(self._start_dispatch)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _start_dispatch(self) -> None:
+        self._spawn(self._dispatch()).add_done_callback(lambda _: self.close())
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     async def _dispatch(self) -> None:
-        current.set(None)
-        try:
-            while jobs := await Loop().wait(self._jobs.take(_BATCH)):
-                for job in jobs:
-                    self._run(job)
-                await asyncio.sleep(0)  # Under load, `take` never suspends.
-        finally:
-            self.close()
+        while jobs := await Loop().wait(self._jobs.take(_BATCH)):
+            for job in jobs:
+                self._run(job)
+            await asyncio.sleep(0)  # Under load, `take` never suspends.
 
-    def _continue(self, job: _native.Job, entry: _Entry, result: Awaitable[Any]) -> None:
+    def _continue(self, job: _native.Job, entry: _Entry, result: Any) -> None:
         self._spawn(self._finish(job, entry, result))
 
-    async def _finish(self, job: _native.Job, entry: _Entry, result: Awaitable[Any]) -> None:
+    async def _finish(self, job: _native.Job, entry: _Entry, result: Any) -> None:
         try:
-            value = await result
+            value = await (self._stream(job, result) if entry.is_stream else result)
             job.reply(None if entry.is_tick else value)
         except BaseException as error:
             _fail(job, entry, error)
+
+    async def _stream(self, job: _native.Job, values: Any) -> None:
+        """Sends a generator's values, and cancels it if the caller leaves while it is waiting."""
+        sending = asyncio.ensure_future(_send_all(job, values))
+        ended = asyncio.ensure_future(Loop().wait(job.ended()))
+        ended.add_done_callback(lambda _: sending.cancel())
+        try:
+            await sending
+        finally:
+            ended.cancel()

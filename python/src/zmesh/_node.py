@@ -6,17 +6,19 @@ import asyncio
 import secrets
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any, Callable, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from . import _native, _process
-from ._handlers import Handler, Handlers, Tasks
+from ._annotations import is_bytes, reader
+from ._calls import Replies, converted
 from ._documents import Documents
+from ._handlers import Handler, Handlers, Tasks, current
 from ._locks import release_all
 from ._log import Log
-from ._store import Store
 from ._peers import Events, Peer, To
 from ._runtime import Loop, Runtime
 from ._settings import Allow, AllowList, Settings
+from ._store import Store
 from ._subscription import OnSlow, Options, Subscription
 from .errors import Unreachable, error_of
 from .keys import Keys
@@ -26,6 +28,12 @@ _STARTING = 1.0
 """Seconds after the start during which messages wait for the first links."""
 
 H = TypeVar("H", bound=Handler)
+if TYPE_CHECKING:
+    import typing_extensions
+
+    R = typing_extensions.TypeVar("R", default=Any)
+else:
+    R = TypeVar("R")
 
 
 class Node:
@@ -36,15 +44,15 @@ class Node:
 
     :param name: the node id, unique in the mesh; random by default
     :param connect: addresses such as ``tcp://10.0.0.1:7700``, followed by ``#KEY`` if that node uses keys.
-        Without ``connect``, ``bind`` and ``uplinks``, defaults to ports 7700 to 7702 on localhost
+        Without it, ``bind`` and ``uplinks``, defaults to ports 7700 to 7702 on localhost
     :param bind: address to listen on, such as ``tcp://127.0.0.1:0``
     :param advertise: address that other nodes should dial, if it differs from ``bind``
     :param uplinks: addresses of hubs in another site, through which the two sites reach each other
     :param labels: labels to announce to peers, such as ``{"role": "math"}``
     :param mesh: name of the mesh; nodes of other meshes are refused
     :param keys: this node's key pair; required to connect to nodes that use keys
-    :param allow: the allow-list: a file of `zmesh key allow`, or a mapping from node ids to hexadecimal public
-        keys, each optionally after a role (``"peer 8f..."``). Changes apply while the node runs
+    :param allow: the allow-list: a file of `zmesh key allow`, or a mapping from node ids to hexadecimal
+        public keys, each optionally after a role (``"peer 8f..."``). Changes apply while the node runs
     :param insecure: without keys, listen where other machines can connect, and dial them, in clear text
     :param timeout: default timeout of operations, in seconds
     :param copies: acknowledge a write once it is on disk on all in-sync members, and on at least this many.
@@ -177,13 +185,63 @@ class Node:
 
     # Calls
 
+    async def call(
+        self,
+        subject: str,
+        payload: Any = None,
+        *,
+        into: type[R] | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+        idempotent: bool = False,
+    ) -> R:
+        """Sends a request to a node that serves the subject, and returns its reply.
+
+        The call goes to another node only if it had no effect, and fails immediately with ``NO_HANDLER`` if
+        nobody serves the subject. In a handler, it inherits the deadline and the trace context.
+
+        :param payload: `None`, a number, text, bytes, a collection, a dataclass, a pydantic model, a date or
+            time, a `Decimal`, `UUID` or `Enum`; or :class:`Raw` bytes, which are sent unchanged
+        :param into: the type of the reply. Raw bytes are read as JSON, unless this is `bytes`
+        :param idempotent: the request may be handled twice, so it also moves on from a lost or silent node
+
+        >>> await node.call("math.sum", [1, 2, 3], into=int)
+        6
+        """
+        read, within = into and reader(into), current.get()
+        timeout = self._timeout(timeout, within)
+        call = _native.Call(self._native, subject, payload, headers, timeout, idempotent, within)
+        reply: R = await self._runtime.wait(call.reply(self._native, not is_bytes(into)))
+        return converted(reply, read) if read else reply
+
+    def stream(
+        self,
+        subject: str,
+        payload: Any = None,
+        *,
+        into: type[R] | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+    ) -> Replies[R]:
+        """Like `call`, but iterates over many replies. ``timeout`` limits the wait for each.
+
+        >>> async with node.stream("math.sum", [1, 2, 3]) as replies:
+        ...     async for reply in replies:
+        ...         print(reply)
+        6
+        """
+        read, within = reader(into or Any), current.get()
+        timeout = self._timeout(timeout, within)
+        call = _native.Call(self._native, subject, payload, headers, timeout, False, within)
+        return Replies(self, call.replies(self._native, not is_bytes(into)), read)
+
     def serve(self, pattern: str, *, concurrency: int = 1024) -> Callable[[H], H]:
         """Registers a handler for `call` and `request`. ``*`` in a pattern matches one word, ``>`` the rest.
 
         The handler receives the sender and the payload, and returns the reply. The payload is converted to
         the parameter's annotation; if it does not fit, the caller gets ``INVALID_PAYLOAD``. Raise
         :class:`HandlerError` to reply with an application error code; any other exception is reported as
-        ``HANDLER_ERROR``.
+        ``HANDLER_ERROR``. A generator yields the replies of a `stream`, and is closed if the caller leaves.
 
         :param concurrency: how many requests are handled concurrently; more are queued. A blocking node
             also needs one of its ``workers`` for each
@@ -195,6 +253,14 @@ class Node:
         if concurrency < 1:
             raise ValueError(f"concurrency must be at least 1, not {concurrency}")
         return _decorator(pattern, lambda handler: self._handlers.serve(pattern, handler, concurrency))
+
+    async def announced(self) -> None:
+        """Waits until the nodes that already call this one know its handlers, at most one second."""
+        await self._runtime.wait(self._native.announced())
+
+    def _timeout(self, given: float | None, within: _native.Job | None) -> float | None:
+        """Within a handler, the default is left to the library, which applies the inherited deadline."""
+        return self.timeout if given is None and within is None else given
 
     # Messages to chosen nodes
 
@@ -222,10 +288,13 @@ class Node:
         >>> await node.request({"role": "math"}, "math.sum", [1, 2, 3])
         6
         """
-        timeout = self.timeout if timeout is None else timeout
+        within = current.get()
+        timeout = self._timeout(timeout, within)
         if self._starting_until:
-            timeout -= await self._joined(to, timeout)
-        return await self._runtime.wait(_native.request(self._native, to, subject, payload, headers, timeout))
+            waited = await self._joined(to, self.timeout if timeout is None else timeout)
+            timeout = timeout and timeout - waited
+        request = _native.request(self._native, to, subject, payload, headers, timeout, within)
+        return await self._runtime.wait(request)
 
     async def tick(
         self, to: To, subject: str, payload: Any = None, *, headers: Mapping[str, str] | None = None
@@ -310,7 +379,9 @@ class Node:
         await self._started()
         via = None if self._relay is None else self._relaying_peer()
         timeout = self.timeout if timeout is None else timeout
-        return await self._runtime.wait(_native.publish(self._native, subject, payload, headers, via, timeout))
+        return await self._runtime.wait(
+            _native.publish(self._native, subject, payload, headers, via, timeout)
+        )
 
     def subscribe(
         self,

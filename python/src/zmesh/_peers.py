@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Literal, Union
+from typing import TYPE_CHECKING, Any, Literal, Union
+
+from ._stream import Stream
 
 if TYPE_CHECKING:
     from ._native import Source
@@ -48,19 +50,14 @@ class Event:
     """A human-readable explanation, such as why the node left."""
 
 
-class Events:
+class Events(Stream[Event]):
     """An iterator over the events of a node. It ends when the node is closed."""
 
     def __init__(
         self, runtime: Runtime, source: Source[tuple[EventKind, str, str]], timeout: float | None
     ) -> None:
-        self._runtime, self._source, self._timeout = runtime, source, timeout
+        super().__init__(timeout)
+        self._runtime, self._source = runtime, source
 
-    def __aiter__(self) -> Events:
-        return self
-
-    async def __anext__(self) -> Event:
-        fields = await self._runtime.wait(self._source.next(self._timeout))
-        if fields is None:
-            raise StopAsyncIteration
-        return Event(*fields)
+    def _item(self, row: Any) -> Event:
+        return Event(*row)

@@ -41,7 +41,9 @@ def _stop_all() -> None:
 def _abandon_all() -> None:
     """Leaves the nodes to the parent, and frees their ports for its successor."""
     _native.forked()
-    bound = {(it.hostname, it.port) for it in map(urlsplit, filter(None, _OPEN.values())) if it.scheme == "tcp"}
+    bound = {
+        (it.hostname, it.port) for it in map(urlsplit, filter(None, _OPEN.values())) if it.scheme == "tcp"
+    }
     _OPEN.clear()
     if bound:
         timeout = socket.getdefaulttimeout()

@@ -1,4 +1,4 @@
-"""The iterator that watches, tails, consumers and document changes share."""
+"""The iterator that subscriptions, replies, events, watches, tails, consumers and document changes share."""
 
 from __future__ import annotations
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from . import _native, _process
+from ._stream import Stream
 
 if TYPE_CHECKING:
     from ._node import Node
@@ -40,7 +41,7 @@ class Options:
     limit: int
 
 
-class Subscription:
+class Subscription(Stream[Publication]):
     """A subscription to a pattern. Once it is entered, every responsive publisher has confirmed it.
 
     Entering waits at most one second for the others, which deliver only what they publish after they respond.
@@ -54,8 +55,8 @@ class Subscription:
         _native.check_pattern(options.pattern)
         if options.on_slow not in get_args(OnSlow):
             raise ValueError(f"on_slow must be one of {get_args(OnSlow)}, not {options.on_slow!r}")
-        self._node, self._options, self._timeout = node, options, timeout
-        self._source: _native.Source[_native._Publication] | None = None
+        super().__init__(timeout)
+        self._node, self._runtime, self._options = node, node._runtime, options
         self._is_closed, self._missed = False, 0
 
     @property
@@ -72,26 +73,23 @@ class Subscription:
 
     async def close(self) -> None:
         """Closes the subscription and ends iteration."""
-        self._is_closed, source, self._source = True, self._source, None
-        if source and _process.is_open(self._node._native):
-            await self._node._runtime.wait(source.close())
-
-    def __aiter__(self) -> Subscription:
-        return self
+        self._is_closed = True
+        if self._source and _process.is_open(self._node._native):
+            await self._runtime.wait(self._source.close())
 
     async def __anext__(self) -> Publication:
-        source = self._source or await self._begin()
-        fields = source and await self._node._runtime.wait(source.next(self._timeout))
-        if not fields:
+        if self._is_closed:
             raise StopAsyncIteration
-        publication = Publication(*fields)
+        return await super().__anext__()
+
+    async def _open(self) -> _native.Source[Any]:
+        await self._node._started()
+        source = await self._runtime.wait(_native.subscribe(self._node._native, self._options))
+        if self._is_closed:  # By another task, meanwhile.
+            await self._runtime.wait(source.close())
+        return source
+
+    def _item(self, row: Any) -> Publication:
+        publication = Publication(*row)
         self._missed += publication.missed
         return publication
-
-    async def _begin(self) -> _native.Source[_native._Publication] | None:
-        if self._source is None and not self._is_closed:
-            await self._node._started()
-            source = await self._node._runtime.wait(_native.subscribe(self._node._native, self._options))
-            # Another task may have begun or closed it meanwhile.
-            self._source = None if self._is_closed else self._source or source
-        return self._source

@@ -7,11 +7,12 @@ Each class wraps its asyncio counterpart as ``_inner``, whose coroutines block i
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, Callable, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from . import aio
 from ._documents import DocumentChange
 from ._entries import Change, Entry, Revision
+from ._group import GroupOptions
 from ._handlers import Handlers, Pool
 from ._peers import Event
 from ._records import Record
@@ -86,6 +87,18 @@ class Subscription(_Entered[aio.Subscription]):
     close = blocking(aio.Subscription.close)
 
 
+class Replies(_Entered[aio.Replies[T]]):
+    __doc__ = plain(aio.Replies.__doc__)
+
+    def __iter__(self) -> Replies[T]:
+        return self
+
+    def __next__(self) -> T:
+        return next(Steps(self._inner))
+
+    close = blocking(aio.Replies.close)
+
+
 class _Node(aio.Node):
     def _new_runtime(self) -> Runtime:
         return Threads()
@@ -117,6 +130,8 @@ class Node(_Entered[aio.Node]):
         """The address that other nodes can dial, including the public key if the node uses keys."""
         return self._inner.address
 
+    announced = blocking(aio.Node.announced)
+    call = blocking(aio.Node.call)
     close = blocking(aio.Node.close)
     counters = blocking(aio.Node.counters)
     drain = blocking(aio.Node.drain)
@@ -128,6 +143,7 @@ class Node(_Entered[aio.Node]):
     reachable = direct(aio.Node.reachable)
     request = blocking(aio.Node.request)
     serve = direct(aio.Node.serve)
+    stream = wrapping(aio.Node.stream, Replies[Any])
     subscribe = wrapping(aio.Node.subscribe, Subscription)
     tick = blocking(aio.Node.tick)
     tick_all = blocking(aio.Node.tick_all)
@@ -240,6 +256,11 @@ class Member(_Entered[aio.Member]):
     def __init__(self, inner: aio.Member) -> None:
         super().__init__(inner)
         self._steps = Steps(inner)
+
+    @property
+    def options(self) -> GroupOptions:
+        """The options of the consumer group."""
+        return self._inner.options
 
     def __iter__(self) -> Member:
         return self

@@ -6,6 +6,7 @@ It has the same names as `zmesh`, with coroutines instead of blocking functions:
 ...     total = await node.request("adder", "math.sum", [1, 2, 3])
 """
 
+from ._calls import Replies
 from ._documents import Document, DocumentChanges, Documents
 from ._group import Delivery, Member
 from ._locks import Lease, Lock
@@ -24,6 +25,7 @@ __all__ = [
     "Log",
     "Member",
     "Node",
+    "Replies",
     "Store",
     "Subscription",
     "Tail",

@@ -1,0 +1,49 @@
+"""The replies to calls."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from . import _native, _process
+from ._annotations import Reader
+from ._stream import Stream
+from .errors import error_of
+
+if TYPE_CHECKING:
+    from ._node import Node
+
+T = TypeVar("T")
+
+
+def converted(reply: Any, read: Reader) -> Any:
+    """Converts a reply to the type that its caller asked for."""
+    try:
+        return read(reply)
+    except ValueError as error:
+        raise error_of("INVALID_PAYLOAD", f"the reply does not fit: {error}", effect="unknown") from None
+
+
+class Replies(Stream[T]):
+    """An iterator over the replies to a call. Its handler waits while they are not read.
+
+    The call is sent by the first step. Closing or dropping the iterator cancels the handler.
+    """
+
+    def __init__(self, node: Node, source: _native.Source[tuple[Any]], read: Reader) -> None:
+        super().__init__(None)
+        self._node, self._runtime, self._source, self._read = node, node._runtime, source, read
+
+    async def __aenter__(self) -> Replies[T]:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Cancels the handler, unless it has finished, and ends iteration."""
+        if self._source and _process.is_open(self._node._native):
+            await self._runtime.wait(self._source.close())
+
+    def _item(self, row: Any) -> T:
+        reply: T = converted(row[0], self._read)
+        return reply
