@@ -12,6 +12,7 @@ use serde_json::Value;
 use zmesh::config::Settings;
 
 mod bench;
+mod call;
 mod destructive;
 mod directories;
 mod documents;
@@ -35,6 +36,8 @@ mod tcp;
 mod terminal;
 #[cfg(all(feature = "http", feature = "tcp"))]
 mod values;
+#[cfg(feature = "tcp")]
+mod zeromq;
 
 /// Time limit for a command, far above what any needs even on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);

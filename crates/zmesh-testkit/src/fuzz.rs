@@ -32,6 +32,7 @@ pub type Target = fn(&[u8]);
 
 /// All targets by name.
 pub const TARGETS: &[(&str, Target)] = &[
+    ("call", call),
     ("client", client),
     ("config", config),
     ("envelope", envelope),
@@ -46,7 +47,13 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("snapshot", snapshot),
     ("system", system),
     ("tcp", tcp),
+    ("zeromq", zeromq),
 ];
+
+/// Fuzzes the decoding of announcements, addressed calls and streams of replies.
+pub fn call(data: &[u8]) {
+    zmesh::call::fuzz(data);
+}
 
 /// Fuzzes the decoding of a frame of one or more envelopes, as received from a socket.
 pub fn envelope(data: &[u8]) {
@@ -416,6 +423,11 @@ fn commands(data: &[u8], chunk: usize) -> Vec<Vec<Bytes>> {
         }
     }
     found
+}
+
+/// Fuzzes the ZeroMQ port with the bytes of a connection.
+pub fn zeromq(data: &[u8]) {
+    tcp::fuzz_zeromq(data);
 }
 
 /// Runs a sequence of writes, reads and snapshots on the store, and compares it with a plain map.
