@@ -147,7 +147,7 @@ class Handlers:
             raise error_of("INVALID_PAYLOAD", f"the payload does not fit the handler: {error}") from None
         except Exception as error:
             _LOG.exception("cannot read a payload for %s", entry.pattern)
-            raise error_of("HANDLER_ERROR", f"{type(error).__name__}: {error}") from None
+            raise error_of("HANDLER_ERROR", _described(error)) from None
 
     def _best_for(self, subject: str) -> _Entry | None:
         """A tick goes to one handler: that of its exact subject, or else the first that matches."""
@@ -186,11 +186,18 @@ async def _send(job: _native.Job, value: Any) -> bool:
     return is_open
 
 
+def _described(error: BaseException) -> str:
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:  # Its `__str__` fails, which must not stop the other handlers.
+        return type(error).__name__
+
+
 def _fail(job: _native.Job, entry: _Entry, error: BaseException) -> None:
     if isinstance(error, HandlerError):
         job.fail(error.code, str(error))
         return
-    job.fail(number_of("HANDLER_ERROR"), f"{type(error).__name__}: {error}")
+    job.fail(number_of("HANDLER_ERROR"), _described(error))
     if isinstance(error, (KeyboardInterrupt, GeneratorExit)):
         raise error
     if not isinstance(error, asyncio.CancelledError):
