@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyMapping;
 use zmesh::{ErrorCode, Headers};
 
+use crate::callback;
 use crate::error::Failure;
 
 /// A duration in seconds. A negative one has passed, and infinity means no limit.
@@ -34,7 +35,7 @@ impl<'py> FromPyObject<'_, 'py> for Pairs {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
-        let items = object.cast::<PyMapping>()?.items()?;
+        let items = callback::run(object.py(), || object.cast::<PyMapping>()?.items())?;
         items.iter().map(|item| item.extract()).collect::<PyResult<_>>().map(Self)
     }
 }

@@ -5,6 +5,8 @@ use pyo3::prelude::*;
 use pyo3::{PyErrArguments, intern};
 use zmesh::{Effect, ErrorCode, RequestError, TickError};
 
+use crate::callback;
+
 /// What to do about a refusal, in the terms of the package, by the words of its cause.
 const STEPS: [(&str, &str); 2] = [
     ("another cluster", "to join another mesh, pass its name as `mesh`"),
@@ -96,7 +98,8 @@ impl Failure {
 
 impl PyErrArguments for Failure {
     fn arguments(self, py: Python<'_>) -> Py<PyAny> {
-        self.exception(py).map_or_else(|error| error.into_value(py).into_any(), Bound::unbind)
+        callback::run(py, || self.exception(py))
+            .map_or_else(|error| error.into_value(py).into_any(), Bound::unbind)
     }
 }
 

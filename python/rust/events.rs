@@ -29,6 +29,7 @@ struct Events {
 }
 
 impl Events {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are about single links")]
     fn describe(&mut self, event: Event) -> Option<Fields> {
         let of = |kind, node: NodeId, detail| Some((kind, node.to_string(), detail));
         match event {

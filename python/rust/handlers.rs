@@ -278,8 +278,8 @@ pub(crate) fn check_pattern(pattern: &str) -> PyResult<()> {
 }
 
 fn not_registered(error: RegisterError) -> PyErr {
-    match error {
-        RegisterError::Taken(_) => PyValueError::new_err(error.to_string()),
-        _ => Failure::new(ErrorCode::InvalidSubject, error).into(),
+    match matches!(error, RegisterError::Taken(_)) {
+        true => PyValueError::new_err(error.to_string()),
+        false => Failure::new(ErrorCode::InvalidSubject, error).into(),
     }
 }

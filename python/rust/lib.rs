@@ -6,6 +6,7 @@
 //!
 //! Invariant: no thread that Rust started runs Python code or takes the GIL.
 
+mod callback;
 mod calls;
 mod convert;
 mod data;
@@ -37,6 +38,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<operation::Operation>()?;
     module.add_class::<wakeups::Wakeups>()?;
     module.add_function(wrap_pyfunction!(data::encoded, module)?)?;
+    module.add_function(wrap_pyfunction!(callback::exiting, module)?)?;
     module.add_function(wrap_pyfunction!(engine::forked, module)?)?;
     module.add_function(wrap_pyfunction!(events::events, module)?)?;
     module.add_function(wrap_pyfunction!(handlers::check_pattern, module)?)?;

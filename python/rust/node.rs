@@ -1,7 +1,7 @@
 //! Shell: A node: its start and end, and what it knows of its peers.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
@@ -67,7 +67,7 @@ impl Node {
 
     fn allow(&self, list: &str) -> PyResult<()> {
         let (list, wrong) = AllowList::read_sound(list);
-        self.inner.with(|node| node.allow(list.at(std::time::SystemTime::now())))?;
+        self.inner.with(|node| node.allow(current(&list)))?;
         wrong.first().map_or(Ok(()), |error| Err(PyValueError::new_err(error.to_string())))
     }
 
@@ -184,10 +184,16 @@ impl Settings {
         }
         if let Some(list) = self.allow {
             let list: AllowList = list.parse().map_err(invalid)?;
-            builder = builder.allow(list.at(std::time::SystemTime::now()));
+            builder = builder.allow(current(&list));
         }
         Ok(builder)
     }
+}
+
+/// The list without the keys that have expired.
+#[expect(clippy::disallowed_methods, reason = "keys expire by the wall clock")]
+fn current(list: &AllowList) -> AllowList {
+    list.at(SystemTime::now())
 }
 
 /// The public key that belongs to a secret key.

@@ -18,6 +18,7 @@ use zmesh::protocol::envelope::Format;
 use zmesh::protocol::payload::{self, DEPTH_MAX, PayloadError};
 use zmesh::{Effect, ErrorCode};
 
+use crate::callback;
 use crate::error::Failure;
 
 static PLAIN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
@@ -95,9 +96,9 @@ impl Serialize for Value<'_, '_> {
             let items: Vec<_> = dict.iter().collect();
             to.collect_map(items.iter().map(|(key, value)| (self.inner(key), self.inner(value))))
         } else {
-            let plain = PLAIN.import(object.py(), "zmesh._payload", "plain");
-            let plain = plain.and_then(|plain| plain.call1((object,))).map_err(failed)?;
-            self.inner(&plain).serialize(to)
+            let py = object.py();
+            let plain = || PLAIN.import(py, "zmesh._payload", "plain")?.call1((object,));
+            self.inner(&callback::run(py, plain).map_err(failed)?).serialize(to)
         }
     }
 }

@@ -83,16 +83,7 @@ def _prepare(node: zmesh.Node, *, creates: bool) -> None:
 def test_every_method_has_an_example() -> None:
     """The exceptions are self-explanatory."""
     without = [name for name, text in _texts() if "." in name and ">>>" not in text]
-    assert set(without) == {
-        "zmesh.keys",
-        "Keys.load",
-        "Keys.new",
-        "Keys.save",
-        "Node.announced",
-        "Node.close",
-        "Node.wait_closed",
-        "Node.counters",
-    }
+    assert set(without) == {"zmesh.keys", "Keys.load", "Keys.new", "Keys.save", "Node.close", "Node.counters"}
 
 
 def test_examples_run(cluster: Cluster, names: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:

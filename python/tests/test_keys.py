@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -106,3 +107,15 @@ def test_allow_list_may_be_a_file_that_changes(tmp_path: Path) -> None:
             assert next(events) == zmesh.Event("joined", "friend", "")
             path.write_text("")
             assert next(it for it in events if it.kind == "left").node == "friend"
+
+
+def test_key_expires_while_the_node_runs() -> None:
+    own, friend = zmesh.Keys.new(), zmesh.Keys.new()
+    allow = {"friend": friend.public.hex()}
+    with zmesh.Node("shop", bind="tcp://127.0.0.1:0", keys=own, allow=allow) as shop:
+        with zmesh.Node("friend", connect=shop.address, keys=friend):
+            shop.wait_for("friend", timeout=30)
+            events, until = shop.events(timeout=30), time.gmtime(time.time() + 1.5)
+            allow["friend"] = f"client {friend.public.hex()} {time.strftime('%Y-%m-%dT%H:%M:%SZ', until)}"
+            assert next(it for it in events if it.kind == "left").node == "friend"
+        assert shop.peers() == []

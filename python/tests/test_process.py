@@ -67,6 +67,28 @@ for number in range(500):
     assert [came.get(timeout=30) for _ in range(500)] == list(range(500))
 
 
+def test_exit_is_clean_while_daemon_threads_are_calling() -> None:
+    """Encoding a dataclass and creating an error run Python code below Rust frames."""
+    program = """
+import dataclasses, threading, zmesh
+point, called = dataclasses.make_dataclass("Point", ["x"])(1), threading.Event()
+node = zmesh.Node(bind="tcp://127.0.0.1:0")
+node.serve("echo")(lambda sender, value: point)
+def call():
+    while True:
+        try:
+            node.call("echo", [point] * 20)
+        except zmesh.Error:
+            pass
+        called.set()
+for _ in range(4):
+    threading.Thread(target=call, daemon=True).start()
+called.wait()
+"""
+    for _ in range(3):
+        output_of(program)
+
+
 @unix
 def test_forked_child_starts_its_own_node_and_leaves_the_parents_alone() -> None:
     program = """

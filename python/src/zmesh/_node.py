@@ -180,7 +180,13 @@ class Node:
         return unfinished
 
     async def wait_closed(self) -> None:
-        """Waits until the node is closed, for a program that has nothing to do but handle messages."""
+        """Waits until the node is closed, for a program that has nothing to do but handle messages.
+
+        >>> async with zmesh.aio.Node(bind="tcp://127.0.0.1:0") as service:
+        ...     await service.drain()  # usually in another task, or in a signal handler
+        ...     await service.wait_closed()
+        0
+        """
         await self._runtime.wait(self._native.stopped())
 
     # Calls
@@ -255,7 +261,10 @@ class Node:
         return _decorator(pattern, lambda handler: self._handlers.serve(pattern, handler, concurrency))
 
     async def announced(self) -> None:
-        """Waits until the nodes that already call this one know its handlers, at most one second."""
+        """Waits until the nodes that already call this one know its handlers, at most one second.
+
+        >>> await node.announced()
+        """
         await self._runtime.wait(self._native.announced())
 
     def _timeout(self, given: float | None, within: _native.Job | None) -> float | None:

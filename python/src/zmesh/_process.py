@@ -31,11 +31,20 @@ def closed(node: _native.Node) -> None:
     _OPEN.pop(node, None)
 
 
-@atexit.register
-def _stop_all() -> None:
-    """Sends what is queued, and a goodbye."""
-    for node in list(_OPEN):
-        node.stop().wait()
+class _Exit:
+    """The exit handler. `atexit` releases it after all handlers, which may still use daemon threads."""
+
+    has_run = False
+
+    def __call__(self) -> None:
+        """Sends what is queued, and a goodbye."""
+        self.has_run = True
+        for node in list(_OPEN):
+            node.stop().wait()
+
+    def __del__(self) -> None:
+        if self.has_run:
+            _native.exiting()
 
 
 def _abandon_all() -> None:
@@ -66,5 +75,6 @@ def _close_if_bound(descriptor: int, bound: set[tuple[str | None, int | None]]) 
     found.detach()
 
 
+atexit.register(_Exit())
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_abandon_all)

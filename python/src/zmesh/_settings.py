@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import threading
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +16,8 @@ from . import _native
 Allow = Union[Mapping[str, str], str, "os.PathLike[str]"]
 
 _CHECK_INTERVAL = 0.1
+_EXPIRY_INTERVAL = 1.0
+"""How often an unchanged list is applied again, since its keys may expire."""
 
 
 @dataclass(frozen=True)
@@ -43,14 +46,15 @@ class AllowList:
         self._source = source if isinstance(source, Mapping) else Path(source)
         self._dialed = {address.partition("#")[2].lower() for address in dialed}
         self._lock, self._is_closed = threading.Lock(), threading.Event()
-        self._seen = self._read()
+        self._seen, self._applied_at = self._read(), time.monotonic()
 
     def text(self) -> str:
         """Returns the list in the format of the file. Only peers are dialed, so dialed keys are peers."""
         if isinstance(self._seen, str):
             return self._seen
         lines = []
-        for name, key in self._seen.items():
+        for name, given in self._seen.items():
+            key = str(given)  # A value of another type is an invalid entry.
             role = "" if " " in key else "peer " if key.lower() in self._dialed else "client "
             lines.append(f"{name} {role}{key}\n")
         return "".join(lines)
@@ -83,10 +87,12 @@ class AllowList:
             try:
                 current = self._read()
             except (OSError, RuntimeError, UnicodeError):  # It is being changed: the last list stays.
-                return
-            if current != self._seen:
-                self._seen = current
+                current = self._seen
+            has_changed, self._seen = current != self._seen, current
+            if has_changed or time.monotonic() - self._applied_at >= _EXPIRY_INTERVAL:
+                self._applied_at = time.monotonic()
                 try:
                     node.allow(self.text())
-                except (TypeError, ValueError) as error:
-                    logging.getLogger("zmesh").error("invalid entry in the allow-list: %s", error)
+                except ValueError as error:  # The valid entries were applied.
+                    if has_changed:
+                        logging.getLogger("zmesh").error("invalid entry in the allow-list: %s", error)
