@@ -87,7 +87,7 @@ impl Task {
                 waited = self.wait(is_likely) => waited,
             };
             let fetched = match (waited, self.unmet_demand()) {
-                (Ok(true), 1..) => self.fetch().await,
+                (Ok(true), max @ 1..) => self.fetch(max).await,
                 // The long poll timed out, or the application no longer wants records.
                 (Ok(_), _) => continue,
                 (Err(error), _) => Err(error),
@@ -133,18 +133,19 @@ impl Task {
 
     /// The number of records requested but not yet buffered.
     fn unmet_demand(&self) -> u32 {
+        // A caller on another thread takes a record and withdraws its demand under this lock.
+        let _buffer = self.consumer.buffer.lock();
         let demand = self.consumer.wanted.load(Ordering::Relaxed).max(self.prefetch);
         let here = self.out.max_capacity() - self.out.capacity();
         demand.saturating_sub(u32::try_from(here).unwrap_or(u32::MAX))
     }
 
-    /// Fetches and buffers records. Returns whether there were any.
-    async fn fetch(&self) -> Result<bool, GroupError> {
+    /// Fetches and buffers up to `max` records. Returns whether there were any.
+    async fn fetch(&self, max: u32) -> Result<bool, GroupError> {
         let (group, member) = (self.group.name().to_owned(), self.consumer.member());
         // This expiry errs on the early side: the consumer group starts the ack timeout later, when
         // it assigns the records.
         let expires = self.consumer.node.clock().now() + self.options.ack_timeout;
-        let max = self.unmet_demand();
         let fetched = self.group.command(&GroupCommand::Fetch { group, member, max }).await?;
         let (node, GroupResponse::Fetched(fetched)) = fetched else {
             return Err(invalid(fetched.0));

@@ -10,7 +10,7 @@ use std::future::poll_fn;
 #[cfg(feature = "stream")]
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
@@ -215,6 +215,7 @@ impl Member {
             // A buffer slot is free.
             consumer.changed.notify_one();
             if let Some(delivery) = consumer.hand_out(delivery) {
+                consumer.wanted.store(0, Ordering::Relaxed);
                 return Poll::Ready(Ok(delivery));
             }
         }
