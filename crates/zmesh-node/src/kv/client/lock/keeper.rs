@@ -36,7 +36,8 @@ pub(super) struct Keeper {
     claim: Arc<Claim>,
     clock: Clock,
     tasks: JoinSet<()>,
-    _counted: Counted,
+    /// Makes a drain wait for the release of a lock.
+    counted: Option<Counted>,
 }
 
 /// The lease of a lock, which a drain revokes.
@@ -60,8 +61,8 @@ impl Keeper {
         let claim = Arc::new(Claim { kv: kv.clone(), lease, held, is_revoked: false.into() });
         let node = claim.node();
         node.take_part(&claim);
-        let _counted = node.hold(Item::Guard);
-        let mut keeper = Self { claim, clock, tasks: JoinSet::new(), _counted };
+        let counted = Some(node.hold(Item::Guard));
+        let mut keeper = Self { claim, clock, tasks: JoinSet::new(), counted };
         keeper.spawn(keep(Arc::clone(&keeper.claim), clock, requested_at));
         keeper
     }
@@ -75,8 +76,10 @@ impl Keeper {
         });
     }
 
-    /// Keeps trying to renew the lease after its TTL has elapsed, until it is known to be gone.
-    pub(super) fn outlast_gaps(&mut self, requested_at: Time) {
+    /// Keeps a lease that is not a lock: renewals continue after its TTL has elapsed, and a drain
+    /// revokes it without waiting for the application.
+    pub(super) fn keep_as_lease(&mut self, requested_at: Time) {
+        self.counted = None;
         self.tasks.abort_all();
         self.spawn(keep_despite_gaps(Arc::clone(&self.claim), self.clock, requested_at));
     }

@@ -34,7 +34,7 @@ impl Kv {
             };
             let id = Revision { cluster: kv.client.cluster(), number: lease.id };
             let mut keeper = Keeper::start(&kv, lease, clock, requested_at);
-            keeper.outlast_gaps(requested_at);
+            keeper.keep_as_lease(requested_at);
             return Ok(KeptLease { id, keeper });
         }
     }
@@ -52,6 +52,10 @@ impl KeptLease {
     }
 
     /// Revokes the lease, even if the future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// As [`Kv::revoke`].
     pub fn revoke(mut self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let revoked = self.keeper.release();
         async move {
