@@ -18,7 +18,7 @@ use crate::source::{Items, Source};
 /// How long an iteration keeps retrying once it has found the cluster unreachable.
 const OUTAGE_MAX: Duration = Duration::from_secs(20);
 /// The delay before a retry, and between two checks for pending items.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Items that come from the replicas.
 pub(crate) trait Feed: Send + Sized + 'static {

@@ -44,7 +44,14 @@ impl Log {
         F: Future<Output = Result<T, Failure>> + Send + 'static,
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        self.log.start(|log| call(within(log, timeout).topic(topic)))
+        if !log::is_name(topic.as_bytes()) {
+            return Err(Failure::from(log::Error::from(Refusal::Name)).into());
+        }
+        let node = self.node.get()?.clone();
+        self.log.start(|log| {
+            let result = call(within(log, timeout).topic(topic));
+            async move { result.await.map_err(|failure| failure.explained(&node)) }
+        })
     }
 }
 
@@ -185,10 +192,10 @@ impl Log {
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
             let cursor = topic.cursor(name);
-            Ok(match is_conditional {
-                true => cursor.store_if(expect.map(|it| it.0), offset.0).await?,
-                false => cursor.store(offset.0).await?,
-            })
+            match is_conditional {
+                true => Ok(cursor.store_if(expect.map(|it| it.0), offset.0).await?),
+                false => Ok(cursor.store(offset.0).await?),
+            }
         })
     }
 
@@ -269,7 +276,7 @@ impl Log {
 
 impl From<log::Error> for Failure {
     fn from(error: log::Error) -> Self {
-        let failure = Self::new(error.code(), &error);
+        let failure = Self::of_replicas(error.code(), &error);
         let failure = failure.effect(error.effect()).retry(error.is_retryable());
         let log::Error::Refused(refusal) = error else { return failure };
         if let Refusal::CursorMismatch { current: detail }

@@ -27,6 +27,8 @@ use lock::{Lease, Lock};
 
 /// The most keys that one request of a listing returns.
 const PAGE_KEYS: u32 = 1_000;
+/// Stands for the latest revision in a read.
+const CURRENT: Revision = Revision { cluster: None, number: 0 };
 
 /// A node's client of the store.
 #[pyclass(frozen, module = "zmesh._native")]
@@ -40,7 +42,10 @@ impl Store {
         F: Future<Output = Result<T, Failure>> + Send + 'static,
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        self.kv.start(|kv| call(within(kv, timeout)))
+        self.kv.start(|kv| {
+            let (node, result) = (kv.client().node().clone(), call(within(kv, timeout)));
+            async move { result.await.map_err(|failure| failure.explained(&node)) }
+        })
     }
 }
 
@@ -59,8 +64,7 @@ impl Store {
 
     fn describe(&self, key: Data, at: Option<At>, timeout: Option<Seconds>) -> PyResult<Operation> {
         self.run(timeout, |kv| async move {
-            let at = at.map_or(0.into(), |at| at.0);
-            let found = kv.get(key.0).at(at).with_attributes().await?;
+            let found = kv.get(key.0).at(at.map_or(CURRENT, |at| at.0)).with_attributes().await?;
             Ok(found.map(|(entry, attributes)| Entry::new(entry, attributes, cluster_of(&kv))))
         })
     }
@@ -100,7 +104,7 @@ impl Store {
         let listing = self.kv.with(|kv| {
             let kv = within(kv, timeout);
             let list = kv.list(KeyRange::prefix(prefix.0)).limit(limit.clamp(1, PAGE_KEYS));
-            let list = list.at(at.map_or(0.into(), |at| at.0));
+            let list = list.at(at.map_or(CURRENT, |at| at.0));
             let list = if reverse { list.reverse() } else { list };
             let list = if keys_only { list.keys_only() } else { list };
             (kv, Arc::new(Mutex::new(list.pages())))
@@ -136,10 +140,7 @@ impl Store {
     /// Returns the lock, or `None` if it is still taken after `wait`.
     fn lock(&self, name: String, value: Data, ttl: Seconds, wait: Seconds) -> PyResult<Operation> {
         let engine = self.kv.engine();
-        self.run(None, |kv| async move {
-            let guard = kv.elect_within(&name, value.0, ttl.0, wait.0).await?;
-            Ok(guard.map(|guard| Lock::new(engine, guard)))
-        })
+        self.run(None, |kv| Lock::acquire(engine, kv, name, value.0, ttl.0, wait.0))
     }
 
     fn elected(&self, name: String, timeout: Option<Seconds>) -> PyResult<Operation> {
@@ -188,7 +189,7 @@ impl<'py> FromPyObject<'_, 'py> for At {
 
 impl From<kv::Error> for Failure {
     fn from(error: kv::Error) -> Self {
-        let failure = Self::new(error.code(), &error);
+        let failure = Self::of_replicas(error.code(), &error);
         let failure = failure.effect(error.effect()).retry(error.is_retryable());
         let kv::Error::Failed(failed) = error else { return failure };
         if let kv::Failure::Behind { revision: detail }

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
+import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Callable
 
 import pytest
 
@@ -38,6 +41,20 @@ class Cluster:
         """Kills the leader without a graceful shutdown."""
         self.run("cluster", "kill", "leader", "--dir", str(self.folder))
 
+    @contextlib.contextmanager
+    def suspended(self, chosen: Callable[[dict[str, str]], bool]) -> Iterator[None]:
+        """Suspends the members whose labels are chosen, so that their links stay open but silent."""
+        nodes = self.run("cluster", "status", "--dir", str(self.folder))
+        pids = [node["pid"] for node in nodes if chosen(node["status"]["labels"])]
+        assert pids
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            yield
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+
     def command(self, *words: str) -> list[Any]:
         """Runs a CLI command against this cluster."""
         return self.run(*words, "--cluster", self.name, "--connect", self.addresses[0])
@@ -45,6 +62,14 @@ class Cluster:
     def node(self, **settings: Any) -> zmesh.Node:
         """Returns a node that connects to all members."""
         return zmesh.Node(connect=self.addresses, mesh=self.name, **settings)
+
+
+def wait_until(condition: Callable[[], Any], timeout: float = 30) -> None:
+    """Polls a condition that has no event to wait for."""
+    deadline = time.monotonic() + timeout
+    while not condition():
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
+        time.sleep(0.02)
 
 
 def _cluster(folder: Path, name: str) -> Iterator[Cluster]:

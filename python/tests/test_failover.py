@@ -1,12 +1,14 @@
-"""The leader is killed during writes: every acknowledged write is applied exactly once."""
+"""Members are killed or suspended: nothing that was acknowledged is lost or repeated."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
-import time
+from functools import partial
 
-from conftest import Cluster
+import pytest
+from conftest import Cluster, wait_until
 
 import zmesh
 import zmesh.aio
@@ -31,15 +33,18 @@ def test_acknowledged_writes_are_applied_once_across_failover(own_cluster: Clust
             except zmesh.Error as error:
                 unknown.append(error)
 
+    def has_reached(target: int) -> bool:
+        return min(added) > target
+
     with own_cluster.node() as node:
         writers = [threading.Thread(target=write, args=(writer, node)) for writer in range(WRITERS)]
         for writer in writers:
             writer.start()
-        _wait_until(lambda: min(added) > 20)
+        wait_until(lambda: min(added) > 20)
         for _ in range(2):
             own_cluster.kill_leader()
             target = max(added) + 20
-            _wait_until(lambda target=target: min(added) > target)
+            wait_until(partial(has_reached, target))
             own_cluster.start()
         stop.set()
         for writer in writers:
@@ -72,9 +77,56 @@ def test_watch_misses_nothing_across_failover(own_cluster: Cluster) -> None:
     asyncio.run(scenario())
 
 
-def _wait_until(condition: object, timeout: float = 30) -> None:
-    assert callable(condition)
-    deadline = time.monotonic() + timeout
-    while not condition():
-        assert time.monotonic() < deadline, "the writers make no progress"
-        time.sleep(0.01)
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_everything_outlasts_the_leader(own_cluster: Cluster, is_killed: bool) -> None:
+    """Unless it is killed, its links stay open, so only its silence reveals it."""
+    with own_cluster.node(timeout=20) as node, own_cluster.node(timeout=20) as other:
+        store, log = node.store, node.log
+        log.append("jobs", "before")
+        plan, others_plan = node.documents.open("plan"), other.documents.open("plan")
+        edits, tail = plan.changes(timeout=20), log.tail("jobs", timeout=20)
+        with (
+            store.lock("kept", ttl=20) as lock,
+            store.watch("k", timeout=20) as changes,
+            log.join("jobs", "g", timeout=20) as member,
+        ):
+            job = next(member)
+            with contextlib.ExitStack() as stack:
+                if is_killed:
+                    own_cluster.kill_leader()
+                else:
+                    stack.enter_context(own_cluster.suspended(lambda it: it.get("_kv.role") == "leader"))
+                revision = store.set("k", "v", lock=lock)
+                job.done()
+                other.log.append("jobs", "after")
+                version = others_plan.set([1])
+                assert next(changes).revision == revision and next(edits).version == version
+                assert [next(tail).text, next(tail).text] == ["before", "after"]
+                job = next(member)
+                assert (job.record.text, job.tries) == ("after", 1) and lock.held
+
+
+def test_outage_loses_a_lock_and_ends_no_iteration(own_cluster: Cluster) -> None:
+    """An iterator that cannot confirm that nothing is pending raises an error, and can then resume."""
+    with own_cluster.node(timeout=1) as node:
+        store = node.store
+        store.set("k", "before", timeout=20)
+        changes, lock = store.watch("k", timeout=0.1), store.lock("outage", ttl=2, timeout=20)
+        lock.acquire()
+        with own_cluster.suspended(lambda labels: True):
+            with pytest.raises(zmesh.Error) as caught:
+                next(changes)
+            assert caught.value.retry and lock.wait_lost(20)
+        store.set("k", "after", timeout=20)
+        assert next(changes).value == b"after" and not lock.held
+
+
+def test_lease_resumes_after_the_whole_cluster_was_down(own_cluster: Cluster) -> None:
+    """A new leader restarts the TTL, so the lease has survived."""
+    with own_cluster.node(timeout=20) as node, node.store.lease(ttl=4) as lease:
+        node.store.set("present", "yes", lease=lease)
+        own_cluster.run("cluster", "stop", "--dir", str(own_cluster.folder))
+        wait_until(lambda: not lease.alive)
+        own_cluster.start()
+        wait_until(lambda: lease.alive)
+        assert node.store.get("present") == b"yes"

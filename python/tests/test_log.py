@@ -137,3 +137,29 @@ def test_records_of_a_dead_consumer_go_to_another(cluster: Cluster, node: zmesh.
             if len(got) == 3:
                 break
     assert sorted(got) == ["a", "b", "c"]
+
+
+def test_headers_reach_every_kind_of_reader(node: zmesh.Node) -> None:
+    """A record without headers has an empty mapping."""
+    log = node.log
+    log.append("headed", "a", headers={"tenant": "x"})
+    log.extend("headed", [(None, "b", {"tenant": "y"}), ("key", "c")])
+    expected = [(None, {"tenant": "x"}), (None, {"tenant": "y"}), ("key", {})]
+    with log.join("headed", "g", timeout=0) as member:
+        delivered = [job.record for job in member]
+    for records in log.read("headed"), list(log.tail("headed", timeout=0)), delivered:
+        assert [(record.key, record.headers) for record in records] == expected
+    with pytest.raises(zmesh.Error) as caught:
+        log.append("headed", "d", headers={"no spaces": "x"})
+    assert caught.value.effect == "none"
+
+
+def test_tail_waits_for_its_topic_and_reports_its_deletion(node: zmesh.Node) -> None:
+    """An iteration that has timed out can be resumed."""
+    tail = node.log.tail("later", timeout=0)
+    assert list(tail) == []
+    node.log.append("later", "a")
+    assert [record.text for record in tail] == ["a"]
+    node.log.delete("later")
+    with pytest.raises(zmesh.Gone, match="deleted"):
+        next(tail)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
+import itertools
 import subprocess
 import threading
 import time
-from typing import Any, Callable
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
 
 import pytest
-from conftest import BINARY, Cluster
+from conftest import BINARY, Cluster, wait_until
 
 import zmesh
 import zmesh.aio
@@ -75,11 +80,11 @@ def test_long_lists_are_read_at_one_revision(node: zmesh.Node) -> None:
         node.store.transact([txn.set(key, "x") for key in keys[start : start + 100]])
     entries = node.store.list("l/")
     seen = [next(entries).key]
-    node.store.transact([txn.clear_all("l/")])
+    cleared = node.store.transact([txn.clear_all("l/")]).revision
     assert seen + [entry.key for entry in entries] == keys
     assert node.store.count("l/") == 0
-    before = node.store.set("l/1", "x") - 1
-    backwards = node.store.list("l/", reverse=True, revision=before - 1, limit=1_500, keys_only=True)
+    node.store.set("l/1", "x")
+    backwards = node.store.list("l/", reverse=True, revision=cleared - 1, limit=1_500, keys_only=True)
     assert [entry.key for entry in backwards] == keys[::-1][:1_500]
 
 
@@ -125,7 +130,7 @@ def test_keys_of_a_lease_live_as_long_as_its_holder(cluster: Cluster, node: zmes
 
     with cluster.node() as dying:
         dying.store.set("orphan", "x", lease=dying.store.lease(ttl=0.5).__enter__())
-    _wait_until(lambda: node.store.get("orphan") is None)
+    wait_until(lambda: node.store.get("orphan") is None)
 
 
 def test_lock_has_one_holder_and_later_ones_have_higher_tokens(cluster: Cluster) -> None:
@@ -166,8 +171,8 @@ def test_lock_is_compatible_with_the_binary(cluster: Cluster, node: zmesh.Node) 
     words = [BINARY, "lock", "shared", "--cluster", cluster.name, "--connect", cluster.addresses[0]]
     with node.store.lock("shared"):
         waiting = subprocess.Popen([*words, "--", "sleep", "1"])
-        _wait_until(lambda: node.store.count("_lock/shared/") == 2)
-    _wait_until(lambda: node.store.count("_lock/shared/") == 1)
+        wait_until(lambda: node.store.count("_lock/shared/") == 2)
+    wait_until(lambda: node.store.count("_lock/shared/") == 1)
     with pytest.raises(zmesh.DeadlineExceeded, match="another client"):
         node.store.lock("shared", timeout=0.2).acquire()
     with node.store.lock("shared", timeout=20):
@@ -182,6 +187,8 @@ def test_writes_wait_for_as_many_copies_as_asked_for(cluster: Cluster) -> None:
         with pytest.raises(zmesh.Error) as caught:
             node.store.set("copies", "4")
         assert (caught.value.code, caught.value.effect) == ("INSUFFICIENT_ISR", "none")
+        with pytest.raises(zmesh.Error, match="INSUFFICIENT_ISR"):
+            node.log.append("copies", "4", expect=0)
         entry = node.store.entry("copies")
         assert entry and entry.revision == revision
 
@@ -207,8 +214,87 @@ def test_cancelled_task_harms_no_other(cluster: Cluster) -> None:
     assert not complaints
 
 
-def _wait_until(condition: Callable[[], Any], timeout: float = 20) -> None:
-    deadline = time.monotonic() + timeout
-    while not condition():
-        assert time.monotonic() < deadline, "timed out waiting for the condition"
-        time.sleep(0.02)
+@pytest.mark.parametrize("wrong", [5, 0, True, 1.5, None, {}, [1, 2]])
+def test_value_of_another_type_is_refused(node: zmesh.Node, wrong: Any) -> None:
+    """`bytes` would turn most of these into something that nobody meant."""
+    store, log = node.store, node.log
+    for call in (
+        lambda: store.set("typed", wrong),
+        lambda: store.set("typed", wrong, ttl=60),
+        lambda: store.set(wrong, "x"),
+        lambda: store.get(wrong),
+        lambda: store.list(wrong),
+        lambda: store.watch(wrong),
+        lambda: store.elect("typed", wrong),
+        lambda: txn.set("typed", wrong),
+        lambda: txn.compare("typed", "value", "==", wrong),
+        lambda: log.append("untyped", wrong),
+        lambda: log.extend("untyped", [wrong]),
+        lambda: log.extend("untyped", "text"),
+    ):
+        with pytest.raises(TypeError):
+            call()
+    assert store.get("typed") is None and log.topic("untyped") is None
+
+
+def test_buffers_are_bytes_and_numbers_have_a_range(node: zmesh.Node) -> None:
+    """A number out of range is refused before anything is sent."""
+    node.store.set(bytearray(b"buffer"), memoryview(b"value"))
+    assert node.store.get("buffer") == b"value"
+    with pytest.raises(zmesh.Error, match="-1 is out of range"):
+        node.store.set("buffer", "x", if_revision=-1)
+
+
+def test_cancelled_steps_lose_no_item(cluster: Cluster) -> None:
+    """This holds for a listing, a watch, a tail and the changes of a document."""
+
+    async def impatiently(items: AsyncIterator[Any]) -> list[Any]:
+        got: list[Any] = []
+        for timeout in itertools.cycle([0, 0.0002, 0.001, 0.003, 1]):
+            with contextlib.suppress(asyncio.TimeoutError):
+                got.append(await asyncio.wait_for(items.__anext__(), timeout))
+            if len(got) == 30:
+                break
+        return got
+
+    async def scenario() -> None:
+        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+            document = await node.documents.open("impatient")
+            async with node.store.watch("impatient/") as watch:
+                streams: list[Any] = [watch, node.log.tail("impatient"), document.changes(own=True)]
+                readers = asyncio.gather(*map(impatiently, streams))
+                for number in range(30):
+                    await node.store.set(f"impatient/{number:02}", str(number))
+                    await node.log.append("impatient", str(number))
+                    await document.set(number)
+                changes, records, edits = await asyncio.wait_for(readers, 30)
+            for items in changes, records, await impatiently(node.store.list("impatient/")):
+                assert [int(item.value) for item in items] == list(range(30))
+            assert [edit.patch[0]["value"] for edit in edits] == list(range(30))
+
+    asyncio.run(scenario())
+
+
+def test_readers_end_with_their_node(cluster: Cluster) -> None:
+    """They raise an error, because ending the iteration would mean that nothing is pending."""
+    with ThreadPoolExecutor() as pool:
+        with cluster.node() as node:
+            readers: list[Iterator[Any]] = [node.store.watch("closed/"), node.log.tail("closed")]
+            waits = [pool.submit(next, it) for it in [*readers, node.documents.open("closed").changes()]]
+        for wait in waits:
+            error = wait.exception(20)
+            assert isinstance(error, zmesh.Error) and (error.code, error.retry) == ("SHUTTING_DOWN", False)
+
+
+def test_missing_cluster_is_unreachable(tmp_path: Path) -> None:
+    """Every part reports it as a `ConnectionError` without effect."""
+    with zmesh.Node(connect=f"ipc://{tmp_path}/nobody", timeout=0.2) as node:
+        for call in (
+            lambda: node.store.set("k", "v"),
+            lambda: node.store.lock("k").acquire(),
+            lambda: node.log.append("t", "v"),
+            lambda: node.documents.open("d"),
+        ):
+            with pytest.raises(zmesh.Unreachable) as caught:
+                call()
+            assert caught.value.effect == "none" and caught.value.retry

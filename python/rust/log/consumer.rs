@@ -9,11 +9,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use pyo3::prelude::*;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
-use zmesh::ErrorCode;
 use zmesh::log::groups::{Group, GroupError, Member};
 
 use super::job::{Delivery, Job, Membership};
@@ -31,9 +30,6 @@ const EXTENSIONS: u32 = 3;
 /// take them, and limits may withhold them.
 const OVERDUE_MAX: Duration = Duration::from_secs(2);
 
-/// The records that are fetched and not yet given to Python.
-type Waiting = Arc<Mutex<VecDeque<Arc<Job>>>>;
-
 /// A consumer that has joined.
 #[pyclass(frozen, module = "zmesh._native")]
 pub(super) struct Consumer {
@@ -44,7 +40,7 @@ pub(super) struct Consumer {
 
 struct Joined {
     node: zmesh::Node,
-    jobs: Arc<tokio::sync::Mutex<Jobs>>,
+    jobs: Arc<Mutex<Jobs>>,
     left: watch::Sender<bool>,
 }
 
@@ -60,11 +56,12 @@ impl Consumer {
         let options = group.status().await?.options;
         let (left, record_time) = (watch::Sender::new(false), options.ack_timeout);
         let membership = Membership { node: node.clone(), record_time, left: left.subscribe() };
-        let waiting = Waiting::default();
-        node.spawn(keep(Arc::clone(&waiting), record_time, membership.ending()));
-        let seen = Vec::new();
-        let jobs = Jobs { engine, group, name, batch, member, membership, waiting, seen };
-        let joined = Joined { node, jobs: Arc::new(jobs.into()), left };
+        let (ending, waiting, seen) = (membership.ending(), VecDeque::new(), Vec::new());
+        let jobs =
+            Jobs { engine, group, name, batch, member, membership, waiting, seen, error: None };
+        let jobs = Arc::new(Mutex::new(jobs));
+        node.spawn(keep(Arc::clone(&jobs), record_time, ending));
+        let joined = Joined { node, jobs, left };
         Ok(Self { joined: Owned::new(engine, joined), options: group_row(&options) })
     }
 }
@@ -100,35 +97,47 @@ struct Jobs {
     /// `None` once it has left.
     member: Option<Member>,
     membership: Membership,
-    waiting: Waiting,
+    /// The records that are fetched and not yet given to Python.
+    waiting: VecDeque<Arc<Job>>,
     /// The records that Python has received and may not have settled.
     seen: Vec<Weak<Job>>,
+    /// An error that was found while no caller was waiting.
+    error: Option<GroupError>,
 }
 
 impl Jobs {
     /// Fetches a batch. Returns false if the consumer has left or its node is shutting down.
     async fn fetch(&mut self) -> Result<bool, GroupError> {
+        self.error.take().map_or(Ok(()), Err)?;
         let Some(member) = &mut self.member else { return Ok(false) };
         let fetched = tokio::select! {
             biased;
-            _ = self.membership.left.wait_for(|left| *left) => return Ok(false),
+            () = self.membership.ending() => return Ok(false),
             fetched = member.fetch(self.batch) => fetched,
         };
         match fetched {
-            Ok(fetched) => self.waiting.lock().extend(fetched.into_iter().map(Job::new)),
-            Err(error) if error.code() == ErrorCode::ShuttingDown && !error.is_retryable() => {
-                return Ok(false);
-            }
+            Ok(fetched) => self.waiting.extend(fetched.into_iter().map(Job::new)),
+            Err(_) if self.membership.node.is_draining() => return Ok(false),
             Err(error) => return Err(error),
         }
         Ok(true)
     }
 
-    fn take(&mut self) -> Option<Delivery> {
-        let job = self.waiting.lock().pop_front()?;
-        if self.membership.node.is_draining() {
-            self.waiting.lock().clear();
+    /// Returns the waiting records, with those that have arrived after their caller left.
+    async fn collect(&mut self) -> Vec<Arc<Job>> {
+        tokio::select! {
+            biased;
+            fetched = self.fetch() => self.error = fetched.err(),
+            () = std::future::ready(()) => {}
         }
+        self.waiting.iter().cloned().collect()
+    }
+
+    fn take(&mut self) -> Option<Delivery> {
+        if self.membership.node.is_draining() {
+            self.waiting.clear();
+        }
+        let job = self.waiting.pop_front()?;
         self.forget_settled();
         self.seen.push(Arc::downgrade(&job));
         Some(Delivery::new(self.engine, job, self.membership.clone()))
@@ -139,7 +148,7 @@ impl Jobs {
     }
 
     async fn leave(&mut self) -> Result<(), GroupError> {
-        self.waiting.lock().clear();
+        self.waiting.clear();
         for job in std::mem::take(&mut self.seen).iter().filter_map(Weak::upgrade) {
             drop(job.take().await);
         }
@@ -175,23 +184,23 @@ impl Feed for Jobs {
 }
 
 /// Extends the time of the waiting records, and returns them once `ending` is complete.
-async fn keep(waiting: Waiting, record_time: Duration, ending: impl Future<Output = ()>) {
+async fn keep(jobs: Arc<Mutex<Jobs>>, record_time: Duration, ending: impl Future<Output = ()>) {
     let extend = async {
         loop {
             tokio::time::sleep(record_time / EXTENSIONS).await;
-            let mut extensions = tokio::task::JoinSet::new();
-            for job in waiting.lock().iter().cloned() {
-                extensions.spawn(async move { (job.extend().await, job) });
-            }
-            while let Some(Ok((extended, job))) = extensions.join_next().await {
+            let waiting = jobs.lock().await.collect().await;
+            let extend = |job: Arc<Job>| async move { (job.extend().await, job) };
+            let extensions: JoinSet<_> = waiting.into_iter().map(extend).collect();
+            for (extended, job) in extensions.join_all().await {
                 if let Err(GroupError::Stale { .. }) = extended {
-                    waiting.lock().retain(|other| !Arc::ptr_eq(other, &job));
+                    jobs.lock().await.waiting.retain(|other| !Arc::ptr_eq(other, &job));
                 }
             }
         }
     };
     tokio::select! {
-        () = ending => waiting.lock().clear(),
+        () = ending => {}
         () = extend => {}
     }
+    jobs.lock().await.waiting.clear();
 }

@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use tokio::time::timeout;
-use zmesh::kv::{self, Guard, KeptLease};
+use tokio::time::{Instant, sleep, timeout};
+use zmesh::kv::{self, Guard, KeptLease, Kv};
+use zmesh::replica::ClientError;
 use zmesh::{Effect, ErrorCode};
 
 use crate::convert::Seconds;
 use crate::data::Key;
 use crate::engine::{Engine, Owned};
 use crate::error::Failure;
+use crate::feed::PAUSE;
 use crate::operation::Operation;
 
 /// A lock that was acquired.
@@ -28,7 +31,31 @@ pub(super) struct Lock {
 }
 
 impl Lock {
-    pub(super) fn new(engine: &'static Engine, guard: Guard) -> Self {
+    /// Waits for the lock, also through an outage. Returns `None` if it is taken after `wait`.
+    pub(super) async fn acquire(
+        engine: &'static Engine,
+        kv: Kv,
+        name: String,
+        value: Bytes,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Option<Self>, Failure> {
+        let (began, mut left) = (Instant::now(), wait);
+        loop {
+            match kv.elect_within(&name, value.clone(), ttl, left).await {
+                Ok(None) if kv.client().replicas().is_empty() => {
+                    return Err(kv::Error::from(ClientError::NoReplica).into());
+                }
+                Err(error) if error.is_retryable() && began.elapsed() + PAUSE < wait => {
+                    left = wait.saturating_sub(began.elapsed() + PAUSE).max(PAUSE);
+                    sleep(PAUSE).await;
+                }
+                guard => return Ok(guard?.map(|guard| Self::new(engine, guard))),
+            }
+        }
+    }
+
+    fn new(engine: &'static Engine, guard: Guard) -> Self {
         let (name, key) = (guard.name().to_owned(), Key(guard.fence().key.clone()));
         let token = (guard.token(), guard.cluster().map(|cluster| cluster.to_string()));
         Self { guard: Owned::new(engine, Mutex::new(Some(guard))), name, key, token }
@@ -57,7 +84,8 @@ impl Lock {
     /// Releases the lock, even if the operation is dropped.
     fn release(&self) -> PyResult<Operation> {
         self.guard.start(|guard| {
-            let guard = guard.lock().take().ok_or(kv::Error::LockLost { name: self.name.clone() });
+            let guard =
+                guard.lock().take().ok_or_else(|| kv::Error::LockLost { name: self.name.clone() });
             async move { Ok(guard?.release().await?) }
         })
     }

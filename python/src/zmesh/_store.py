@@ -322,8 +322,7 @@ class Watch(Stream[Change]):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._source:
-            await self._runtime.wait(self._source.close())
+        """Does nothing: replicas keep no state for a watch."""
 
     async def _open(self) -> _native.Source[Any]:
         return await self._runtime.wait(self._store._native.watch(*self._arguments))

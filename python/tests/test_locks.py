@@ -1,0 +1,86 @@
+"""Locks and elections behave as in Rust, also when their node is closed or drained."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import math
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from conftest import Cluster, wait_until
+
+import zmesh
+import zmesh.aio
+
+
+def test_free_lock_is_acquired_without_waiting(node: zmesh.Node) -> None:
+    """A lock whose name extends another's after a slash is a different lock."""
+    with node.store.lock("jobs/eu"), node.store.lock("jobs", timeout=0) as lock:
+        assert 0 < lock.time_left <= 10 and not lock.wait_lost(0)
+        with pytest.raises(zmesh.DeadlineExceeded) as caught:
+            node.store.lock("jobs", timeout=0).acquire()
+        assert caught.value.effect == "none"
+    assert not lock.held and node.store.count("_lock/jobs/") == 0
+
+
+def test_election_publishes_the_value_of_its_winner(node: zmesh.Node) -> None:
+    """The next candidate takes over when the winner resigns."""
+    store = node.store
+    assert store.elected("chief") is None
+    second = store.elect("chief", "b")
+    with ThreadPoolExecutor() as pool, store.elect("chief", "a") as first:
+        campaign, resigned = pool.submit(second.acquire), pool.submit(first.wait_lost, 20)
+        wait_until(lambda: store.count("_lock/chief/") == 2)
+        winner = store.elected("chief")
+        assert winner and (winner.text, winner.created) == ("a", first.token)
+    campaign.result()
+    winner = store.elected("chief")
+    assert resigned.result() and winner and winner.text == "b" and second.token > first.token
+    second.release()
+
+
+def test_lock_lasts_until_its_node_is_closed(cluster: Cluster, node: zmesh.Node) -> None:
+    """Garbage collection does not release it, and its successor does not wait for the TTL."""
+    with cluster.node() as holder:
+        holder.store.lock("unreferenced", ttl=3600).acquire()
+        lock = holder.store.lock("referenced", ttl=3600).__enter__()
+        holder.store.set("leased", "x", lease=holder.store.lease(ttl=3600).__enter__())
+        gc.collect()
+        assert node.store.elected("unreferenced")
+    with node.store.lock("unreferenced", timeout=20), pytest.raises(zmesh.LockLost):
+        lock.release()
+    wait_until(lambda: node.store.get("leased") is None)
+
+
+def test_drain_takes_the_lock_from_its_holder(cluster: Cluster, node: zmesh.Node) -> None:
+    """That counts as an interruption, unlike the end of a lease. A waiter leaves the queue."""
+    with ThreadPoolExecutor() as pool, cluster.node() as holder:
+        lock = holder.store.lock("drained", ttl=3600).__enter__()
+        lease = holder.store.lease(ttl=3600).__enter__()
+        waiter = pool.submit(holder.store.lock("drained", timeout=math.inf).acquire)
+        wait_until(lambda: node.store.count("_lock/drained/") == 2)
+        assert holder.drain() == 1 and not lock.held and not lease.alive
+        with pytest.raises(zmesh.Error, match="SHUTTING_DOWN"):
+            waiter.result()
+        assert node.store.count("_lock/drained/") == 0
+
+
+def test_cancellation_leaves_no_lock_behind(cluster: Cluster) -> None:
+    """An acquisition or a release is cancelled at varying points."""
+
+    async def scenario() -> None:
+        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as own:
+
+            async def hold() -> None:
+                async with own.store.lock("cancelled", ttl=3600):
+                    pass
+
+            for turn in range(40):
+                task = asyncio.create_task(hold())
+                await asyncio.sleep(turn / 2000)
+                task.cancel()
+                await asyncio.gather(task, return_exceptions=True)
+            await hold()
+
+    asyncio.run(scenario())
