@@ -58,7 +58,6 @@ pages! {
     guide_publish_subscribe: "guide/publish-subscribe.md",
     guide_python: "guide/python.md",
     guide_python_state: "guide/python-state.md",
-    guide_python_state: "guide/python-state.md",
     guide_store: "guide/store.md",
     guide_testing: "guide/testing.md",
     guide_topics: "guide/topics.md",
