@@ -39,7 +39,8 @@ impl Nats {
         bridge: Bridge,
         options: Options,
         certificate: Option<Certificate>,
-        (address, caller): (SocketAddr, Caller),
+        address: SocketAddr,
+        caller: Caller,
     ) -> Self {
         let id = node.unique_id();
         let info = Info {
@@ -49,6 +50,7 @@ impl Nats {
             payload_max: options.payload_max,
             needs_token: caller.needs_token(),
             needs_tls: certificate.is_some(),
+            needs_certificate: options.client_ca.is_some(),
         };
         let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
         node.set_system_label(LABEL, own_url.clone());
@@ -123,6 +125,7 @@ impl Port for Nats {
 impl Drop for Nats {
     fn drop(&mut self) {
         self.router.node.set_system_label(LABEL, None);
+        self.router.with(|hub| hub.awaited.abandon(None));
     }
 }
 
