@@ -25,6 +25,8 @@ SHOWN: list[Any] = [
     zmesh.Node,
     zmesh.Store,
     zmesh.Log,
+    zmesh.Document,
+    zmesh.Documents,
     zmesh.Lease,
     zmesh.Lock,
 ]
@@ -60,6 +62,8 @@ def names(cluster: Cluster) -> Iterator[dict[str, Any]]:
             "node": node,
             "store": node.store,
             "log": node.log,
+            "documents": node.documents,
+            "plan": node.documents.open("plan"),
             "lock": node.store.lock("documented"),
             "lease": node.store.lease().__enter__(),
             "HandlerError": zmesh.HandlerError,
@@ -92,6 +96,7 @@ def test_examples_run(cluster: Cluster, names: dict[str, Any], monkeypatch: pyte
         _prepare(names["node"], creates=name.startswith("Log.create"))
         here = text.replace('"tcp://127.0.0.1:7700"', f"{names['addresses']}, mesh={cluster.name!r}")
         known = dict(names)
+        names["plan"].set({"title": "Plan A", "tasks": []})
         if name.startswith("Delivery."):
             known["job"] = next(names["log"].join("jobs", "mailers").__enter__())
         for example in doctest.DocTestParser().get_examples(here, name):

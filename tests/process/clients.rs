@@ -56,7 +56,6 @@ fn outcome(client: Client, situation: Situation) -> Outcome {
     use Client::{Cli, Http, Nats, Plain, Python, Redis, Rust, ZeroMq};
     use Outcome::{NotApplicable, Refused, Works};
     match (situation, client) {
-        (Situation::BehindHub, Python) => NotApplicable("It reaches only its own site."),
         (
             Situation::KilledLeader
             | Situation::SilentLeader

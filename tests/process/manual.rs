@@ -57,6 +57,8 @@ pages! {
     guide_messaging: "guide/messaging.md",
     guide_publish_subscribe: "guide/publish-subscribe.md",
     guide_nats: "guide/nats.md",
+    guide_python: "guide/python.md",
+    guide_python_state: "guide/python-state.md",
     guide_store: "guide/store.md",
     guide_testing: "guide/testing.md",
     guide_topics: "guide/topics.md",

@@ -2,20 +2,34 @@
 
 >>> import zmesh
 >>> with zmesh.Node(connect="tcp://127.0.0.1:7700") as node:
-...     total = node.request("adder", "math.sum", [1, 2, 3])
+...     total = node.call("math.sum", [1, 2, 3])
 ...     node.store.set("total", str(total))
 
 `zmesh.aio` provides the same API for asyncio.
 """
 
 from . import txn
+from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
-from ._envelope import Raw
 from ._group import GroupOptions
-from ._link import Peer
-from ._log import Record, Topic, TopicOptions
+from ._payload import Raw
+from ._peers import Event, Peer
+from ._records import Record, Topic, TopicOptions
 from ._subscription import Publication
-from ._sync import Delivery, Lease, Lock, Log, Member, Node, Store, Subscription, Watch
+from ._sync import (
+    Delivery,
+    Document,
+    Documents,
+    Lease,
+    Lock,
+    Log,
+    Member,
+    Node,
+    Replies,
+    Store,
+    Subscription,
+    Watch,
+)
 from .errors import (
     Conflict,
     DeadlineExceeded,
@@ -33,8 +47,12 @@ __all__ = [
     "Conflict",
     "DeadlineExceeded",
     "Delivery",
+    "Document",
+    "DocumentChange",
+    "Documents",
     "Entry",
     "Error",
+    "Event",
     "Gone",
     "GroupOptions",
     "HandlerError",
@@ -50,12 +68,14 @@ __all__ = [
     "Publication",
     "Raw",
     "Record",
+    "Replies",
     "Revision",
     "Store",
     "Subscription",
     "Topic",
     "TopicOptions",
     "Unreachable",
+    "View",
     "Watch",
     "error_of",
     "txn",

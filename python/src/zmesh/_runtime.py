@@ -1,8 +1,8 @@
 """Lets one implementation serve both the blocking and the asyncio API.
 
-Everything above the sockets is written once, as coroutines that wait only through a `Runtime`. With `Loop`
-they are ordinary asyncio coroutines. With `Threads` every wait blocks, so a coroutine runs to completion
-without suspending, and `run` returns its result like a plain function.
+Every operation is written once, as a coroutine that waits only through a `Runtime`. With `Loop` it is an
+ordinary asyncio coroutine. With `Threads` every wait blocks, so the coroutine runs to completion without
+suspending, and `run` returns its result like a plain function.
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import queue
+import itertools
 import re
 import threading
+import weakref
 from collections.abc import Coroutine
-from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, Protocol, TypeVar
+
+from ._native import Operation, Wakeups
 
 if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec
@@ -23,41 +25,15 @@ if TYPE_CHECKING:
     P = ParamSpec("P")
 
 T = TypeVar("T")
-Job = Coroutine[Any, Any, None]
-
-
-class Signal(Protocol):
-    """A one-time event. `set` may be called from any thread."""
-
-    def set(self) -> None:
-        """Sets the event."""
-
-    async def wait(self, timeout: float) -> bool:
-        """Waits up to ``timeout`` seconds, and returns whether the event is set."""
 
 
 class Runtime(Protocol):
-    """Defines how to wait and where handlers run."""
+    """Defines how to wait."""
 
     is_async: bool
 
-    async def wait(self, future: Future[T]) -> T:
-        """Waits for the result of ``future``, which must enforce its own deadline."""
-
-    async def call(self, function: Callable[[], None]) -> None:
-        """Runs a function that may block."""
-
-    def signal(self) -> Signal:
-        """Creates an event."""
-
-    def spawn(self, job: Job) -> None:
-        """Runs a long-lived background job. May be called from any thread."""
-
-    def handle(self, job: Job) -> None:
-        """Runs the handlers of one peer. May be called from any thread."""
-
-    def close(self) -> None:
-        """Stops the workers once they are idle."""
+    async def wait(self, operation: Operation[T]) -> T:
+        """Runs an operation. Cancelling or interrupting the caller drops the Rust future."""
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -71,121 +47,67 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("an `async` function cannot be used here: use zmesh.aio")
 
 
-class _Event:
-    def __init__(self) -> None:
-        self._event = threading.Event()
-        self.set = self._event.set
-
-    async def wait(self, timeout: float) -> bool:
-        return self._event.wait(timeout)
-
-
 class Threads:
     """The runtime of the blocking API."""
 
     is_async = False
 
-    def __init__(self, workers: int) -> None:
-        self._workers = workers
-        self._started = 0
-        self._idle = threading.Semaphore(0)
-        self._jobs: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
-
-    async def wait(self, future: Future[T]) -> T:
+    async def wait(self, operation: Operation[T]) -> T:
         """Blocks this thread."""
-        return future.result()
-
-    async def call(self, function: Callable[[], None]) -> None:
-        """Runs the function on the calling thread."""
-        function()
-
-    def signal(self) -> Signal:
-        """Creates an event backed by `threading.Event`."""
-        return _Event()
-
-    def spawn(self, job: Job) -> None:
-        """Runs the job on a new daemon thread."""
-        threading.Thread(target=run, args=(job,), name="zmesh background", daemon=True).start()
-
-    def handle(self, job: Job) -> None:
-        """Queues the job for a worker thread."""
-        self._jobs.put(job)
-        if not self._idle.acquire(blocking=False) and self._started < self._workers:
-            self._started += 1
-            threading.Thread(target=self._work, name="zmesh handler", daemon=True).start()
-
-    def _work(self) -> None:
-        while True:
-            job = self._jobs.get()
-            if job is None:
-                return
-            run(job)
-            self._idle.release()
-
-    def close(self) -> None:
-        """Stops the workers after the queued jobs have run."""
-        for _ in range(self._started):
-            self._jobs.put(None)
-
-
-class _LoopEvent:
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._event, self._loop = asyncio.Event(), loop
-
-    def set(self) -> None:
-        with contextlib.suppress(RuntimeError):  # The loop is closed, so there is no waiter.
-            self._loop.call_soon_threadsafe(self._event.set)
-
-    async def wait(self, timeout: float) -> bool:
-        try:
-            return await asyncio.wait_for(self._event.wait(), timeout)
-        except asyncio.TimeoutError:
-            return False
+        return operation.wait()
 
 
 class Loop:
-    """The runtime of the asyncio API. Must be created inside a running event loop."""
+    """The runtime of the asyncio API. It waits on whichever event loop is running."""
 
     is_async = True
 
-    def __init__(self) -> None:
+    async def wait(self, operation: Operation[T]) -> T:
+        """Polls the operation from the calling task, whenever it can make progress."""
+        loop = asyncio.get_running_loop()
+        waiters = _WAITERS.get(loop) or _WAITERS.setdefault(loop, _Waiters(loop))
+        token, wakeups = next(waiters.tokens), waiters.wakeups
+        result = operation.poll(wakeups, token)
         try:
-            self._loop = asyncio.get_running_loop()
-        except RuntimeError:
-            raise RuntimeError("create a zmesh.aio.Node inside a coroutine, or use zmesh.Node") from None
-        self._tasks: set[asyncio.Task[None]] = set()
+            while result is wakeups:
+                woken = waiters.futures[token] = loop.create_future()
+                await woken
+                result = operation.poll(wakeups, token)
+        except BaseException:
+            operation.cancel()
+            raise
+        finally:
+            waiters.futures.pop(token, None)
+        return result  # type: ignore[return-value]
 
-    async def wait(self, future: Future[T]) -> T:
-        """Awaits the future. It may be shared, so cancelling this task does not cancel it."""
-        wrapped = asyncio.wrap_future(future)
-        # Retrieve a late exception, so that asyncio does not warn if this task was cancelled.
-        wrapped.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return await asyncio.shield(wrapped)
 
-    async def call(self, function: Callable[[], None]) -> None:
-        """Runs the function on an executor thread."""
-        await self._loop.run_in_executor(None, function)
+class _Waiters:
+    """The tasks of one event loop that wait for operations. It ends with the loop."""
 
-    def signal(self) -> Signal:
-        """Creates an event backed by `asyncio.Event`."""
-        return _LoopEvent(self._loop)
-
-    def spawn(self, job: Job) -> None:
-        """Runs the job as a task."""
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.wakeups = Wakeups()
+        self.tokens = itertools.count(1)
+        self.futures: dict[int, asyncio.Future[None]] = {}
         try:
-            self._loop.call_soon_threadsafe(self._start, job)
-        except RuntimeError:
-            job.close()  # The loop is closed.
+            loop.add_reader(self.wakeups, lambda: self._wake(self.wakeups.take()))
+        except NotImplementedError:  # The default event loop of Windows cannot watch a pipe.
+            threading.Thread(target=self._relay, args=(weakref.ref(loop),), daemon=True).start()
+            weakref.finalize(loop, self.wakeups.wake, 0)
 
-    handle = spawn
+    def _relay(self, reference: weakref.ref[asyncio.AbstractEventLoop]) -> None:
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            while (tokens := self.wakeups.take()) and (loop := reference()):
+                loop.call_soon_threadsafe(self._wake, tokens)
+                del loop
 
-    def _start(self, job: Job) -> None:
-        task = self._loop.create_task(job)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+    def _wake(self, tokens: list[int]) -> None:
+        for token in tokens:
+            woken = self.futures.get(token)
+            if woken is not None and not woken.done():
+                woken.set_result(None)
 
-    def close(self) -> None:
-        """Does nothing: tasks finish on their own."""
+
+_WAITERS: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters] = weakref.WeakKeyDictionary()
 
 
 def blocking(
@@ -195,6 +117,15 @@ def blocking(
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return run(method(self._inner, *args, **kwargs))
+
+    return _described(call, method)
+
+
+def direct(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Returns ``method``, which does not wait, for an object whose ``_inner`` is the asyncio object."""
+
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return method(self._inner, *args, **kwargs)
 
     return _described(call, method)
 

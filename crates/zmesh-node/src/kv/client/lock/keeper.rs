@@ -36,7 +36,8 @@ pub(super) struct Keeper {
     claim: Arc<Claim>,
     clock: Clock,
     tasks: JoinSet<()>,
-    _counted: Counted,
+    /// Makes a drain wait for the release of a lock.
+    counted: Option<Counted>,
 }
 
 /// The lease of a lock, which a drain revokes.
@@ -60,8 +61,8 @@ impl Keeper {
         let claim = Arc::new(Claim { kv: kv.clone(), lease, held, is_revoked: false.into() });
         let node = claim.node();
         node.take_part(&claim);
-        let _counted = node.hold(Item::Guard);
-        let mut keeper = Self { claim, clock, tasks: JoinSet::new(), _counted };
+        let counted = Some(node.hold(Item::Guard));
+        let mut keeper = Self { claim, clock, tasks: JoinSet::new(), counted };
         keeper.spawn(keep(Arc::clone(&keeper.claim), clock, requested_at));
         keeper
     }
@@ -73,6 +74,14 @@ impl Keeper {
             key_gone(&claim.kv, &fence).await;
             claim.held.0.send_replace(Time::ZERO);
         });
+    }
+
+    /// Keeps a lease that is not a lock: renewals continue after its TTL has elapsed, and a drain
+    /// revokes it without waiting for the application.
+    pub(super) fn keep_as_lease(&mut self, requested_at: Time) {
+        self.counted = None;
+        self.tasks.abort_all();
+        self.spawn(keep_despite_gaps(Arc::clone(&self.claim), self.clock, requested_at));
     }
 
     /// Renews the lease after a gap in renewals, and restarts the background tasks.
@@ -118,16 +127,20 @@ impl Keeper {
         self.claim.held.until() == Time::ZERO
     }
 
-    /// Waits until the lock may have been lost.
-    pub(super) async fn lost(&self) {
-        let mut until = self.claim.held.0.subscribe();
-        loop {
-            let end = self.clock.instant(*until.borrow_and_update());
-            tokio::select! {
-                biased;
-                () = self.claim.node().stopped() => return,
-                _ = until.changed() => {}
-                () = tokio::time::sleep_until(end) => return,
+    /// Waits until the lock may have been lost, or has been released.
+    pub(super) fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut until, clock) = (self.claim.held.0.subscribe(), self.clock);
+        let stopped = self.claim.node().stopped();
+        async move {
+            tokio::pin!(stopped);
+            loop {
+                let end = clock.instant(*until.borrow_and_update());
+                tokio::select! {
+                    biased;
+                    () = &mut stopped => return,
+                    changed = until.changed() => if changed.is_err() { return },
+                    () = tokio::time::sleep_until(end) => return,
+                }
             }
         }
     }
@@ -223,6 +236,22 @@ async fn keep(claim: Arc<Claim>, clock: Clock, requested_at: Time) {
         }
     }
     held.0.send_replace(Time::ZERO);
+}
+
+/// Like [`keep`], but resumes if the lease turns out to have survived a gap in the renewals.
+async fn keep_despite_gaps(claim: Arc<Claim>, clock: Clock, mut requested_at: Time) {
+    loop {
+        keep(Arc::clone(&claim), clock, requested_at).await;
+        if claim.held.until() == Time::ZERO {
+            return;
+        }
+        requested_at = clock.now();
+        match claim.kv.keep_alive(claim.lease.id).await {
+            Ok(_) => claim.held.extend(Time::ZERO, requested_at + claim.lease.ttl),
+            Err(error) if is_gone(&error) => _ = claim.held.0.send_replace(Time::ZERO),
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
+    }
 }
 
 /// Waits until the holder's key is deleted or its cluster is replaced.
