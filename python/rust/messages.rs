@@ -7,7 +7,6 @@ use zmesh::{RequestError, TickError};
 
 use crate::convert::{self, Pairs, Seconds};
 use crate::error::Failure;
-use crate::handlers::{self, Job};
 use crate::node::{self, Node, Peer};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
@@ -73,8 +72,7 @@ pub(crate) fn request(
     subject: &str,
     payload: &Bound<'_, PyAny>,
     headers: Option<Pairs>,
-    timeout: Option<Seconds>,
-    within: Option<&Job>,
+    timeout: Seconds,
 ) -> PyResult<Operation> {
     let (from, value) = (sender(node, headers)?, Value::new(payload));
     to.check(&from)?;
@@ -92,11 +90,11 @@ pub(crate) fn request(
             any(&from, &labels).request::<_, ()>(subject, &value).undecoded()
         }
     };
-    let request = timeout.into_iter().fold(request, |request, it| request.timeout(it.0));
-    let replied = handlers::context(within).scope(async move {
+    let request = request.timeout(timeout.0);
+    let replied = async move {
         let reply = request.await.map_err(|error| explained(&from, error))?;
         Ok(Received::new(reply.format, reply.payload).of_reply())
-    });
+    };
     Ok(Operation::new(node.inner.engine(), replied))
 }
 

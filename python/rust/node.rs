@@ -15,6 +15,24 @@ use crate::error::Failure;
 use crate::messages::To;
 use crate::operation::Operation;
 
+/// The counters that have another name in Python.
+const PYTHON_COUNTERS: [(&str, &str); 3] = [
+    ("handlers_busy", "busy"),
+    ("replies_dropped_full", "replies_lost"),
+    ("unhandled_ticks", "no_handler"),
+];
+/// The reasons for rejecting a message that is not malformed.
+const REJECTIONS: [&str; 8] = [
+    "foreign_key",
+    "misnamed",
+    "not_forwarded",
+    "not_joined",
+    "payload_too_large",
+    "role",
+    "system_not_allowed",
+    "tick_failed",
+];
+
 /// A running node.
 #[pyclass(frozen, module = "zmesh._native")]
 pub(crate) struct Node {
@@ -128,8 +146,19 @@ impl Node {
         let node = self.inner.get()?;
         let counters = node.status().counters;
         let mut all = numbers("", &counters);
-        all.extend(numbers("rejected_", &counters.rejected));
         all.extend(numbers("publications_", &node.publications()));
+        all.retain(|name, _| {
+            !["published", "received", "sent"].iter().any(|it| name.ends_with(it))
+        });
+        for (ours, theirs) in PYTHON_COUNTERS {
+            let count = all.remove(ours);
+            all.extend(count.map(|count| (theirs.to_owned(), count)));
+        }
+        for (reason, count) in counters.rejected {
+            let name = if REJECTIONS.contains(&reason) { reason } else { "malformed" };
+            *all.entry(name.to_owned()).or_default() += count;
+        }
+        all.retain(|_, count| *count > 0);
         Ok(all)
     }
 

@@ -16,6 +16,7 @@ use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use zmesh::protocol::envelope::Format;
 use zmesh::protocol::payload::{self, DEPTH_MAX, PayloadError};
+use zmesh::protocol::value;
 use zmesh::{Effect, ErrorCode};
 
 use crate::callback;
@@ -138,7 +139,7 @@ impl<'py> IntoPyObject<'py> for Received {
         if self.format == Format::Raw && !self.is_value {
             return raw_type(py)?.call1((PyBytes::new(py, &self.bytes),));
         }
-        match payload::decode_as(self.format, &self.bytes) {
+        match value::decode(self.format, &self.bytes) {
             Ok(Decoded(value)) => Ok(value.into_bound(py)),
             Err(error) => Err(invalid(error).effect(self.effect).into()),
         }
@@ -224,7 +225,9 @@ impl<'de, 'py> Visitor<'de> for Reader<'py> {
         let dict = PyDict::new(self.0);
         while let Some((key, value)) = entries.next_entry_seed(self, self)? {
             // A list cannot be a key, so it was a tuple.
-            let key = key.cast::<PyList>().map_or(key.clone(), |list| list.to_tuple().into_any());
+            let key = key
+                .cast::<PyList>()
+                .map_or_else(|_| key.clone(), |list| list.to_tuple().into_any());
             dict.set_item(key, value).map_err(de::Error::custom)?;
         }
         Ok(dict.into_any())

@@ -104,8 +104,7 @@ def request(
     subject: str,
     payload: object,
     headers: _Pairs | None,
-    timeout: float | None,
-    within: Job | None,
+    timeout: float,
 ) -> Operation[Any]: ...
 def tick(node: Node, to: To, subject: str, payload: object, headers: _Pairs | None) -> None: ...
 def tick_all(node: Node, labels: _Pairs, subject: str, payload: object, headers: _Pairs | None) -> int: ...

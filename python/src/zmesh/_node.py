@@ -297,12 +297,10 @@ class Node:
         >>> await node.request({"role": "math"}, "math.sum", [1, 2, 3])
         6
         """
-        within = current.get()
-        timeout = self._timeout(timeout, within)
+        timeout = self.timeout if timeout is None else timeout
         if self._starting_until:
-            waited = await self._joined(to, self.timeout if timeout is None else timeout)
-            timeout = timeout and timeout - waited
-        request = _native.request(self._native, to, subject, payload, headers, timeout, within)
+            timeout = max(0, timeout - await self._joined(to, timeout))
+        request = _native.request(self._native, to, subject, payload, headers, timeout)
         return await self._runtime.wait(request)
 
     async def tick(
@@ -471,7 +469,7 @@ class Node:
         return Events(self._runtime, _native.events(self._native), timeout)
 
     async def counters(self) -> dict[str, int]:
-        """Returns the number of sent, received, dropped, refused and lost messages, by cause."""
+        """Returns the number of dropped, refused and lost messages, for each cause that has occurred."""
         return self._native.counters()
 
 

@@ -1,4 +1,4 @@
-//! What a nested call or request inherits from its handler.
+//! What a nested call inherits from its handler.
 
 use std::future::ready;
 use std::time::Duration;
@@ -32,7 +32,6 @@ async fn nested(from: Peer, how: String) -> Result<Seen, HandlerError> {
         "longer call" => node.call("seen", &()).timeout(9 * SECOND).await?,
         "detached call" => node.call("seen", &()).context(Context::default()).await?,
         "request" => node.request("hub", "seen", &()).await?,
-        "longer request" => node.request("hub", "seen", &()).timeout(9 * SECOND).await?,
         "task" => tokio::spawn(async move { node.call("seen", &()).await }).await??,
         _ => {
             tokio::spawn(from.context().scope(async move { node.call("seen", &()).await }))
@@ -42,7 +41,7 @@ async fn nested(from: Peer, how: String) -> Result<Seen, HandlerError> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nested_calls_and_requests_inherit_deadline_and_trace() {
+async fn nested_calls_inherit_deadline_and_trace() {
     let node = node();
     node.serve("nested", nested).unwrap();
     for (how, outer, inner, is_traced) in [
@@ -50,9 +49,7 @@ async fn nested_calls_and_requests_inherit_deadline_and_trace() {
         ("call", 31, 30, true),
         ("longer call", 3, 2, true),
         ("detached call", 3, 5, false),
-        ("request", 3, 2, true),
-        ("request", 31, 5, true),
-        ("longer request", 3, 9, true),
+        ("request", 3, 5, false),
         ("task", 3, 5, false),
         ("task in scope", 3, 2, true),
     ] {

@@ -59,7 +59,8 @@ async fn pub_and_push_publish_and_outlive_an_invalid_message() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_sub_loses_its_oldest_messages_and_each_is_counted() {
     let port = Port::with(Node::builder("port").memory_max(32 << 20));
-    let subscriber = port.socket_with(zmq::SUB, |it| it.set_rcvhwm(1).and(it.set_subscribe(b"a.")));
+    let subscriber =
+        port.socket_with(zmq::SUB, |it| it.set_rcvhwm(1).and_then(|()| it.set_subscribe(b"a.")));
     until_subscribed(&port.node, &["a.>"]).await;
     let payload = bytes::Bytes::from(vec![b'x'; 50_000]);
     for number in 0..1_000 {

@@ -65,8 +65,9 @@ async fn dealer_gets_replies_in_order_unless_routing_frames_identify_them() {
 async fn relaxed_req_is_not_held_up_by_the_request_that_it_abandoned() {
     let port = Port::start();
     serve(&port.node);
-    let client =
-        port.socket_with(zmq::REQ, |it| it.set_req_relaxed(true).and(it.set_req_correlate(true)));
+    let client = port.socket_with(zmq::REQ, |it| {
+        it.set_req_relaxed(true).and_then(|()| it.set_req_correlate(true))
+    });
     client.send("gate|1");
     assert_eq!(client.ask("math.sum|[2]"), "OK|2");
 }

@@ -20,7 +20,6 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
-
 import zmesh
 
 ZMESH = Path(os.environ["ZMESH"]).resolve()
@@ -45,15 +44,24 @@ def shop(tmp_path: Path) -> Iterator[tuple[zmesh.Node, Processes]]:
     with ExitStack() as stack:
 
         def start(name: str, *command: str | Path, **variables: str) -> subprocess.Popen[bytes]:
-            process = stack.enter_context(subprocess.Popen(command, env=os.environ | variables, stdout=subprocess.PIPE))
+            process = stack.enter_context(
+                subprocess.Popen(command, env=os.environ | variables, stdout=subprocess.PIPE)
+            )
             stack.callback(process.kill)
             processes.setdefault(name, []).append(process)
             return process
 
         nodes: list[dict[str, str]] = []
         for _ in range(2):
-            flags = ["--bind=tcp://127.0.0.1:0", "--nats=127.0.0.1:0", "--zmq=127.0.0.1:0", "--log-level=error"]
-            node = start("node", ZMESH, "serve", "--json", *flags, *(f"--peer={it['address']}" for it in nodes))
+            flags = [
+                "--bind=tcp://127.0.0.1:0",
+                "--nats=127.0.0.1:0",
+                "--zmq=127.0.0.1:0",
+                "--log-level=error",
+            ]
+            node = start(
+                "node", ZMESH, "serve", "--json", *flags, *(f"--peer={it['address']}" for it in nodes)
+            )
             assert node.stdout
             nodes.append(json.loads(node.stdout.readline()))
         peers = [it["address"] for it in nodes]

@@ -12,7 +12,6 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::body::{Body, Encoded, header_methods};
-use super::context::Context as Inherited;
 use super::core::Reply;
 use super::error::RequestError;
 use super::failover::Failover;
@@ -39,8 +38,6 @@ pub struct Request<R> {
     pub(crate) subject: Box<str>,
     pub(crate) body: Encoded,
     pub(crate) timeout: Duration,
-    /// Whether the deadline of an enclosing handler may shorten the timeout.
-    pub(crate) inherits: bool,
     pub(crate) system: bool,
     pub(crate) provided: Option<RequiredLabel>,
     pub(crate) mark: Option<Mark>,
@@ -48,13 +45,12 @@ pub struct Request<R> {
 }
 
 impl<R> Request<R> {
-    /// Waits for the reply at most this long [default: the node's request timeout, or the time
-    /// that the [enclosing handler](Inherited) has left if that is shorter].
+    /// Waits for the reply at most this long [default: the node's request timeout].
     ///
     /// The remaining time is sent with the request. A node that receives the request too late does
     /// not run the handler.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        (self.timeout, self.inherits) = (timeout, false);
+        self.timeout = timeout;
         self
     }
 
@@ -68,7 +64,6 @@ impl<R> Request<R> {
             subject: self.subject,
             body: self.body,
             timeout: self.timeout,
-            inherits: self.inherits,
             system: self.system,
             provided: self.provided,
             mark: self.mark,
@@ -103,14 +98,7 @@ impl<R> Request<R> {
                 return Response { decode, state, failover: None, span: Span::default() };
             }
         };
-        let (system, mut timeout) = (self.system, self.timeout);
-        if !system {
-            let context = Inherited::current();
-            context.propagate(&mut body.headers);
-            // A request that begins after the deadline is cleanup, which must still work.
-            let left = context.time_left().filter(|left| self.inherits && !left.is_zero());
-            timeout = left.map_or(timeout, |left| left.min(timeout));
-        }
+        let (system, timeout) = (self.system, self.timeout);
         let span = Span::request(&self.subject, &mut body.headers);
         let to = match self.target {
             Target::Node(node) => node,

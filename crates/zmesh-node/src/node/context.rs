@@ -14,14 +14,11 @@ tokio::task_local! {
     static CURRENT: Context;
 }
 
-/// What calls and requests inherit from the handler that awaits them: its deadline, and its
+/// What a [call](super::Node::call) inherits from the handler that awaits it: its deadline, and its
 /// headers `traceparent` and `tracestate`.
 ///
-/// - A [call](super::Node::call) ends at the handler's deadline at the latest. If that has passed,
-///   the call is not sent.
-/// - A [request](super::Node::request) ends at that deadline if it comes before the node's request
-///   timeout. A request that has its own timeout, or that begins after the deadline, ignores it.
-/// - Operations of the store and the log keep their own timeouts.
+/// The call ends at the handler's deadline at the latest. If that has passed, it is not sent.
+/// [Requests](super::Node::request) and operations of the store and the log keep their own timeouts.
 ///
 /// A task that a handler spawns inherits nothing, unless it runs in the handler's
 /// [`scope`](Self::scope).
@@ -58,7 +55,7 @@ impl Context {
         Self { deadline: deadline.map(|deadline| (clock, deadline)), headers }
     }
 
-    /// Runs `future` with this context, so that its calls and requests inherit from it.
+    /// Runs `future` with this context, so that its calls inherit from it.
     pub fn scope<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, future)
     }

@@ -92,7 +92,7 @@ impl Peer {
         self.deadline.map(|deadline| deadline.saturating_since(self.clock.now()))
     }
 
-    /// What the handler's calls and requests inherit. Pass it to those that run in other tasks.
+    /// What the handler's calls inherit. Pass it to those that run in other tasks.
     pub fn context(&self) -> Context {
         Context::of(self.clock, self.deadline, self.headers.clone())
     }

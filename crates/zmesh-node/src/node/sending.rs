@@ -24,8 +24,7 @@ impl Node {
     ///
     /// A request is sent at most once and never retried: only the caller knows whether the handler
     /// is idempotent. The deadline is the node's request timeout (5 s by default) unless
-    /// [`Request::timeout`] is called, or an [enclosing handler](super::context::Context) has less
-    /// time left.
+    /// [`Request::timeout`] is called.
     ///
     /// # Errors
     ///
@@ -149,7 +148,6 @@ impl Node {
             subject: subject.into(),
             body,
             timeout: self.handle.request_timeout,
-            inherits: true,
             system: false,
             provided: None,
             mark: None,

@@ -419,7 +419,6 @@ impl Codec {
 }
 
 /// Encodes the properties of the local socket for its handshake.
-#[expect(clippy::missing_panics_doc, reason = "both values have at most 255 bytes")]
 pub fn properties(socket_type: &str, routing_id: &[u8]) -> Bytes {
     let mut properties = BytesMut::with_capacity(64);
     for (name, value) in [(&b"Socket-Type"[..], socket_type.as_bytes()), (b"Identity", routing_id)]

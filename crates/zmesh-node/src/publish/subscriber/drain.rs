@@ -19,7 +19,7 @@ impl Subscriber {
             }
         }
         ids.into_iter().for_each(|id| self.withdraw(id));
-        let revision = *self.left_groups.get_or_insert(self.journal.revision());
+        let revision = *self.left_groups.get_or_insert_with(|| self.journal.revision());
         self.members().next().map(|_| revision)
     }
 
