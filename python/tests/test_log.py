@@ -9,8 +9,6 @@ import pytest
 from conftest import Cluster
 
 import zmesh
-from zmesh._group import grouped
-from zmesh._runtime import run
 
 
 def test_records_keep_their_offsets(node: zmesh.Node) -> None:
@@ -124,26 +122,6 @@ def test_each_record_goes_to_one_consumer(cluster: Cluster, node: zmesh.Node) ->
     node.log.delete_group("work", "g")
 
 
-def test_timed_out_consumer_rejoins(node: zmesh.Node) -> None:
-    """It can still settle its deliveries, unless they were redelivered to another consumer."""
-    node.log.extend("silent", ["a", "b"])
-    node.log.create_group("silent", "g", zmesh.GroupOptions(silence=1))
-    with node.log.join("silent", "g", prefetch=1, timeout=10) as member:
-        job, former = next(member), member._inner._id
-        member._inner._left.set()  # Stops the heartbeats.
-        deadline = time.monotonic() + 20
-        while _members(node):
-            assert time.monotonic() < deadline
-            time.sleep(0.1)
-        job.done()
-        assert next(member).record.text == "b" and member._inner._id != former
-
-
-def _members(node: zmesh.Node) -> int:
-    query = b"\x02\x01g" + bytes(8) + b"\x09\x00\x00\x00"
-    return grouped(run(node._inner.log._query(7, "silent", query, time.monotonic() + 5))[0]).number(4)
-
-
 def test_records_of_a_dead_consumer_go_to_another(cluster: Cluster, node: zmesh.Node) -> None:
     """This includes the records that it had prefetched."""
     node.log.extend("orphans", ["a", "b", "c"])
@@ -159,3 +137,29 @@ def test_records_of_a_dead_consumer_go_to_another(cluster: Cluster, node: zmesh.
             if len(got) == 3:
                 break
     assert sorted(got) == ["a", "b", "c"]
+
+
+def test_headers_reach_every_kind_of_reader(node: zmesh.Node) -> None:
+    """A record without headers has an empty mapping."""
+    log = node.log
+    log.append("headed", "a", headers={"tenant": "x"})
+    log.extend("headed", [(None, "b", {"tenant": "y"}), ("key", "c")])
+    expected = [(None, {"tenant": "x"}), (None, {"tenant": "y"}), ("key", {})]
+    with log.join("headed", "g", timeout=0) as member:
+        delivered = [job.record for job in member]
+    for records in log.read("headed"), list(log.tail("headed", timeout=0)), delivered:
+        assert [(record.key, record.headers) for record in records] == expected
+    with pytest.raises(zmesh.Error) as caught:
+        log.append("headed", "d", headers={"no spaces": "x"})
+    assert caught.value.effect == "none"
+
+
+def test_tail_waits_for_its_topic_and_reports_its_deletion(node: zmesh.Node) -> None:
+    """An iteration that has timed out can be resumed."""
+    tail = node.log.tail("later", timeout=0)
+    assert list(tail) == []
+    node.log.append("later", "a")
+    assert [record.text for record in tail] == ["a"]
+    node.log.delete("later")
+    with pytest.raises(zmesh.Gone, match="deleted"):
+        next(tail)

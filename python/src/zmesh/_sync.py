@@ -7,14 +7,16 @@ Each class wraps its asyncio counterpart as ``_inner``, whose coroutines block i
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, Callable, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from . import aio
+from ._documents import DocumentChange
 from ._entries import Change, Entry, Revision
-from ._link import Peer
-from ._log import Record
-from ._node import H
-from ._runtime import Runtime, Threads, arguments_of, blocking, plain, run, wrapping
+from ._group import GroupOptions
+from ._handlers import Handlers, Pool
+from ._peers import Event
+from ._records import Record
+from ._runtime import Runtime, Threads, arguments_of, blocking, direct, plain, run, wrapping
 from ._subscription import Publication
 
 T = TypeVar("T")
@@ -79,15 +81,30 @@ class Subscription(_Entered[aio.Subscription]):
 
     @property
     def missed(self) -> int:
-        """Number of messages lost so far: dropped locally, at the publisher, or in transit."""
+        """Number of messages lost before the last one read."""
         return self._inner.missed
 
     close = blocking(aio.Subscription.close)
 
 
+class Replies(_Entered[aio.Replies[T]]):
+    __doc__ = plain(aio.Replies.__doc__)
+
+    def __iter__(self) -> Replies[T]:
+        return self
+
+    def __next__(self) -> T:
+        return next(Steps(self._inner))
+
+    close = blocking(aio.Replies.close)
+
+
 class _Node(aio.Node):
-    def _new_runtime(self, workers: int) -> Runtime:
-        return Threads(workers)
+    def _new_runtime(self) -> Runtime:
+        return Threads()
+
+    def _new_handlers(self, workers: int) -> Handlers:
+        return Pool(self._native, self._allow, workers)
 
 
 class Node(_Entered[aio.Node]):
@@ -100,6 +117,8 @@ class Node(_Entered[aio.Node]):
         """The key-value store."""
         self.log = Log(self._inner.log)
         """The ordered, durable log."""
+        self.documents = Documents(self._inner.documents)
+        """The shared JSON documents."""
 
     @property
     def id(self) -> str:
@@ -111,26 +130,24 @@ class Node(_Entered[aio.Node]):
         """The address that other nodes can dial, including the public key if the node uses keys."""
         return self._inner.address
 
-    def peers(self) -> list[Peer]:
-        return self._inner.peers()
-
-    def on_request(self, subject: str) -> Callable[[H], H]:
-        return self._inner.on_request(subject)
-
-    def on_tick(self, subject: str) -> Callable[[H], H]:
-        return self._inner.on_tick(subject)
-
-    peers.__doc__ = plain(aio.Node.peers.__doc__)
-    on_request.__doc__ = plain(aio.Node.on_request.__doc__)
-    on_tick.__doc__ = plain(aio.Node.on_tick.__doc__)
-
+    announced = blocking(aio.Node.announced)
+    call = blocking(aio.Node.call)
     close = blocking(aio.Node.close)
     counters = blocking(aio.Node.counters)
+    drain = blocking(aio.Node.drain)
+    events = wrapping(aio.Node.events, Steps[Event])
+    on_request = direct(aio.Node.on_request)
+    on_tick = direct(aio.Node.on_tick)
+    peers = direct(aio.Node.peers)
     publish = blocking(aio.Node.publish)
+    reachable = direct(aio.Node.reachable)
     request = blocking(aio.Node.request)
+    serve = direct(aio.Node.serve)
+    stream = wrapping(aio.Node.stream, Replies[Any])
     subscribe = wrapping(aio.Node.subscribe, Subscription)
     tick = blocking(aio.Node.tick)
     tick_all = blocking(aio.Node.tick_all)
+    wait_closed = blocking(aio.Node.wait_closed)
     wait_for = blocking(aio.Node.wait_for)
 
 
@@ -180,11 +197,17 @@ class Lock(_Entered[aio.Lock]):
 
     @property
     def held(self) -> bool:
-        """Whether the lock is guaranteed to be held, according to the local clock."""
+        """Whether the lock is guaranteed to be held. Once it is lost or broken, it stays lost."""
         return self._inner.held
+
+    @property
+    def time_left(self) -> float:
+        """Seconds for which the lock is held even without another renewal, unless it is broken."""
+        return self._inner.time_left
 
     acquire = blocking(aio.Lock.acquire)
     release = blocking(aio.Lock.release)
+    wait_lost = blocking(aio.Lock.wait_lost)
 
 
 class Store(_Counterpart[aio.Store]):
@@ -194,6 +217,8 @@ class Store(_Counterpart[aio.Store]):
     clear = blocking(aio.Store.clear)
     count = blocking(aio.Store.count)
     describe = blocking(aio.Store.describe)
+    elect = wrapping(aio.Store.elect, Lock)
+    elected = blocking(aio.Store.elected)
     entry = blocking(aio.Store.entry)
     expire = blocking(aio.Store.expire)
     get = blocking(aio.Store.get)
@@ -232,6 +257,11 @@ class Member(_Entered[aio.Member]):
         super().__init__(inner)
         self._steps = Steps(inner)
 
+    @property
+    def options(self) -> GroupOptions:
+        """The options of the consumer group."""
+        return self._inner.options
+
     def __iter__(self) -> Member:
         return self
 
@@ -262,3 +292,26 @@ class Log(_Counterpart[aio.Log]):
     topic = blocking(aio.Log.topic)
     topics = blocking(aio.Log.topics)
     trim = blocking(aio.Log.trim)
+
+
+class Document(_Counterpart[aio.Document]):
+    __doc__ = plain(aio.Document.__doc__)
+
+    change = blocking(aio.Document.change)
+    changes = wrapping(aio.Document.changes, Steps[DocumentChange])
+    patch = blocking(aio.Document.patch)
+    refresh = blocking(aio.Document.refresh)
+    set = blocking(aio.Document.set)
+    view = direct(aio.Document.view)
+
+
+class Documents(_Counterpart[aio.Documents]):
+    __doc__ = plain(aio.Documents.__doc__)
+
+    delete = blocking(aio.Documents.delete)
+    list = blocking(aio.Documents.list)
+
+    def open(self, name: str, *, timeout: float | None = None) -> Document:
+        return Document(run(self._inner.open(name, timeout=timeout)))
+
+    open.__doc__ = plain(aio.Documents.open.__doc__)
