@@ -10,7 +10,7 @@ use zmesh::gateway::{Gateway, Options};
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Record, Start};
 use zmesh::status::{self, Build};
-use zmesh::tcp::Server;
+use zmesh::tcp::{NatsOptions, Server};
 use zmesh::testing::TestCluster;
 use zmesh_testkit::generated::assert_current;
 use zmesh_testkit::waiting::{DEADLINE, until};
@@ -36,7 +36,7 @@ async fn metrics_reference_is_current() {
 
     let mut metrics = BTreeMap::new();
     until("a sample of every metric", async || {
-        for (gateway, redis) in &ports {
+        for (gateway, [redis, _]) in &ports {
             exchange(redis.address(), "GET key\r\nQUIT\r\n").await;
             let request = "GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n";
             parse(&exchange(gateway.address(), request).await, &mut metrics);
@@ -47,15 +47,17 @@ async fn metrics_reference_is_current() {
     assert_current("docs/reference/metrics.md", &page(&metrics));
 }
 
-fn open_ports(cluster: &TestCluster, member: usize, build: Build) -> (Gateway, Server) {
+fn open_ports(cluster: &TestCluster, member: usize, build: Build) -> (Gateway, [Server; 2]) {
     let (node, host) = (cluster.node(member), Some(cluster.host(member)));
     let address = "tcp://127.0.0.1:0".parse().unwrap();
     let redis = Server::redis(node, host, &address, None).unwrap();
+    let nats = Server::nats(node, &address, NatsOptions::default()).unwrap();
     let data_dir = Some(std::env::temp_dir());
     let options = Options { address, token_file: None, tls: None, data_dir, build };
     let gateway = Gateway::start(node, host, options).unwrap();
     gateway.measure(&redis);
-    (gateway, redis)
+    gateway.measure(&nats);
+    (gateway, [redis, nats])
 }
 
 async fn exchange(address: SocketAddr, request: &str) -> String {

@@ -30,11 +30,11 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum TlsMode {
-    /// After its greeting. This is the default.
+    /// After its `INFO`. This is the default.
     Required,
-    /// Before its greeting. Clients must be configured likewise.
+    /// Before its `INFO`. Clients must be configured likewise.
     First,
-    /// After its greeting, if the client does. Other clients are served unencrypted, and need no
+    /// After its `INFO`, if the client does. Other clients are served unencrypted, and need no
     /// certificate.
     Optional,
 }
