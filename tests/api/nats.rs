@@ -62,7 +62,7 @@ impl Port {
         until("the ports reach each other", linked).await;
     }
 
-    async fn greeted(&self) -> Client {
+    async fn after_info(&self) -> Client {
         let stream = BufReader::new(TcpStream::connect(self.server.address()).await.unwrap());
         let mut client = Client { stream, info: Value::Null };
         client.informed(|_| true).await;
@@ -71,7 +71,7 @@ impl Port {
 
     /// Connects, and waits until `operations` are in effect.
     async fn client(&self, operations: &str) -> Client {
-        let mut client = self.greeted().await;
+        let mut client = self.after_info().await;
         let received = client.run(&format!("CONNECT {{{OPTIONS}}}|{operations}")).await;
         assert!(received.is_empty(), "{received:?}");
         client

@@ -56,7 +56,7 @@ settings! {
 
         /// When NATS clients start TLS, if there is a certificate [default: required].
         ///
-        /// required is the usual way, after the server's greeting. first is before the greeting,
+        /// required is the usual way, after the server's INFO line. first is before that line,
         /// which clients must also be set to do. optional also serves clients without TLS.
         #[arg(long, env = "ZMESH_NATS_TLS", value_name = "MODE", value_parser = TLS_MODES)]
         nats_tls: String, where one_of(&TLS_MODES);

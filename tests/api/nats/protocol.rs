@@ -19,7 +19,7 @@ async fn messages_reach_each_matching_subscription_until_its_count() {
 #[tokio::test]
 async fn options_select_echo_headers_and_acknowledgements() {
     let port = Port::start();
-    let (mut plain, mut modern) = (port.greeted().await, port.client("SUB a 1|").await);
+    let (mut plain, mut modern) = (port.after_info().await, port.client("SUB a 1|").await);
     assert_eq!(plain.run(r#"CONNECT {"echo":false,"name":null}|SUB a 9|"#).await, ["+OK"; 2]);
     assert_eq!(plain.run("PUB a 0||").await, ["+OK"]);
     let received = modern.run("HPUB a 18 19|NATS/1.0|A: b||x|").await;
@@ -71,7 +71,7 @@ async fn a_port_with_tokens_accepts_one_as_token_or_password() {
         (r#"CONNECT {"pass":"0123456789abcdef"}|"#, "-ERR 'Authorization Violation'"),
         ("SUB > 1|", "-ERR 'Authorization Violation'"),
     ] {
-        let mut client = port.greeted().await;
+        let mut client = port.after_info().await;
         assert_eq!(client.info["auth_required"], true);
         client.send(input).await;
         assert_eq!(client.receive().await, answer);

@@ -93,7 +93,7 @@ impl Attempts {
     /// Sends the call to the best server that has not been tried.
     pub(super) fn try_send(&mut self) -> Result<Sent, RequestError> {
         // Half of the time is left for the server.
-        let (hurry, end) = (self.began + self.timeout / 2, self.began + self.timeout);
+        let (halfway, end) = (self.began + self.timeout / 2, self.began + self.timeout);
         loop {
             let now = self.node.clock().now();
             if now >= end && !self.tried.is_empty() {
@@ -101,11 +101,11 @@ impl Attempts {
             }
             let Options { subject, except, .. } = &self.options;
             let query = Query { subject, except: except.as_deref(), tried: &self.tried };
-            let server = match self.service.find(&self.node, now, query, now < hurry) {
+            let server = match self.service.find(&self.node, now, query, now < halfway) {
                 Found::Server(server) => server,
                 Found::Later(until) if now < end => {
                     self.check()?;
-                    return Ok(Sent::Later(until.min(if now < hurry { hurry } else { end })));
+                    return Ok(Sent::Later(until.min(if now < halfway { halfway } else { end })));
                 }
                 Found::Later(_) | Found::Nobody => return Err(self.exhausted()),
             };

@@ -149,7 +149,7 @@ impl Directory {
         for (name, known) in &mut self.nodes {
             if *name != self.own && node.is_none_or(|node| node == name) {
                 known.is_stale = true;
-                known.asking.hasten();
+                known.asking.retry_now();
             }
         }
     }

@@ -106,25 +106,25 @@ impl Service {
 
     // ---- calling ---------------------------------------------------------------------------
 
-    /// Looks for the server of a call. If `is_patient`, a server is not used while a better one may
+    /// Looks for the server of a call. If `may_wait`, a server is not used while a better one may
     /// be about to become known.
     pub(super) fn find(
         self: &Arc<Self>,
         node: &Node,
         now: Time,
         query: Query<'_>,
-        is_patient: bool,
+        may_wait: bool,
     ) -> Found {
         let mut state = self.following(node);
         let first_lists = state.follows_since.map(|since| since + FIRST_LISTS_WAIT);
-        if let Some(until) = first_lists.filter(|until| is_patient && now < *until)
+        if let Some(until) = first_lists.filter(|until| may_wait && now < *until)
             && state.directory.awaits_until(now).is_some()
         {
             return Found::Later(until);
         }
         // The task keeps the directory current. A server that has just left fails without effect.
         let chosen = match state.directory.choose(query) {
-            Some(chosen) if !chosen.is_fallback || !is_patient => return Found::Server(chosen),
+            Some(chosen) if !chosen.is_fallback || !may_wait => return Found::Server(chosen),
             chosen => chosen,
         };
         state.refresh(node, now);

@@ -124,7 +124,7 @@ impl Exchange {
     }
 
     /// Ends the delay after a failure.
-    pub(super) fn hasten(&mut self) {
+    pub(super) fn retry_now(&mut self) {
         self.retry_at = Time::ZERO;
     }
 

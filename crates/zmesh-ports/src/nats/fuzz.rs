@@ -18,10 +18,10 @@ pub fn fuzz(mut input: &[u8]) {
             assert!(matches!(part, Ok(Decoded::Wants(it)) if cut < it && it <= size), "{part:?}");
         }
         if let Operation::Publish(message) = operation {
-            let letter = frame::publication(&message);
+            let encoded = frame::publication(&message);
             // A normalized control line may be longer than the limit.
-            if let Ok(decoded) = decode(&letter, PAYLOAD_MAX) {
-                assert_eq!(decoded, Decoded::Complete(operation, letter.len()));
+            if let Ok(decoded) = decode(&encoded, PAYLOAD_MAX) {
+                assert_eq!(decoded, Decoded::Complete(operation, encoded.len()));
             }
             if let Ok(carried) = headers::of_publication(&message) {
                 assert_eq!(headers::reply(&carried), message.reply);

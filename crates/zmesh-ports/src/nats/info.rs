@@ -15,7 +15,7 @@ pub(super) const LABEL: &str = "_nats";
 /// it.
 const VERSION: &str = "2.10.0";
 
-/// What the port tells every client.
+/// What the port announces to every client.
 #[derive(Debug)]
 pub(super) struct Info {
     pub(super) server_id: String,

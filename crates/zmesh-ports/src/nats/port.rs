@@ -1,4 +1,4 @@
-//! Shell: The NATS protocol as a [`Port`]: greets clients, and keeps them informed of other ports.
+//! Shell: The NATS protocol as a [`Port`]: sends clients their `INFO`, and keeps them informed of other ports.
 
 use std::io;
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ impl Nats {
         Self { shared, certificate, tls_mode: options.tls_mode, own_url }
     }
 
-    async fn greet(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
+    async fn accept(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
         let client_ip = stream.get_ref().peer_addr().ok().map(|address| address.ip());
         let urls = &self.shared.urls();
         let notice = &Notice { client_id: caller.id(), client_ip, urls, is_stopping: false };
@@ -113,7 +113,7 @@ impl Port for Nats {
     const THREAD: &'static str = "zmesh-nats";
 
     async fn serve(&self, connection: Connection<'_>) {
-        if let Err(error) = self.greet(connection).await {
+        if let Err(error) = self.accept(connection).await {
             tracing::debug!(%error, "NATS: a connection failed");
         }
     }

@@ -127,7 +127,7 @@ impl Router {
         announced.inspect_err(|_| self.with(|hub| hub.table.unsubscribe(client, sid, 0)))
     }
 
-    /// Ends a subscription. Returns whether the mesh has to be told.
+    /// Ends a subscription. Returns whether the mesh must be notified.
     pub(super) fn unsubscribe(&self, client: ClientId, sid: &[u8], after: u64) -> bool {
         let before = self.state.lock().revision;
         self.with(|hub| hub.table.unsubscribe(client, sid, after));
@@ -279,13 +279,13 @@ impl Router {
     /// Sends a message to the port from which its inbox came, or else to all other ports.
     async fn mail(&self, message: &Message<'_>) -> Result<usize, Problem> {
         let origin = self.with(|hub| hub.origins.get(message.subject).cloned());
-        let letter = frame::publication(message);
+        let encoded = frame::publication(message);
         if let Some(origin) = origin
-            && self.bridge.send(Some(&origin), letter.clone()).await? > 0
+            && self.bridge.send(Some(&origin), encoded.clone()).await? > 0
         {
             return Ok(1);
         }
-        Ok(self.bridge.send(None, letter).await?)
+        Ok(self.bridge.send(None, encoded).await?)
     }
 
     fn patterns_of(&self, client: ClientId) -> Vec<PatternId> {

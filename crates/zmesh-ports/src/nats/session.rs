@@ -54,7 +54,7 @@ pub(super) struct Session<'a, S> {
     /// `None` until the client has authenticated.
     credentials: Option<Credentials>,
     /// The ports that the first `INFO` has listed, until the first `PING`.
-    greeted_with: Option<Vec<String>>,
+    first_urls: Option<Vec<String>>,
     /// The memory of the subscriptions.
     charge: Charge,
     /// Whether the router has to settle: at first, and after the subscriptions have changed.
@@ -108,7 +108,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             ip: notice.client_ip,
             options: Connect::default(),
             credentials: None,
-            greeted_with: Some(notice.urls.to_vec()),
+            first_urls: Some(notice.urls.to_vec()),
             charge: Charge::default(),
             has_changes: true,
             has_queued: false,
@@ -242,12 +242,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
     /// Answers a `PING`. Until the first `PONG`, clients accept no further `INFO`.
     fn pong(&mut self) {
         self.send(b"PONG\r\n");
-        let Some(greeted_with) = self.greeted_with.take() else { return };
+        let Some(first_urls) = self.first_urls.take() else { return };
         if self.options.protocol > 0 {
             self.port.router.with(|hub| {
                 hub.outboxes.get(self.client).into_iter().for_each(|it| it.accepts_info = true);
             });
-            if self.is_stopping || greeted_with != self.port.urls() {
+            if self.is_stopping || first_urls != self.port.urls() {
                 self.inform();
             }
         }
