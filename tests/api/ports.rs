@@ -8,6 +8,7 @@ use std::path::Path;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use zmesh::log::Record;
 use zmesh::memory::Priority;
 use zmesh::route::Filter;
 use zmesh::tcp::Server;
@@ -158,6 +159,33 @@ async fn a_reply_that_does_not_fit_is_an_error_and_small_commands_still_work() {
     assert!(refusal.starts_with("-TRYAGAIN") && refusal.contains("memory budget"), "{refusal}");
     assert_eq!(client.ask(&["STRLEN", "big"]).await, ":100000");
     assert_eq!(served.client().await.ask(&["SET", "small", "1"]).await, "+OK");
+}
+
+#[tokio::test]
+async fn range_of_a_topic_keeps_its_order_across_pages_and_is_charged() {
+    let served = Served::start(64 * MIB, None).await;
+    let topic = served.cluster.log().topic("t");
+    let value = |offset| "v".repeat(if offset % 1_200 == 7 { 70_000 } else { 1 });
+    for batch in 0..6 {
+        let records = (0..500).map(|at| Record::new(value(batch * 500 + at)));
+        topic.append_batch(records.collect()).await.unwrap();
+    }
+    let mut client = served.client().await;
+    for (name, from, to) in [("XRANGE", "-", "+"), ("XREVRANGE", "+", "-")] {
+        assert_eq!(client.ask(&[name, "zmesh:t", from, to]).await, "*3000");
+        for offset in (0..3_000).map(|at| if from == "-" { at } else { 2_999 - at }) {
+            assert_eq!(client.line().await, "*2");
+            client.line().await;
+            assert_eq!(client.line().await, format!("{offset}-1"));
+            assert!(client.push().await == Ok(value(offset)));
+        }
+    }
+    served.until_nothing_is_reserved().await;
+    let budget = served.node.budget();
+    let rest = || budget.try_reserve(4_096, Priority::Reply).ok();
+    let _all: Vec<_> = std::iter::from_fn(rest).collect();
+    let refusal = client.ask(&["XRANGE", "zmesh:t", "500", "+", "COUNT", "400"]).await;
+    assert!(refusal.contains("memory budget for replies"), "{refusal}");
 }
 
 /// Neither is large on the wire, compared to what it takes in memory.

@@ -7,6 +7,7 @@
 mod channels;
 mod clients;
 mod decoder;
+mod entries;
 mod introspection;
 mod plain_reads;
 mod port;

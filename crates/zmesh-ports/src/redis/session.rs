@@ -324,13 +324,13 @@ impl Session<'_> {
             "xread" | "xreadgroup" => {
                 self.socket.flush().await?;
                 tokio::select! {
-                    answer = self.port.topics.run(name, args) => answer,
+                    answer = self.port.topics.run(self.caller, name, args) => answer,
                     closed = self.socket.closed() => return Err(closed),
                     _ = self.stop.changed() => return Err(Closed(None)),
                 }
             }
             _ if request.executor == Executor::Log => {
-                let run = pin!(self.port.topics.run(name, args));
+                let run = pin!(self.port.topics.run(self.caller, name, args));
                 until_caller_leaves(self.socket.closed(), run).await
             }
             _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,

@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::entries::Entries;
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::commands::stream_id::{Id, Reading, interval};
 use crate::kv::redis::reply::{Error, OK, Reply, require};
 use crate::log::groups::{self, Group, GroupError, GroupOptions, Receipt, Start, Verdict};
-use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, WithHeaders};
+use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView, WithHeaders};
+use crate::port::caller::Caller;
 use crate::port::problem::Problem;
 use crate::protocol::headers::Headers;
 
@@ -27,6 +30,10 @@ const RECEIPTS_MAX: usize = 65_536;
 /// The maximum number of records per read: `FETCHED_MAX` in a consumer group, `READ_MAX` otherwise.
 const FETCHED_MAX: u32 = 100;
 const READ_MAX: usize = 1_000;
+/// The number of ranges longer than one read that are collected at a time. More would all run out
+/// of memory halfway, and delay the port's other clients.
+const LONG_RANGES_MAX: usize = 2;
+const TOO_LONG: Error = Error::new("ERR the reply would exceed 8 MiB: use COUNT");
 
 /// Returns whether this is a stream command that names a topic.
 pub(super) fn targets_topic(name: &str, words: &[Bytes]) -> bool {
@@ -43,6 +50,7 @@ pub(super) struct Topics {
     log: Log,
     /// The receipts by delivery, and the deliveries from oldest to newest.
     receipts: Mutex<(BTreeMap<Delivery, Receipt>, VecDeque<Delivery>)>,
+    long_ranges: Semaphore,
 }
 
 /// The topic, consumer group and id of a record.
@@ -54,7 +62,7 @@ fn delivery(group: &Group, id: Id) -> Delivery {
 
 impl Topics {
     pub(super) fn new(log: Log) -> Self {
-        Self { log, receipts: Mutex::default() }
+        Self { log, receipts: Mutex::default(), long_ranges: Semaphore::new(LONG_RANGES_MAX) }
     }
 
     fn topic(&self, key: &[u8]) -> Answer<Topic> {
@@ -68,11 +76,16 @@ impl Topics {
         Ok(self.topic(key)?.group(String::from_utf8_lossy(name)))
     }
 
-    pub(super) async fn run(&self, name: &str, args: &mut Args<'_>) -> Result<Reply, Error> {
-        self.execute(name, args).await.map_err(|Failure(error)| error)
+    pub(super) async fn run(
+        &self,
+        caller: &Caller,
+        name: &str,
+        args: &mut Args<'_>,
+    ) -> Result<Reply, Error> {
+        self.execute(caller, name, args).await.map_err(|Failure(error)| error)
     }
 
-    async fn execute(&self, name: &str, args: &mut Args<'_>) -> Answer {
+    async fn execute(&self, caller: &Caller, name: &str, args: &mut Args<'_>) -> Answer {
         match name {
             "xadd" => add(&self.topic(args.word()?)?, args).await,
             "xlen" => {
@@ -80,7 +93,7 @@ impl Topics {
             }
             "xtrim" => trim(&self.topic(args.word()?)?, args).await,
             "xrange" | "xrevrange" => {
-                range(&self.topic(args.word()?)?, args, name == "xrevrange").await
+                self.range(caller, &self.topic(args.word()?)?, args, name == "xrevrange").await
             }
             "xread" | "xreadgroup" => self.read(&Reading::read(args)?).await,
             "xack" => self.acknowledge(&self.group(args.word()?, args.word()?)?, args.rest()).await,
@@ -93,6 +106,43 @@ impl Topics {
             }
             _ => Err("ERR topics do not have this command: see `zmesh log groups --help`".into()),
         }
+    }
+
+    async fn range(
+        &self,
+        caller: &Caller,
+        topic: &Topic,
+        args: &mut Args<'_>,
+        is_reverse: bool,
+    ) -> Answer {
+        let (first, last, count) = interval(args, is_reverse)?;
+        let Some(view) = view(topic).await? else { return Ok(Reply::Array(Vec::new())) };
+        let (mut next, end) = (from(first).max(view.first), after(last).min(view.next));
+        if is_reverse {
+            next = next.max(end.saturating_sub(count as u64));
+        }
+        // Only a compacted topic may have fewer records than offsets.
+        let most = usize::try_from(end.saturating_sub(next)).map_or(count, |all| all.min(count));
+        let may_fit = most <= VALUE_BYTES_MAX / size_of::<Reply>() + READ_MAX;
+        require(may_fit || view.options.compaction.is_some(), TOO_LONG)?;
+        let _turn = if most > READ_MAX { self.long_ranges.acquire().await.ok() } else { None };
+        let (mut entries, mut bytes) = (Entries::default(), 0);
+        while next < end && entries.count() < count {
+            require(bytes < VALUE_BYTES_MAX, TOO_LONG)?;
+            let mut page = page(topic, next, count - entries.count()).await?;
+            next = page.last().map_or(end, |(stored, _)| stored.offset + 1);
+            page.retain(|(stored, _)| stored.offset < end);
+            if is_reverse {
+                page.reverse();
+            }
+            let page = page.iter().map(|(stored, headers)| {
+                bytes += stored.record.bytes() + size_of::<Reply>();
+                let borrowed = if has_fields(headers) { 0 } else { stored.record.bytes() };
+                (entry(stored, headers), borrowed)
+            });
+            entries.add(caller, page)?;
+        }
+        Ok(entries.into_reply(is_reverse))
     }
 
     async fn read(&self, reading: &Reading<'_>) -> Answer {
@@ -198,10 +248,14 @@ fn record(fields: &[Bytes]) -> Answer<WithHeaders> {
     }
 }
 
+/// Returns whether the record's value is a JSON array of fields.
+fn has_fields(headers: &Headers) -> bool {
+    headers.get(FIELDS.0) == Some(FIELDS.1)
+}
+
 fn entry(stored: &Stored, headers: &Headers) -> Reply {
-    let is_json = headers.get(FIELDS.0) == Some(FIELDS.1);
     let fields = match (
-        is_json.then(|| serde_json::from_slice::<Vec<String>>(stored.value())),
+        has_fields(headers).then(|| serde_json::from_slice::<Vec<String>>(stored.value())),
         stored.key(),
     ) {
         (Some(Ok(fields)), _) if fields.len() % 2 == 0 => Reply::array(fields),
@@ -214,9 +268,13 @@ fn entry(stored: &Stored, headers: &Headers) -> Reply {
 }
 
 async fn offsets(topic: &Topic) -> Answer<std::ops::Range<u64>> {
+    Ok(view(topic).await?.map_or(0..0, |view| view.first..view.next))
+}
+
+async fn view(topic: &Topic) -> Answer<Option<TopicView>> {
     match topic.view().await {
-        Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(0..0),
-        view => Ok(view.map(|view| view.first..view.next)?),
+        Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(None),
+        view => Ok(Some(view?)),
     }
 }
 
@@ -238,25 +296,6 @@ async fn trim(topic: &Topic, args: &mut Args<'_>) -> Answer {
     args.end()?;
     Ok(if before > all.start { topic.trim(before).await?.saturating_sub(all.start) } else { 0 }
         .into())
-}
-
-async fn range(topic: &Topic, args: &mut Args<'_>, is_reverse: bool) -> Answer {
-    let ((first, last, count), all) = (interval(args, is_reverse)?, offsets(topic).await?);
-    let (mut next, end) = (from(first).max(all.start), after(last).min(all.end));
-    if is_reverse {
-        next = next.max(end.saturating_sub(count as u64));
-    }
-    let (mut entries, mut bytes) = (Vec::new(), 0);
-    while next < end && entries.len() < count {
-        require(bytes < VALUE_BYTES_MAX, "ERR the reply would exceed 8 MiB: use COUNT")?;
-        let page = page(topic, next, count - entries.len()).await?;
-        next = page.last().map_or(end, |(stored, _)| stored.offset + 1);
-        for (stored, headers) in page.iter().filter(|(stored, _)| stored.offset < end) {
-            bytes += stored.record.bytes() + size_of::<Reply>();
-            entries.push(entry(stored, headers));
-        }
-    }
-    Ok(if is_reverse { Reply::array(entries.into_iter().rev()) } else { Reply::Array(entries) })
 }
 
 async fn page(topic: &Topic, from: u64, count: usize) -> Answer<Vec<(Stored, Headers)>> {

@@ -35,6 +35,8 @@ pub enum Reply {
     Streams(Vec<(Self, Self)>),
     /// A reply that is already RESP-encoded.
     Encoded(Bytes),
+    /// An array of this many elements, in runs that may each encode several of them.
+    Runs(usize, Vec<Self>),
 }
 
 /// An error reply: an uppercase error code followed by a message.
@@ -120,6 +122,10 @@ impl Reply {
                 pairs(out, b'*', it.len(), b"*2\r\n", it)
             }
             (Self::Encoded(bytes), _) => out.share(bytes),
+            (Self::Runs(count, runs), _) => {
+                line(out, b'*', count);
+                runs.iter().for_each(|run| run.emit(is_resp3, out));
+            }
         }
     }
 }
