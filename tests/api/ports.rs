@@ -188,6 +188,25 @@ async fn range_of_a_topic_keeps_its_order_across_pages_and_is_charged() {
     assert!(refusal.contains("memory budget for replies"), "{refusal}");
 }
 
+#[tokio::test]
+async fn blocked_and_watching_clients_hold_no_memory_of_requests() {
+    let served = Served::start(64 * MIB, None).await;
+    let keys: Vec<_> = (0..3_000).map(|number| format!("key{number}")).collect();
+    let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+    let (mut watching, mut blocked) = (served.client().await, served.client().await);
+    assert_eq!(watching.ask(&[&["WATCH"], &keys[..]].concat()).await, "+OK");
+    let watched = served.used(Priority::Subscription);
+    assert!(watched > 0);
+    blocked.send(command(&[&["BLPOP"], &keys[..], &["0"]].concat())).await;
+    let is_idle =
+        || served.used(Priority::Subscription) > watched && served.used(Priority::Request) == 0;
+    until("both are idle", async || is_idle().then_some(())).await;
+    assert_eq!(served.client().await.ask(&["RPUSH", "key9", "job"]).await, ":1");
+    assert_eq!(blocked.push().await.unwrap(), "job");
+    assert_eq!(watching.ask(&["UNWATCH"]).await, "+OK");
+    served.until_nothing_is_reserved().await;
+}
+
 /// Neither is large on the wire, compared to what it takes in memory.
 #[tokio::test]
 async fn many_arguments_and_long_transactions_are_charged() {

@@ -52,6 +52,11 @@ impl Charge {
         Ok(())
     }
 
+    /// Returns the reserved bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |(_, held)| held.bytes())
+    }
+
     /// Like [`set`](Self::set), but a charge that holds memory waits a few seconds for more. Cancel
     /// safe.
     pub(super) async fn grow(

@@ -22,6 +22,8 @@ pub(super) struct Input {
     size: usize,
     charge: Charge,
     pub(super) arrival: Arrival,
+    /// Whether the buffer belongs to a request that waits indefinitely.
+    pub(super) is_parked: bool,
 }
 
 /// How the current request arrives.
@@ -40,6 +42,7 @@ impl Input {
     /// Sizes the buffer for a request of at least `wants` bytes. Earlier requests must be done,
     /// because their memory is released. Cancel safe.
     pub(super) async fn fit(&mut self, caller: &Caller, wants: usize) -> Result<(), Problem> {
+        self.is_parked = false;
         let received = self.bytes.len();
         let needed = if self.arrival == Arrival::Slow { 0 } else { wants }.max(received + 1);
         if needed <= FREE_BYTES {
@@ -63,6 +66,13 @@ impl Input {
             self.arrival = Arrival::Fast { reserved_at: caller.clock().now() };
         }
         self.resize(caller, size)
+    }
+
+    /// Charges the buffer to the share of subscriptions, until the next request.
+    pub(super) fn park(&mut self, caller: &Caller) -> Result<(), Problem> {
+        self.charge.set(caller, Priority::Subscription, cost(self.size))?;
+        self.is_parked = true;
+        Ok(())
     }
 
     /// When the current request becomes slow, if it is large and still fast.
@@ -94,7 +104,8 @@ impl Input {
 
     /// Moves the received bytes to the front of a buffer of `size` bytes.
     fn resize(&mut self, caller: &Caller, size: usize) -> Result<(), Problem> {
-        self.charge.set(caller, Priority::Request, cost(size))?;
+        let purpose = if self.is_parked { Priority::Subscription } else { Priority::Request };
+        self.charge.set(caller, purpose, cost(size))?;
         if size != self.size || !self.bytes.try_reclaim(size - self.bytes.len()) {
             let mut bytes = BytesMut::with_capacity(size);
             bytes.extend_from_slice(&self.bytes);

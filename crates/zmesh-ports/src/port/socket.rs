@@ -48,6 +48,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     /// Notes that a request is complete, so that the next one gets its own timeout.
     pub(crate) fn end_request(&mut self) {
         (self.deadline, self.input.arrival) = (None, Arrival::Small);
+        self.input.is_parked = false;
+    }
+
+    /// Notes that the last request waits indefinitely, so that its buffer is not charged to the
+    /// share of requests.
+    pub(crate) fn park(&mut self) -> Result<(), Problem> {
+        self.input.park(self.caller)
     }
 
     /// Waits for more of a request of at least `wants` bytes. Earlier requests must be done.

@@ -17,13 +17,12 @@ use super::request::{Executor, Request};
 use super::shared::Shared;
 use super::socket::{Closed, Socket};
 use super::transaction::{Transaction, memory_of};
-use super::{clients, decoder, introspection, scripts};
+use super::{clients, decoder, introspection, scripts, waiters};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
-use crate::memory::Priority;
 use crate::port::caller::{Caller, Denied};
-use crate::port::charge::{Charge, FREE_BYTES};
+use crate::port::charge::FREE_BYTES;
 use crate::port::problem::Problem;
 use crate::port::tokens::Credentials;
 use crate::port::{Connection, REQUEST_TIMEOUT};
@@ -292,11 +291,11 @@ impl Session<'_> {
     async fn wait(&mut self, blocked: &Blocked, is_write: bool) -> Result<Option<Answer>, Closed> {
         self.socket.flush().await?;
         let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
-        let mut charge = Charge::default();
-        if let Err(problem) = charge.set(self.caller, Priority::Request, memory_of(&blocked.words))
-        {
-            return Ok(Some(Err(problem.into())));
-        }
+        let memory = memory_of(&blocked.words) + blocked.keys.len() * waiters::KEY_BYTES;
+        let _charge = match self.socket.park(memory) {
+            Ok(charge) => charge,
+            Err(problem) => return Ok(Some(Err(problem.into()))),
+        };
         let (waiter, mut expired) =
             (port.waiters.join(blocked), pin!(sleep(Duration::from_millis(blocked.millis))));
         loop {

@@ -76,6 +76,16 @@ impl<'a> Socket<'a> {
         }
     }
 
+    /// Charges the unfinished commands to the share of subscriptions because one of them blocks,
+    /// and reserves `bytes` more for its wait.
+    pub(super) fn park(&mut self, bytes: usize) -> Result<Charge, Problem> {
+        let mut charge = Charge::default();
+        charge.set(self.caller, Priority::Subscription, bytes)?;
+        self.decoded.set(self.caller, Priority::Subscription, self.decoded.bytes())?;
+        self.socket.park()?;
+        Ok(charge)
+    }
+
     /// Waits for more of the next command. Cancel safe.
     pub(super) async fn fill(&mut self) -> Result<(), Closed> {
         Ok(self.socket.fill(self.wants).await?)

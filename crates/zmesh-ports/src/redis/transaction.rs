@@ -38,9 +38,10 @@ impl Transaction {
         Ok(words.iter().map(|word| Bytes::copy_from_slice(word)).collect())
     }
 
-    /// Reserves `bytes` more until the transaction ends.
+    /// Reserves `bytes` more until the transaction ends. The client decides when that is, so the
+    /// memory is not taken from the share of requests.
     pub(super) fn reserve(&mut self, caller: &Caller, bytes: usize) -> Answer<()> {
-        self.charge.set(caller, Priority::Request, self.memory + bytes)?;
+        self.charge.set(caller, Priority::Subscription, self.memory + bytes)?;
         self.memory += bytes;
         Ok(())
     }

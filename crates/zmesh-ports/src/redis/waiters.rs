@@ -20,6 +20,8 @@ use crate::kv::redis::batch::Blocked;
 use crate::kv::redis::reply::Error;
 use crate::kv::{KeyRange, Kv};
 
+/// The memory that a waiter needs for each of its keys, without the key itself.
+pub(super) const KEY_BYTES: usize = 384;
 /// How long the watch stays open without any waiters.
 const LINGER: Duration = Duration::from_secs(10);
 /// The delay after the watch fails.
