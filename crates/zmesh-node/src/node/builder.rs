@@ -364,8 +364,9 @@ impl Builder {
             None => self.kind().busy_poll(),
         });
         // libzmq does not report progress on a partially received message, so ask peers to split
-        // large messages into parts.
-        let wants_parts = self.transport.is_none() && self.kind() == transport::Kind::Libzmq;
+        // large messages into parts. Parts also count against a limit for all peers together.
+        let wants_parts = self.transport.is_none()
+            && (self.kind() == transport::Kind::Libzmq || Memory::wants_parts(self.memory_max));
         let mut transport = match self.transport.take() {
             Some(transport) => transport,
             None => self.make_transport(options),

@@ -31,6 +31,8 @@ const FULL_PEERS: usize = 3;
 pub(super) const HEADROOM_BYTES: usize = 1 << 20;
 /// The budget of a node without a total, which only its ports use.
 const DEFAULT_BUDGET_BYTES: usize = 1 << 30;
+/// The largest total at which a node asks for parts, which cost a copy on each side.
+const PARTED_TOTAL_MAX: usize = 2 << 30;
 
 /// The memory of one node.
 #[derive(Debug)]
@@ -58,6 +60,12 @@ impl Memory {
             held: Arc::default(),
             replicas: AtomicUsize::new(0),
         }
+    }
+
+    /// Whether large messages should arrive in parts. A transport buffers a whole frame for each
+    /// connection, which no limit counts, so a few hundred senders would exceed a small total.
+    pub(super) fn wants_parts(total: Option<usize>) -> bool {
+        total.is_some_and(|total| total <= PARTED_TOTAL_MAX)
     }
 
     /// The budget, if the node has a total.

@@ -268,7 +268,8 @@ impl SendQueues {
     }
 
     /// Adds a part received on a route. A message is refused if it is larger than `bytes_max`, or
-    /// if all partial messages together would exceed the total limit.
+    /// if it could not be completed beside the other partial messages within the total limit. So
+    /// those with the least left to arrive are refused last.
     pub fn add_part(
         &mut self,
         now: Time,
@@ -280,7 +281,7 @@ impl SendQueues {
         let Some(link) = self.queues.get_mut(&route) else { return Added::Misplaced };
         let others = self.arriving_bytes - link.assembly.bytes();
         let fits = part.total <= bytes_max
-            && (others == 0 || others + part.end() <= limits.total_bytes_max);
+            && (others == 0 || others + part.total <= limits.total_bytes_max);
         let added = link.assembly.add(now, part, fits);
         self.arriving_bytes = others + link.assembly.bytes();
         added

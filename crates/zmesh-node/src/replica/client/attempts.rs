@@ -12,6 +12,10 @@ pub(super) const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// The timeout of a write's first submission. It doubles with each retry.
 const SUBMISSION_MIN: Duration = Duration::from_secs(1);
+/// The first submission gets `SUBMISSION_MIN` more for each whole multiple of this size.
+const SUBMISSION_BYTES: usize = 2 << 20;
+/// The backoff counts once more for each whole multiple of this size, since a retry resends it all.
+const PAUSE_BYTES: usize = 512 << 10;
 /// The timeout of the first attempt at a membership change.
 const CHANGE_MIN: Duration = Duration::from_secs(3);
 
@@ -23,6 +27,7 @@ pub(in crate::replica) struct Attempts {
     /// How long the next attempt may take.
     limit: Option<Duration>,
     pause: Duration,
+    pause_factor: u32,
     /// The first failure that may have had an effect.
     uncertain: Option<ClientError>,
     /// An error code that is final, regardless of earlier failures.
@@ -38,6 +43,7 @@ impl Attempts {
             is_repeatable: false,
             limit: None,
             pause: PAUSE_MIN,
+            pause_factor: 1,
             uncertain: None,
             answer: None,
             cluster: None,
@@ -60,6 +66,13 @@ impl Attempts {
     /// for an election.
     pub(in crate::replica) fn of_members() -> Self {
         Self { limit: Some(CHANGE_MIN), ..Self::read_only() }
+    }
+
+    /// Lengthens the timeouts and the backoff for a large command.
+    pub(super) fn sending(self, bytes: usize) -> Self {
+        let factor = |step: usize| u32::try_from(1 + bytes / step).unwrap_or(u32::MAX);
+        let limit = self.limit.map(|limit| limit.saturating_mul(factor(SUBMISSION_BYTES)));
+        Self { limit, pause_factor: factor(PAUSE_BYTES), ..self }
     }
 
     /// Treats a rejection with this code as the final result.
@@ -105,11 +118,12 @@ impl Attempts {
         }
     }
 
-    /// The backoff before the next attempt. `jitter` is a random value from 0 to 1.
-    pub(super) fn pause(&mut self, jitter: f64) -> Duration {
-        let pause = self.pause;
-        self.pause = (pause * 2).min(PAUSE_MAX);
-        pause.mul_f64(0.5 + jitter / 2.0)
+    /// The backoff before the next attempt. `jitter` is a random value from 0 to 1. The longer
+    /// backoff of a large command takes at most half of the time that is `left`.
+    pub(super) fn pause(&mut self, jitter: f64, left: Duration) -> Duration {
+        let pause = (self.pause * self.pause_factor).min(left / 2).max(self.pause);
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        pause.mul_f64(0.5 + jitter / 2.0).min(left)
     }
 }
 
@@ -152,9 +166,18 @@ mod tests {
     #[test]
     fn pauses_grow_to_a_limit_and_differ() {
         let mut attempts = Attempts::numbered();
-        let pauses: Vec<_> = [0.0, 1.0, 0.0, 1.0, 1.0, 1.0].map(|c| attempts.pause(c)).into();
+        let pauses: Vec<_> =
+            [0.0, 1.0, 0.0, 1.0, 1.0, 1.0].map(|c| attempts.pause(c, Duration::MAX)).into();
         let ms = |pauses: &[Duration]| pauses.iter().map(Duration::as_millis).collect::<Vec<_>>();
         assert_eq!(ms(&pauses), [10, 40, 40, 160, 200, 200]);
+    }
+
+    #[test]
+    fn large_command_gets_more_time_and_is_resent_less_often() {
+        let (mut attempts, ms) = (Attempts::numbered().sending(8_000_000), Duration::from_millis);
+        assert_eq!(attempts.limit(ms(20_000)), ms(4_000));
+        assert_eq!(attempts.pause(1.0, ms(20_000)), ms(320));
+        assert_eq!(attempts.pause(1.0, ms(1_000)), ms(500), "time is left for the attempt");
     }
 
     /// A paused leader must not consume the time in which a new leader could respond.

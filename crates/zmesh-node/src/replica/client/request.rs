@@ -276,7 +276,7 @@ impl TimeBudget<'_> {
     /// Sleeps with jitter, so that clients that failed together do not retry together.
     async fn pause(self, attempts: &mut Attempts) {
         let left = self.deadline.saturating_since(self.clock.now());
-        let pause = attempts.pause(fastrand::f64()).min(left);
+        let pause = attempts.pause(fastrand::f64(), left);
         let _elapsed = tokio::time::timeout(pause, self.node.stopped()).await;
     }
 }

@@ -66,7 +66,7 @@ impl Client {
         // client has already been answered.
         if self.key.is_none() && (self.at_most_once || acks == Acks::Leader) {
             let bytes = acks.around(Submission::Once { command }.encode());
-            let mut attempts = Attempts::once().of(self.cluster);
+            let mut attempts = Attempts::once().of(self.cluster).sending(bytes.len());
             let Answer { node, applied, .. } =
                 self.repeat(Operation::Command, bytes, deadline, &mut attempts).await?;
             return match outcome(&applied, acks) {
@@ -158,7 +158,7 @@ impl Client {
         deadline: Time,
     ) -> Option<Result<(NodeId, Applied), ClientError>> {
         let id = identity.id();
-        let mut attempts = Attempts::numbered().of(Some(identity.cluster()));
+        let mut attempts = Attempts::numbered().of(Some(identity.cluster())).sending(command.len());
         loop {
             let (lowest, command) = (identity.lowest(), command.clone());
             let bytes = acks.around(Submission::Numbered { id, lowest, command }.encode());

@@ -202,6 +202,21 @@ fn partial_messages_have_a_total_limit() {
     assert_eq!(add(&mut queues, 2, envelope.len()), Added::More);
 }
 
+#[test]
+fn new_partial_message_does_not_displace_one_that_is_nearly_complete() {
+    let mut queues = SendQueues::default();
+    (1..=2).for_each(|number| drop(queues.open(route(number)).peer.take()));
+    let envelope = Bytes::from(vec![7; 3 * PART_BYTES_MAX]);
+    let limits = QueueLimits { total_bytes_max: envelope.len(), ..LIMITS };
+    let mut add = |number, index: usize| {
+        let part = Part::of(&envelope, index * PART_BYTES_MAX);
+        queues.add_part(at(0), route(number), &part, envelope.len(), limits)
+    };
+    assert!(add(1, 0) == Added::More && add(1, 1) == Added::More);
+    assert!(matches!(add(2, 0), Added::Refused(_)));
+    assert!(matches!(add(1, 2), Added::Whole(_)));
+}
+
 /// A gap is counted once, and a wraparound is not a gap.
 #[test]
 fn sequence_gaps_are_counted() {
