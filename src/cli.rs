@@ -59,6 +59,7 @@ mod repair;
 mod request;
 mod restore;
 mod serve;
+mod signals;
 mod status;
 mod subscribe;
 mod terminal;

@@ -22,11 +22,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Until this function is first called, a signal terminates the process. From then on, signals are
 /// remembered: if one has already arrived, the call returns immediately.
 pub(super) async fn interrupted() {
-    static RECEIVED: OnceLock<watch::Receiver<bool>> = OnceLock::new();
-    let mut received = RECEIVED.get_or_init(start).clone();
-    if received.wait_for(|received| *received).await.is_err() {
+    if install().wait_for(|received| *received).await.is_err() {
         std::future::pending().await
     }
+}
+
+/// Installs the handlers once. Returns whether a signal has arrived.
+pub(super) fn install() -> watch::Receiver<bool> {
+    static RECEIVED: OnceLock<watch::Receiver<bool>> = OnceLock::new();
+    RECEIVED.get_or_init(start).clone()
 }
 
 /// Starts the thread, and returns once it has installed the handlers or has failed.

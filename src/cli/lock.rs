@@ -22,16 +22,15 @@ use zmesh::{Address, Clock, ErrorCode};
 
 use super::failure::{Exit, Failure};
 use super::kv::{Store, write_failed};
+use super::signals::{Signals, is_terminating};
 use super::{Connect, Context, period_above_zero};
 
 mod job;
 mod members;
-mod signals;
 mod terminal;
 mod watchdog;
 
 use job::{Change, Job};
-use signals::{Signals, is_terminating};
 pub(super) use watchdog::{Args as WatchdogArgs, run as watch};
 use watchdog::{SAME_SIGNAL, Watchdog};
 

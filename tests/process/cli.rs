@@ -13,6 +13,7 @@ use zmesh::config::Settings;
 
 mod bench;
 mod call;
+mod consume;
 mod destructive;
 mod directories;
 mod documents;

@@ -18,7 +18,8 @@ use zmesh::log::groups::{Delivery, Group, GroupError, Member};
 
 use super::super::failure::{Exit, Failure};
 use super::super::output::Output;
-use super::super::{Connect, Context, interrupted};
+use super::super::signals::Signals;
+use super::super::{Connect, Context, interrupt};
 use super::{Effect, LogError, Session, print};
 
 /// How many times a delivery is extended per acknowledgement timeout.
@@ -101,7 +102,11 @@ async fn consume(
     worker: &Worker,
     within: Duration,
 ) -> Result<(), Failure> {
-    let mut signal = std::pin::pin!(interrupted());
+    let mut signals =
+        Signals::listen().map_err(|error| Failure::from_error(Exit::Refused, &error))?;
+    // This ends the process after a signal if its output is blocked.
+    interrupt::install();
+    let mut is_interrupted = false;
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut working = JoinSet::new();
@@ -112,9 +117,16 @@ async fn consume(
         let has_capacity = end.is_none() && left > 0 && working.len() < usize::from(args.jobs);
         tokio::select! {
             biased;
-            () = &mut signal, if end.is_none() => {
+            _ = signals.next() => {
+                if std::mem::replace(&mut is_interrupted, true) {
+                    working.shutdown().await;
+                    return Err(killed());
+                }
+                if !working.is_empty() && !args.command.is_empty() {
+                    tracing::warn!("waiting for the running commands; a second signal kills them");
+                }
                 let is_early = args.until_empty || (args.count.is_some() && left > 0);
-                end = Some(if is_early { Err(interrupted_early()) } else { Ok(()) });
+                end.get_or_insert_with(|| if is_early { Err(interrupted_early()) } else { Ok(()) });
             }
             Some(worked) = working.join_next() => {
                 let worked: Result<Result<(), Failure>, _> = worked;
@@ -146,6 +158,10 @@ async fn consume(
 
 fn interrupted_early() -> Failure {
     Failure::new(Exit::Refused, "interrupted before completion; in-flight records were finished")
+}
+
+fn killed() -> Failure {
+    Failure::new(Exit::Unknown, "the running commands were killed; their records are redelivered")
 }
 
 /// Processes records.

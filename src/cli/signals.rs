@@ -1,4 +1,4 @@
-//! The signals that `zmesh lock` forwards to its command.
+//! The signals that a command handles itself while it runs other programs.
 
 use std::future::poll_fn;
 use std::io;
