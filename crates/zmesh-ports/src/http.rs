@@ -144,7 +144,7 @@ impl Gateway {
         self.listening.address()
     }
 
-    /// Stops accepting connections and waits up to one second for in-flight requests.
+    /// Stops accepting connections and waits up to three seconds for in-flight requests.
     ///
     /// # Cancel safety
     ///

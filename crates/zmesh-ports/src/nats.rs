@@ -23,6 +23,7 @@ mod session;
 mod shared;
 mod table;
 mod trie;
+mod unanswered;
 
 pub use fuzz::fuzz;
 pub use options::{Options, TlsMode};

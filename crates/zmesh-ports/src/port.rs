@@ -15,6 +15,7 @@ use tokio::sync::watch;
 mod backlog;
 pub(crate) mod caller;
 pub(crate) mod charge;
+pub(crate) mod grace;
 mod input;
 pub(crate) mod listen;
 pub(crate) mod output;
@@ -40,8 +41,6 @@ pub(crate) trait Port: Send + Sync + Sized + 'static {
     const THREAD: &'static str;
     /// The maximum number of authenticated connections.
     const CONNECTIONS_MAX: usize = 10_000;
-    /// The grace period for in-flight requests at shutdown.
-    const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
     /// Serves a connection until it should close. The port calls [`Caller::authenticate`] before it
     /// runs a request, even if no token is required. Until then, the future may be dropped in favor
@@ -61,7 +60,7 @@ pub(crate) trait Port: Send + Sync + Sized + 'static {
 pub(crate) struct Connection<'a> {
     pub(crate) stream: &'a mut Stream,
     pub(crate) caller: &'a Caller,
-    /// Changes when the port stops. Requests in flight then have [`Port::SHUTDOWN_GRACE`].
+    /// Changes when the port stops. Requests in flight then have [`grace::GRACE`].
     pub(crate) stop: watch::Receiver<()>,
 }
 

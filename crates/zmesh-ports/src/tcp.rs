@@ -197,8 +197,7 @@ impl Server {
         self.0.traffic()
     }
 
-    /// Stops accepting connections and waits up to one second for in-flight requests; for ZeroMQ,
-    /// up to three.
+    /// Stops accepting connections and waits up to three seconds for in-flight requests.
     ///
     /// # Cancel safety
     ///

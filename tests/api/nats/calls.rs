@@ -1,7 +1,12 @@
 //! NATS requests that reach handlers, and calls that reach NATS clients.
 
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 use zmesh::call::Sender;
 use zmesh::{ErrorCode, HandlerError, Node, Peer};
+use zmesh_testkit::waiting::DEADLINE;
 
 use super::Port;
 
@@ -84,4 +89,67 @@ async fn a_monitor_swallows_no_call() {
     other.node.serve("math.*", sum).unwrap();
     other.node.announced().await;
     assert_eq!(call(&port.node, "math.a").await.unwrap().unwrap(), 3);
+}
+
+#[tokio::test]
+async fn a_call_that_is_forwarded_to_nobody_fails() {
+    let port = Port::start();
+    let mut worker = port.client("SUB front g 1|").await;
+    let reply =
+        tokio::spawn(port.node.call_raw("front", zmesh::call::Format::Raw, "").into_future());
+    let request = worker.receive().await;
+    worker.send(&format!("PUB back {} 0||", request.split(' ').nth(3).unwrap())).await;
+    let error = reply.await.unwrap().map(drop).unwrap_err();
+    assert!(
+        error.code() == ErrorCode::HandlerError && error.to_string().contains("503"),
+        "{error}"
+    );
+}
+
+/// Serves `hang`, which reports its number when it starts, and the negative when it is cancelled.
+fn serve_hang(node: &Node) -> mpsc::UnboundedReceiver<i32> {
+    let (report, reports) = mpsc::unbounded_channel();
+    let hang = move |peer: Peer, number: i32| {
+        let report = report.clone();
+        async move {
+            let _test_ended = report.send(number);
+            peer.cancelled().await;
+            let _test_ended = report.send(-number);
+            Ok::<_, HandlerError>(())
+        }
+    };
+    node.on("hang").concurrent(8).request(hang).unwrap();
+    reports
+}
+
+#[tokio::test]
+async fn a_request_is_delivered_and_then_cancelled_if_its_client_leaves_and_nobody_waits() {
+    let port = Port::start();
+    let mut reports = serve_hang(&port.node);
+    let _others = port.client("SUB _INBOX.other 1|SUB _INBOX.> 2|").await;
+    port.client("PUB hang _INBOX.other 1|1|").await;
+    assert_eq!(reports.recv().await, Some(1));
+    port.client("SUB _INBOX.a 1|PUB hang _INBOX.a 1|2|").await;
+    for expected in [2, -2] {
+        assert_eq!(timeout(DEADLINE, reports.recv()).await.unwrap(), Some(expected));
+    }
+}
+
+#[tokio::test]
+async fn a_stopping_port_waits_for_requests_in_flight_and_then_reports_their_effect() {
+    let port = Port::start();
+    let mut reports = serve_hang(&port.node);
+    let (mut idle, mut worker) = (port.client("").await, port.client("SUB job g 1|").await);
+    let mut served = port.client("SUB _INBOX.a 1|PUB job _INBOX.a 0||").await;
+    let mut cut_off = port.client("SUB _INBOX.b 1|PUB hang _INBOX.b 1|1|").await;
+    worker.receive().await;
+    reports.recv().await;
+
+    drop(port.server);
+    assert_eq!(idle.try_receive().await, None);
+    sleep(Duration::from_millis(200)).await;
+    worker.send("PUB _INBOX.a 4|done|").await;
+    assert_eq!(served.receive().await, "MSG _INBOX.a 1 4|done");
+    let reply = cut_off.receive().await;
+    assert!(reply.contains("Zmesh-Error: SHUTTING_DOWN|Zmesh-Effect: unknown"), "{reply}");
 }

@@ -77,3 +77,15 @@ async fn a_port_with_tokens_accepts_one_as_token_or_password() {
         assert_eq!(client.receive().await, answer);
     }
 }
+
+/// That is the order in which `nats-py` drains.
+#[tokio::test]
+async fn a_member_leaves_before_the_pong_if_its_unsub_follows_the_ping() {
+    let port = Port::start();
+    let mut member = port.client("SUB job g 1|").await;
+    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    let neighbor = port.neighbor("other").await;
+    member.send("PING|UNSUB 1|").await;
+    assert_eq!(member.receive().await, "PONG");
+    assert!(neighbor.node.subscribers().iter().all(|it| it.pattern != "job"));
+}

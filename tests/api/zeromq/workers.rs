@@ -156,6 +156,27 @@ async fn call_that_no_worker_takes_fails_without_effect_and_is_never_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn worker_can_leave_under_steady_traffic() {
+    let port = Port::start();
+    let mut worker = Worker::join(&port, zmq::REP, "a").await;
+    let client = port.socket(zmq::REQ);
+    worker.subjects.clear();
+    client.send("a|1");
+    let refusal = until("the worker has left", async || {
+        if let Some((envelope, _)) = worker.poll() {
+            worker.reply(envelope, "2");
+        }
+        let reply = (client.0.poll(zmq::POLLIN, 0).unwrap() > 0).then(|| client.receive())?;
+        if reply == "OK|2" {
+            client.send("a|1");
+            return None;
+        }
+        Some(error(&reply))
+    });
+    assert!(refusal.await.ends_with(" none"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stopping_port_waits_for_the_reply_of_a_worker() {
     let port = Port::start();
     let worker = Worker::join(&port, zmq::REP, "a").await;

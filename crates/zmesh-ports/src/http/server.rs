@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::access;
 use super::api::{self, events::EventSource};
@@ -35,7 +36,8 @@ use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
 use crate::node::trace::Span;
 use crate::port::caller::{Caller, Denied};
-use crate::port::tls::{Certificate, HANDSHAKE_TIMEOUT};
+use crate::port::grace::{GRACE, WAIT_GRACE, cut_off};
+use crate::port::tls::{Certificate, handshake};
 use crate::port::tokens::Credentials;
 use crate::port::{self, Connection, Port};
 
@@ -60,11 +62,9 @@ impl Port for Server {
         let Some(certificate) = &self.certificate else {
             return self.serve_requests(stream, caller, stop).await;
         };
-        let handshake = timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(stream));
-        match handshake.await {
-            Ok(Ok(stream)) => self.serve_requests(stream, caller, stop).await,
-            Ok(Err(error)) => tracing::debug!(%error, "HTTP: TLS handshake failed"),
-            Err(_late) => {}
+        match handshake(&stop, certificate.acceptor().accept(stream)).await {
+            Ok(stream) => self.serve_requests(stream, caller, stop).await,
+            Err(error) => tracing::debug!(%error, "HTTP: TLS handshake failed"),
         }
     }
 
@@ -91,9 +91,16 @@ impl Server {
         mut stop: watch::Receiver<()>,
     ) {
         let half_close = &HalfClose::new(caller.clock());
+        let (stopping, is_streaming) = (&stop.clone(), &AtomicBool::new(false));
         let service = service_fn(|request| {
             half_close.expect();
-            async move { Ok::<_, Infallible>(self.respond(request, caller, half_close).await) }
+            is_streaming.store(false, Ordering::Relaxed);
+            async move {
+                let response = self.respond(request, caller, half_close, stopping).await;
+                let is_stream = matches!(response.body(), Body::Streaming(..));
+                is_streaming.store(is_stream, Ordering::Relaxed);
+                Ok::<_, Infallible>(response)
+            }
         });
         let mut connection = pin!(
             http1::Builder::new()
@@ -116,7 +123,17 @@ impl Server {
             Some(ended) => ended,
             None => {
                 connection.as_mut().graceful_shutdown();
-                connection.await
+                // A stream never completes. Its client resumes it at another node.
+                let stream_cut_off = async {
+                    cut_off(stopping, WAIT_GRACE).await;
+                    while !is_streaming.load(Ordering::Relaxed) {
+                        sleep(WAIT_GRACE).await;
+                    }
+                };
+                tokio::select! {
+                    ended = connection => ended,
+                    () = stream_cut_off => Ok(()),
+                }
             }
         };
         if let Err(error) = ended {
@@ -129,6 +146,7 @@ impl Server {
         request: hyper::Request<Incoming>,
         caller: &Caller,
         half_close: &HalfClose,
+        stop: &watch::Receiver<()>,
     ) -> Response<Body> {
         let started = caller.clock().now();
         let path = request.uri().path().to_owned();
@@ -139,7 +157,11 @@ impl Server {
         let pattern = route.as_ref().map_or("other", |route| route.pattern());
         let span = Span::http(method, pattern, || request::trace_headers(request.headers()));
         let response = match route {
-            Ok(route) => span.run(self.reply(request, route, caller, half_close)).await,
+            Ok(route) => tokio::select! {
+                biased;
+                reply = span.run(self.reply(request, route, caller, half_close, stop)) => reply,
+                problem = cut_off(stop, GRACE) => Err(problem.into()),
+            },
             Err(problem) => Err(problem),
         };
         let response = response.map_err(|it| if is_read { it.of_read() } else { it });
@@ -170,6 +192,7 @@ impl Server {
         route: Route<'_>,
         caller: &Caller,
         half_close: &HalfClose,
+        stop: &watch::Receiver<()>,
     ) -> Result<Response<Body>, Problem> {
         let (head, body) = request.into_parts();
         let credentials = admit(&head, route, caller)?;
@@ -181,11 +204,16 @@ impl Server {
         let request = Request { method, uri, headers, body, credentials, memory: memory.into() };
         // Records and locks must not be handed to a client that may have gone long before.
         let is_queued = matches!(route, Route::Deliveries { .. } | Route::Lock { .. });
-        match is_queued && request.query().is_ok_and(|query| query.bytes("wait").is_some()) {
+        let waits = is_queued && request.query().is_ok_and(|query| query.bytes("wait").is_some());
+        match waits {
             true => half_close.rule_out(),
             false => half_close.expect_briefly(),
         }
-        let mut response = api::handle(&self.mesh, &self.traffic, route, &request).await?;
+        let mut response = tokio::select! {
+            biased;
+            response = api::handle(&self.mesh, &self.traffic, route, &request) => response?,
+            problem = cut_off(stop, WAIT_GRACE), if waits => return Err(problem.into()),
+        };
         // The other routes serve static files and probes.
         if route.needs_token() {
             response.body_mut().hold(&self.mesh.replies)?;

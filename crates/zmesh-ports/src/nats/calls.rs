@@ -7,18 +7,21 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::decoder::Message;
 use super::headers;
 use super::hub::decoded;
-use super::router::Router;
+use super::router::{Reach, Router};
 use super::service_error;
 use super::table::{Audience, InterestId};
 use crate::call::{Answer, Context, Format, Offer, OfferOptions};
-use crate::error::ErrorCode;
+use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
 use crate::node::{Call, HandlerError, RequestError};
 use crate::port::caller::Caller;
+use crate::port::grace;
 use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::subject::escape;
@@ -28,14 +31,38 @@ use crate::protocol::headers::Headers;
 const TAG: &str = "nats";
 /// The deadline of a call for a NATS request, which has none of its own.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a call continues although its client has left and nobody waits for the reply. A free
+/// handler still gets the request, and the client has time to reconnect.
+const ABANDONED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The memory of a call in flight, apart from the message.
 const CALL_BYTES: usize = 4 << 10;
+
+/// The calls for the requests of one client. Dropping it tells them that the client has left.
+pub(super) struct Calls {
+    is_cut_off: watch::Sender<bool>,
+}
+
+impl Calls {
+    pub(super) fn new() -> Self {
+        Self { is_cut_off: watch::Sender::new(false) }
+    }
+
+    /// Ends the calls with an error, and refuses further ones.
+    pub(super) fn cut_off(&self) {
+        self.is_cut_off.send_replace(true);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_cut_off.is_closed()
+    }
+}
 
 /// Calls a server of a request's subject, if there is one. `wants_status` says whether to report
 /// "no responders" if that server turns out to be gone.
 pub(super) fn request(
     router: &Arc<Router>,
     caller: &Caller,
+    calls: &Calls,
     message: &Message<'_>,
     wants_status: bool,
 ) -> bool {
@@ -45,7 +72,12 @@ pub(super) fn request(
     let Message { subject, reply, headers, payload } = *message;
     let bytes = CALL_BYTES + subject.len() + reply.len() + headers.len() + payload.len();
     let held = caller.budget().try_reserve(bytes, Priority::Request).map_err(Problem::from);
+    // A stopping port keeps the connection open while this receiver exists.
+    let mut is_cut_off = calls.is_cut_off.subscribe();
     let admitted = held.and_then(|held| {
+        if *is_cut_off.borrow() {
+            return Err(grace::refusal());
+        }
         let headers = headers::of_call(headers).map_err(|it| Problem::invalid(it.to_string()))?;
         Ok((held, headers, Bytes::copy_from_slice(payload)))
     });
@@ -54,7 +86,11 @@ pub(super) fn request(
     tokio::spawn(async move {
         let request = Request { router: &router, subject: &subject, reply: &reply, wants_status };
         let result = match admitted {
-            Ok((_held, headers, payload)) => request.call(headers, payload).await,
+            Ok((_held, headers, payload)) => tokio::select! {
+                biased;
+                result = request.call(headers, payload) => result,
+                problem = request.interrupted(&mut is_cut_off) => Err(problem),
+            },
             Err(problem) => Err(problem),
         };
         if let Err(problem) = result {
@@ -94,6 +130,23 @@ impl Request<'_> {
             let payload = payload.map_err(Problem::in_part)?;
             if self.respond(&headers::block(&reply.headers), &payload).await? == 0 {
                 return Ok(());
+            }
+        }
+    }
+
+    /// Waits until the call is cut off or abandoned. Inboxes are not announced, so the error may
+    /// still reach a client that has reconnected to another node.
+    async fn interrupted(&self, is_cut_off: &mut watch::Receiver<bool>) -> Problem {
+        if is_cut_off.changed().await.is_ok() {
+            return grace::refusal().in_part();
+        }
+        let Self { router, reply, .. } = *self;
+        loop {
+            sleep(ABANDONED_TIMEOUT).await;
+            let is_awaited = router.with(|hub| hub.is_awaited(reply, router.node.id()));
+            if !is_awaited && router.reach(reply) != Reach::Mesh {
+                let message = "the request was cancelled because its client had disconnected";
+                return Problem::new(ErrorCode::PeerLost, Effect::Unknown, message);
             }
         }
     }

@@ -62,6 +62,12 @@ pub(super) fn no_responders(subject: &[u8]) -> Vec<u8> {
     [b"NATS/1.0 503\r\nNats-Subject: ", subject, b"\r\n\r\n"].concat()
 }
 
+/// Returns the status of a block with its description, such as `503`, if it has one.
+pub(super) fn status(block: &[u8]) -> Option<&[u8]> {
+    let line = block.split(|byte| *byte == b'\n').next()?.strip_prefix(b"NATS/1.0")?;
+    Some(line.trim_ascii()).filter(|status| !status.is_empty())
+}
+
 /// Returns the names and values of a block, without the names that the port uses itself.
 pub(super) fn pairs(block: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     let lines = block.split(|byte| *byte == b'\n').skip(1);

@@ -10,6 +10,7 @@ use super::inboxes::{self, Awaited, Origins};
 use super::outboxes::{Outboxes, Pause};
 use super::table::{Audience, ClientId, InterestId, Table};
 use super::trie::is_subject;
+use crate::id::NodeId;
 use crate::port::caller::Caller;
 use crate::port::payload::for_client;
 use crate::port::subject::unescape;
@@ -124,6 +125,17 @@ impl Hub {
         let subject = decoded.as_deref().unwrap_or_else(|| received.subject().as_bytes());
         self.deliver(id, &Message { subject, reply: &reply, headers: &headers, payload: &payload })
             .pause
+    }
+
+    /// Whether somebody is known to wait for messages to a reply subject. A monitor does not wait
+    /// for those to an inbox.
+    pub(super) fn is_awaited(&mut self, reply: &[u8], own: &NodeId) -> bool {
+        let Self { table, origins, awaited, found, .. } = self;
+        table.choose(reply, Audience::All, found);
+        let mut interests = found.iter().filter_map(|id| table.interest(*id));
+        interests.any(|it| !inboxes::is_inbox(reply) || inboxes::is_owner(&it.pattern))
+            || awaited.is_open(reply)
+            || origins.get(reply).is_some_and(|origin| origin != own)
     }
 
     /// Ends the subscriptions of a client, and fails the calls that wait for it.

@@ -97,6 +97,10 @@ impl Awaited {
         })
     }
 
+    pub(super) fn is_open(&self, inbox: &[u8]) -> bool {
+        self.calls.contains_key(inbox)
+    }
+
     /// Whether a subject is one of these inboxes, open or not.
     pub(super) fn owns(&self, subject: &[u8]) -> bool {
         subject.starts_with(self.prefix.as_bytes())

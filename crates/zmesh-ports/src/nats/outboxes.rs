@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 use super::decoder::Message;
 use super::frame::{self, Frame};
 use super::table::ClientId;
+use super::unanswered::Unanswered;
 use crate::codec::Sink;
 use crate::port::caller::Caller;
 use crate::port::output::Output;
@@ -61,6 +62,7 @@ pub(super) struct Outbox {
     pub(super) supports_headers: bool,
     /// Whether the client accepts an `INFO` at any time.
     pub(super) accepts_info: bool,
+    pub(super) unanswered: Unanswered,
 }
 
 impl Outboxes {
@@ -94,6 +96,13 @@ impl Outboxes {
         self.slots[client.slot].as_mut().filter(|it| it.serial == client.serial)
     }
 
+    /// Counts a message that a client has published.
+    pub(super) fn count_received(&mut self, client: ClientId, message: &Message<'_>) {
+        self.totals.received += 1;
+        let clock = self.caller.clock();
+        self.get(client).into_iter().for_each(|it| it.unanswered.sent(message, || clock.now()));
+    }
+
     /// Sends a control line.
     pub(super) fn send_line(&mut self, client: ClientId, line: &[u8]) {
         self.put(client, |out| out.copy(line));
@@ -116,11 +125,12 @@ impl Outboxes {
         deliver: impl FnOnce(&mut dyn FnMut(ClientId, &[u8]) -> bool),
     ) -> Option<Pause> {
         self.congested = None;
-        let mut frames = std::mem::take(&mut self.frames);
+        let (mut frames, clock) = (std::mem::take(&mut self.frames), self.caller.clock());
         deliver(&mut |client, sid| {
             let Some(outbox) = self.get(client) else { return false };
             let is_stripped = !outbox.supports_headers && !message.headers.is_empty();
             outbox.messages += 1;
+            outbox.unanswered.received(message, || clock.now());
             let frame = &mut frames[usize::from(is_stripped)];
             if frame.is_empty() {
                 frame.set(&if is_stripped {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
 
 use super::hub::Hub;
 use super::info::{self, Info, LABEL, Notice};
@@ -18,7 +17,7 @@ use super::{Options, TlsMode, frame};
 use crate::node::Node;
 use crate::port::caller::Caller;
 use crate::port::problem::Problem;
-use crate::port::tls::{Certificate, HANDSHAKE_TIMEOUT};
+use crate::port::tls::{Certificate, handshake};
 use crate::port::{Connection, Port};
 use crate::publish::Bridge;
 
@@ -74,15 +73,14 @@ impl Nats {
         write(stream, before).await?;
         if self.shared.info.offers_tls {
             let mut first = [0];
-            timeout(HANDSHAKE_TIMEOUT, stream.get_ref().peek(&mut first)).await??;
+            handshake(&stop, stream.get_ref().peek(&mut first)).await?;
             certificate = certificate.filter(|_| first == [TLS_HANDSHAKE]);
         }
         let Some(certificate) = certificate else {
             Session::new(&self.shared, stream, caller, notice).run(stop).await;
             return Ok(());
         };
-        let mut stream =
-            timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(stream)).await??;
+        let mut stream = handshake(&stop, certificate.acceptor().accept(stream)).await?;
         write(&mut stream, after).await?;
         Session::new(&self.shared, &mut stream, caller, notice).run(stop).await;
         stream.shutdown().await

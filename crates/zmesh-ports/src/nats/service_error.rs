@@ -35,11 +35,20 @@ pub(super) fn check(block: &[u8]) -> Result<(), HandlerError> {
     let get = |wanted| headers::pairs(block).find(|it| it.0.eq_ignore_ascii_case(wanted));
     let (message, code) = (get(MESSAGE).map(|it| it.1), get(CODE).map(|it| it.1));
     if message.is_none() && code.is_none() {
-        return Ok(());
+        return headers::status(block).map_or(Ok(()), |status| Err(of_status(status)));
     }
     let code = code.and_then(|code| APPLICATION.checked_add(code.parse().ok()?));
     let code = code.map_or(ErrorCode::HandlerError, ErrorCode::from_number);
     Err(HandlerError::new(code, message.unwrap_or_default()))
+}
+
+/// Returns the error for a status. Even after "no responders", a client has had the request.
+fn of_status(status: &[u8]) -> HandlerError {
+    let status = String::from_utf8_lossy(status);
+    let hint =
+        if status == "503" { ": it was forwarded to a subject without responders" } else { "" };
+    let message = format!("the request got the NATS status {status:.255}{hint}");
+    HandlerError::new(ErrorCode::HandlerError, message)
 }
 
 fn status(code: ErrorCode) -> u16 {
@@ -67,5 +76,14 @@ mod tests {
         let error = check(&block).unwrap_err();
         assert_eq!((error.code, error.message.as_str()), (code, "sold  out"));
         assert!(check(b"NATS/1.0\r\nTenant: a\r\n\r\n").is_ok());
+    }
+
+    #[test]
+    fn a_status_is_never_a_successful_reply() {
+        for status in ["503", "408 Request Timeout", "100 Idle Heartbeat"] {
+            let error = check(format!("NATS/1.0 {status}\r\n\r\n").as_bytes()).unwrap_err();
+            assert!(error.code.effect() == Effect::Unknown && error.message.contains(status));
+        }
+        assert!(check(b"").is_ok() && check(b"NATS/1.0 \r\n\r\n").is_ok());
     }
 }

@@ -12,8 +12,9 @@ use std::time::Duration;
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use super::calls::Calls;
 use super::decoder::{self, Decoded, Message, Operation};
 use super::hub::{Chooser, Delivered};
 use super::inboxes::is_inbox;
@@ -27,17 +28,25 @@ use super::{calls, frame, headers};
 use crate::memory::Priority;
 use crate::port::caller::{Caller, Denied};
 use crate::port::charge::Charge;
+use crate::port::grace::GRACE;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
 use crate::port::tokens::Credentials;
+use crate::time::Time;
 
 /// How long a client may take to send its first operation.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between the port's pings, and how many may be unanswered, as in `nats-server`.
 const PING_INTERVAL: Duration = Duration::from_secs(120);
 const PINGS_UNANSWERED_MAX: u8 = 2;
-/// How long a stopping port continues to serve, so that requests in flight get their replies.
+/// How long a stopping port serves an idle client, for the messages that are on their way to it.
 const LAME_DUCK: Duration = Duration::from_millis(800);
+/// The interval at which it then checks whether the client's requests in flight have ended.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the `PING` of a queue group member waits for an `UNSUB` behind it, and the least time
+/// between two such waits, so that a client which flushes often is not slowed down.
+const DRAIN_WAIT: Duration = Duration::from_millis(2);
+const DRAIN_WAIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The input after which other connections get a turn.
 const TURN_BYTES: usize = 32 << 10;
 
@@ -64,7 +73,11 @@ pub(super) struct Session<'a, S> {
     /// The last subject and its reach. That holds for everything that was received before.
     last: (Vec<u8>, Option<Reach>),
     pings: u8,
-    is_stopping: bool,
+    calls: Calls,
+    /// When a `PING` may next wait for an `UNSUB`. `None` until the client joins a queue group.
+    next_drain_wait: Option<Time>,
+    /// When the requests in flight are cut off. `None` until the port stops.
+    cut_off_at: Option<Time>,
 }
 
 /// Why a connection closes: the error for the client, if any.
@@ -87,6 +100,8 @@ impl From<Ended> for Closed {
 
 /// What the next operation has to wait for.
 enum Wait {
+    /// The `UNSUB` of a client that may be draining.
+    Drain,
     /// The rest of an operation of at least this size.
     Input(usize),
     Mesh,
@@ -114,7 +129,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             has_queued: false,
             last: (Vec::new(), None),
             pings: 0,
-            is_stopping: false,
+            calls: Calls::new(),
+            next_drain_wait: None,
+            cut_off_at: None,
         }
     }
 
@@ -122,9 +139,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
     pub(super) async fn run(mut self, stop: watch::Receiver<()>) {
         let Err(Closed(error)) = self.serve(stop).await;
         self.port.router.with(|hub| hub.dismiss(self.client));
-        if let Some(error) = error {
+        if let Some(error) = &error {
             tracing::debug!(error, "NATS: closing a connection");
             self.send(&frame::error(error));
+        }
+        if error.is_some() || self.is_stopping() {
             let _gone = self.flush().await;
         }
     }
@@ -136,7 +155,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             let wants = self.run_received().await?;
             let delay = tokio::select! {
                 biased;
-                _ = &mut stopped, if !self.is_stopping => self.begin_stop(),
+                _ = &mut stopped, if !self.is_stopping() => self.begin_stop(),
                 () = &mut timer => self.time_out()?,
                 filled = self.socket.fill(wants) => { filled?; continue }
                 () = ready(port, client) => continue,
@@ -173,6 +192,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
                     }
                     turn_bytes = 0;
                 }
+                Wait::Drain => self.unsubscribe_early().await?,
                 Wait::Mesh => {
                     self.flush_during(router.settle()).await?;
                     (self.has_changes, self.has_queued) = (false, false);
@@ -198,6 +218,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             let mut pause = None;
             match operation {
                 Operation::Connect(json) => self.connect(json)?,
+                Operation::Ping if self.may_be_draining() => return Ok(Wait::Drain),
                 Operation::Ping if self.has_changes || self.has_queued => return Ok(Wait::Mesh),
                 Operation::Ping => self.pong(),
                 Operation::Pong => {}
@@ -247,7 +268,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             self.port.router.with(|hub| {
                 hub.outboxes.get(self.client).into_iter().for_each(|it| it.accepts_info = true);
             });
-            if self.is_stopping || first_urls != self.port.urls() {
+            if self.is_stopping() || first_urls != self.port.urls() {
                 self.inform();
             }
         }
@@ -256,7 +277,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
     async fn publish(&mut self, message: &Message<'_>) -> Option<Pause> {
         let (router, Message { subject, reply, .. }) = (&self.port.router, *message);
         self.acknowledge();
-        router.with(|hub| hub.outboxes.totals.received += 1);
+        router.with(|hub| hub.outboxes.count_received(self.client, message));
         let audience =
             if self.options.echo { Audience::All } else { Audience::Except(self.client) };
         let mut delivered = Delivered::default();
@@ -271,8 +292,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             self.has_queued |= delivered.has_members;
             if reach != Reach::Inbox && is_subject(reply) {
                 let wants_status = delivered.count == 0 && self.options.no_responders;
-                delivered.count +=
-                    usize::from(calls::request(router, self.caller, message, wants_status));
+                let is_called =
+                    calls::request(router, self.caller, &self.calls, message, wants_status);
+                delivered.count += usize::from(is_called);
             }
         }
         if delivered.count == 0 && self.options.no_responders && is_subject(reply) {
@@ -318,11 +340,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
         group: Option<&[u8]>,
     ) -> Result<(), Problem> {
         // A stopping port attracts no work. The client joins again when it has reconnected.
-        if self.is_stopping && group.is_some() {
+        if self.is_stopping() && group.is_some() {
             return Ok(());
         }
         self.reserve(table::memory_of(sid, pattern))?;
         self.has_changes |= !is_inbox(pattern);
+        if group.is_some() {
+            self.next_drain_wait = Some(self.caller.clock().now() + DRAIN_WAIT_INTERVAL);
+        }
         let router = &self.port.router;
         router.subscribe(self.client, sid, pattern, group, |id, pattern| {
             calls::offer(router, id, pattern, group.is_some())
@@ -335,15 +360,43 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
         self.acknowledge();
     }
 
+    fn may_be_draining(&self) -> bool {
+        self.next_drain_wait.is_some_and(|at| at <= self.caller.clock().now())
+    }
+
+    /// Applies the `UNSUB`s that directly follow a `PING`. When `nats-py` drains, it writes them in
+    /// that order, and discards the messages that arrive after the `PONG`.
+    async fn unsubscribe_early(&mut self) -> Result<(), Closed> {
+        self.flush().await?;
+        let _buffers_input = timeout(DRAIN_WAIT, self.socket.closed()).await;
+        self.next_drain_wait = Some(self.caller.clock().now() + DRAIN_WAIT_INTERVAL);
+        let (port, mut rest) = (self.port, &self.socket.input()[..]);
+        while let Ok(Decoded::Complete(operation, size)) =
+            decoder::decode(rest, port.info.payload_max)
+        {
+            if let Operation::Unsubscribe { sid, after: 0 } = operation {
+                self.has_changes |= port.router.unsubscribe(self.client, sid, 0);
+            } else if !matches!(operation, Operation::Ping) {
+                break;
+            }
+            rest = &rest[size..];
+        }
+        Ok(())
+    }
+
     /// Reserves the memory of the subscriptions, and `more` bytes.
     fn reserve(&mut self, more: usize) -> Result<(), Problem> {
         let memory = self.port.router.with(|hub| hub.table.memory(self.client));
         self.charge.set(self.caller, Priority::Subscription, memory + more)
     }
 
-    /// Enters lame duck mode. Returns the time until the connection closes.
+    fn is_stopping(&self) -> bool {
+        self.cut_off_at.is_some()
+    }
+
+    /// Enters lame duck mode. Returns the least time until the connection closes.
     fn begin_stop(&mut self) -> Duration {
-        self.is_stopping = true;
+        self.cut_off_at = Some(self.caller.clock().now() + GRACE);
         let accepts_info = self.port.router.with(|hub| {
             hub.table.unsubscribe_all(self.client, |interest| interest.group.is_some());
             hub.outboxes.get(self.client).is_some_and(|it| it.accepts_info)
@@ -354,10 +407,28 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
         if self.credentials.is_some() { LAME_DUCK } else { Duration::ZERO }
     }
 
+    /// Closes the connection once no request is in flight. Returns the time until the next check.
+    fn continue_stop(&self, cut_off_at: Time) -> Result<Duration, Closed> {
+        let now = self.caller.clock().now();
+        if now >= cut_off_at {
+            self.calls.cut_off();
+        }
+        let is_answered = self
+            .port
+            .router
+            .with(|hub| hub.outboxes.get(self.client).is_none_or(|it| it.unanswered.is_empty(now)));
+        match self.calls.is_empty() && (is_answered || now >= cut_off_at) {
+            true => Err(Closed(None)),
+            false => Ok(IDLE_CHECK_INTERVAL),
+        }
+    }
+
     /// Handles the timer, and returns the time until it fires again.
     fn time_out(&mut self) -> Result<Duration, Closed> {
+        if let Some(cut_off_at) = self.cut_off_at {
+            return self.continue_stop(cut_off_at);
+        }
         match self.credentials {
-            _ if self.is_stopping => return Err(Closed(None)),
             None if self.caller.needs_token() => {
                 return Err(Closed::with("Authentication Timeout"));
             }
@@ -371,7 +442,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
     }
 
     fn inform(&self) {
-        let (urls, is_stopping) = (&self.port.urls(), self.is_stopping);
+        let (urls, is_stopping) = (&self.port.urls(), self.is_stopping());
         let notice =
             Notice { client_id: self.client.serial, client_ip: self.ip, urls, is_stopping };
         self.send(&self.port.info.line(&notice));

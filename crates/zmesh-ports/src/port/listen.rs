@@ -15,6 +15,7 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::caller::{Caller, Gate};
+use super::grace::CLOSE_TIMEOUT;
 use super::problem::Problem;
 use super::tokens::Tokens;
 use super::traffic::Traffic;
@@ -109,7 +110,7 @@ impl Listening {
         &self.traffic
     }
 
-    /// Stops accepting connections and waits for in-flight requests during the port's grace period.
+    /// Stops accepting connections and waits up to three seconds for in-flight requests.
     ///
     /// # Cancel safety
     ///
@@ -151,7 +152,7 @@ async fn accept<P: Port>(
     }
     drop(listener);
     let all = async { while connections.join_next().await.is_some() {} };
-    let _late = timeout(P::SHUTDOWN_GRACE, all).await;
+    let _late = timeout(CLOSE_TIMEOUT, all).await;
 }
 
 fn lacks_descriptors(error: &io::Error) -> bool {

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 #[expect(deprecated, reason = "mesh links are not post-quantum secure either")]
 use tokio_rustls::rustls::crypto::ring::default_provider;
@@ -14,12 +16,13 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
 
+use super::grace::{WAIT_GRACE, cut_off};
 use crate::time::{Clock, Time};
 
 /// How long the certificate is cached.
 const AGE_MAX: Duration = Duration::from_secs(60);
 /// The timeout for the TLS handshake.
-pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a port offers and demands in the handshake, apart from its certificate.
 #[derive(Debug, Default)]
@@ -102,4 +105,15 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, io::Error> 
 
 fn file_error(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {error}", path.display()))
+}
+
+/// Runs a step of a handshake, unless the client is too slow or the port stops.
+pub(crate) async fn handshake<T>(
+    stop: &watch::Receiver<()>,
+    step: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::select! {
+        done = timeout(HANDSHAKE_TIMEOUT, step) => done?,
+        problem = cut_off(stop, WAIT_GRACE) => Err(io::Error::other(problem.message)),
+    }
 }

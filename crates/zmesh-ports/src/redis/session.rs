@@ -24,6 +24,7 @@ use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::memory::Priority;
 use crate::port::caller::{Caller, Denied};
 use crate::port::charge::{Charge, FREE_BYTES};
+use crate::port::grace::{GRACE, cut_off};
 use crate::port::problem::Problem;
 use crate::port::tokens::Credentials;
 use crate::port::{Connection, REQUEST_TIMEOUT};
@@ -50,13 +51,17 @@ pub(super) async fn serve(port: &Shared, Connection { stream, caller, stop }: Co
         caller,
         id: registered.id,
         socket: Socket::new(stream, caller),
-        stop,
+        stop: stop.clone(),
         state: State::default(),
         batch: Vec::new(),
         batch_bytes: 0,
         batch_memory: 0,
     };
-    let Err(closed) = session.serve_requests().await;
+    let closed = tokio::select! {
+        biased;
+        Err(closed) = session.serve_requests() => closed,
+        problem = cut_off(&stop, GRACE) => Closed(Some(problem.into())),
+    };
     drop((registered, session.state));
     session.socket.close(closed).await;
 }

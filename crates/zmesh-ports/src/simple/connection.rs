@@ -18,6 +18,7 @@ use crate::codec::Sink;
 use crate::error::Effect;
 use crate::port::caller::{Caller, Denied};
 use crate::port::charge::FREE_BYTES;
+use crate::port::grace::{GRACE, cut_off};
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
 use crate::port::{Connection, Port};
@@ -69,7 +70,12 @@ impl<P: Protocol> Port for Simple<P> {
 
     async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
         let mut socket = Socket::new(stream, caller);
-        if let Err(Ended::Refused(problem)) = self.serve_requests(&mut socket, caller, stop).await
+        let ended = tokio::select! {
+            biased;
+            Err(ended) = self.serve_requests(&mut socket, caller, stop.clone()) => ended,
+            problem = cut_off(&stop, GRACE) => problem.into(),
+        };
+        if let Ended::Refused(problem) = ended
             && self.put(&mut socket, P::refuse(&problem)).is_ok()
         {
             let _gone = socket.flush().await;

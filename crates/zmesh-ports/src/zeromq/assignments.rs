@@ -3,7 +3,7 @@
 //! A REP socket cannot speak first and sends no routing id, so the port asks every worker for its
 //! subjects. The same question is the heartbeat: it is repeated when the worker is idle or has
 //! missed a deadline. Only the program can answer it, whereas libzmq answers ZMTP pings even if
-//! the program hangs.
+//! the program hangs. A busy worker is asked between calls, so that it can leave.
 //!
 //! Pure: time enters as `now`. Invariant: a worker is assigned nothing while it owes that answer,
 //! and never more than its concurrency.
@@ -22,6 +22,8 @@ use crate::time::Time;
 pub(super) const QUESTION: Bytes = Bytes::from_static(b"zmesh.subjects");
 /// How long a worker may be idle before it is asked again, and how long it has to answer.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
+/// The age of an answer at which a reply to a call makes the port ask again.
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const CONCURRENCY_MAX: usize = 1_024;
 const PATTERNS_MAX: usize = 64;
 /// The part of a worker's error message that the caller gets.
@@ -34,6 +36,8 @@ pub(super) struct Assignments<T> {
     pub(super) concurrency: usize,
     in_flight: BTreeMap<u64, (Time, T)>,
     question: Question,
+    /// When the question was last answered.
+    answered: Time,
     last_id: u64,
 }
 
@@ -41,6 +45,8 @@ pub(super) struct Assignments<T> {
 enum Question {
     /// An idle worker is asked at this time.
     Due(Time),
+    /// A busy worker is asked before its next call. It has replied at this time.
+    Next(Time),
     Open {
         id: u64,
         until: Time,
@@ -70,7 +76,8 @@ impl<T> Assignments<T> {
     /// `last_id` should be random: after a reconnect, a socket still sends the replies to the
     /// requests of its previous connection.
     pub(super) fn new(now: Time, last_id: u64) -> Self {
-        Self { concurrency: 0, in_flight: BTreeMap::new(), question: Question::Due(now), last_id }
+        let (in_flight, question) = (BTreeMap::new(), Question::Due(now));
+        Self { concurrency: 0, in_flight, question, answered: now, last_id }
     }
 
     /// Records a request, and returns its id.
@@ -85,13 +92,19 @@ impl<T> Assignments<T> {
     pub(super) fn answer(&mut self, now: Time, id: u64) -> Option<Answered<T>> {
         match self.question {
             Question::Open { id: asked, .. } | Question::Overdue { id: asked } if asked == id => {
-                self.question = Question::Due(now + HEARTBEAT);
+                (self.question, self.answered) = (Question::Due(now + HEARTBEAT), now);
                 return Some(Answered::Question);
             }
             Question::Due(_) if self.in_flight.contains_key(&id) => {
-                self.question = Question::Due(now + HEARTBEAT);
+                self.question = match now < self.answered + BUSY_INTERVAL {
+                    true => Question::Due(now + HEARTBEAT),
+                    false => Question::Next(now),
+                };
             }
-            Question::Due(_) | Question::Open { .. } | Question::Overdue { .. } => {}
+            Question::Due(_)
+            | Question::Next(_)
+            | Question::Open { .. }
+            | Question::Overdue { .. } => {}
         }
         self.in_flight.remove(&id).map(|(_, ticket)| Answered::Request(ticket))
     }
@@ -100,11 +113,9 @@ impl<T> Assignments<T> {
     pub(super) fn expire(&mut self, now: Time) -> Expiry {
         self.in_flight.retain(|_, (deadline, _)| *deadline > now);
         match self.question {
-            Question::Due(_) => {
-                let id = self.next_id();
-                self.question = Question::Open { id, until: now + HEARTBEAT };
-                Expiry::Ask(id)
-            }
+            Question::Due(_) => self.ask(now),
+            // The question may have to wait behind a call, which is no fault of the worker.
+            Question::Next(_) => self.ask(self.first_deadline().unwrap_or(now)),
             Question::Open { id, .. } | Question::Overdue { id } => {
                 self.question = Question::Overdue { id };
                 Expiry::Withdraw
@@ -115,7 +126,8 @@ impl<T> Assignments<T> {
     /// Returns when to call [`expire`](Self::expire).
     pub(super) fn deadline(&self) -> Option<Time> {
         match self.question {
-            Question::Due(at) => self.in_flight.values().map(|it| it.0).min().or(Some(at)),
+            Question::Due(at) => self.first_deadline().or(Some(at)),
+            Question::Next(at) => Some(at),
             Question::Open { until, .. } => Some(until),
             Question::Overdue { .. } => None,
         }
@@ -127,6 +139,17 @@ impl<T> Assignments<T> {
 
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
+    }
+
+    /// Opens the question. The time to answer it begins at `from`.
+    fn ask(&mut self, from: Time) -> Expiry {
+        let id = self.next_id();
+        self.question = Question::Open { id, until: from + HEARTBEAT };
+        Expiry::Ask(id)
+    }
+
+    fn first_deadline(&self) -> Option<Time> {
+        self.in_flight.values().map(|it| it.0).min()
     }
 
     fn next_id(&mut self) -> u64 {
@@ -209,6 +232,20 @@ mod tests {
         assert_eq!((worker.has_capacity(), worker.deadline()), (false, Some(deadline)));
         assert_eq!(worker.answer(now, ids[1]), Some(Answered::Request("b")));
         assert_eq!(worker.answer(now, ids[1]), None, "a second reply frees nothing");
+        assert!(worker.has_capacity());
+    }
+
+    #[test]
+    fn a_busy_worker_is_asked_between_calls_and_may_finish_the_others_first() {
+        let (mut worker, now) = joined(2);
+        let (later, deadline) = (now + BUSY_INTERVAL, now + 20 * HEARTBEAT);
+        let ids = ["a", "b"].map(|ticket| worker.assign(deadline, ticket));
+        worker.answer(later, ids[0]);
+        assert_eq!((worker.has_capacity(), worker.deadline()), (false, Some(later)));
+        let Expiry::Ask(question) = worker.expire(later) else { panic!("not asked") };
+        assert!(!worker.has_capacity() && worker.deadline() > Some(deadline));
+        assert_eq!(worker.answer(later, question), Some(Answered::Question));
+        assert_eq!(worker.answer(later, ids[1]), Some(Answered::Request("b")));
         assert!(worker.has_capacity());
     }
 

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::peer::Peer;
 use super::role::{Role, UNSUPPORTED};
-use super::shared::{SHUTDOWN_GRACE, Shared};
+use super::shared::Shared;
 use super::{publisher, requester, subscriber, worker};
 use crate::error::{Effect, ErrorCode};
 use crate::keys::{self, PublicKey};
@@ -110,7 +110,6 @@ impl ZeroMq {
 impl Port for ZeroMq {
     const NAME: &'static str = "zmq";
     const THREAD: &'static str = "zmesh-zmq";
-    const SHUTDOWN_GRACE: Duration = SHUTDOWN_GRACE;
 
     async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
         let mut peer = match Peer::new(stream, caller, self.shared.node.keys().cloned()) {

@@ -6,21 +6,19 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::decoder::{Decoded, MESSAGE_BYTES_MAX, size};
 use super::operations::{self, Reply};
 use super::peer::{BATCH_BYTES, Peer};
 use super::request::{OK, Request, describe, envelope_frames, error_frames};
-use super::shared::{SHUTDOWN_GRACE, Shared, outcome};
-use crate::error::{Effect, ErrorCode};
+use super::shared::{Shared, outcome};
 use crate::memory::{Priority, Reservation};
 use crate::port::charge::FREE_BYTES;
+use crate::port::grace::{self, GRACE, WAIT_GRACE};
 use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
@@ -28,11 +26,6 @@ use crate::time::Time;
 
 /// The most pending requests of one socket. Further ones are not read.
 const PENDING_MAX: usize = 256;
-/// How long a request may continue after the port stops. The rest of the port's grace period is for
-/// sending the error, because a REQ socket would wait for its reply forever.
-const STOP_GRACE: Duration = SHUTDOWN_GRACE.saturating_sub(Duration::from_millis(300));
-/// The same for a read, which may wait for minutes, and can safely be sent again.
-const READ_STOP_GRACE: Duration = Duration::from_millis(200);
 
 /// The pending requests of one socket.
 struct Requester<'a> {
@@ -124,7 +117,7 @@ impl Requester<'_> {
     fn start(&mut self, pending: Pending) {
         let (shared, stop) = (Arc::clone(self.shared), self.stop.clone());
         self.running.spawn(async move {
-            let answered = pending.run(&shared, stop).await;
+            let answered = pending.run(&shared, &stop).await;
             (pending, answered)
         });
     }
@@ -167,30 +160,20 @@ impl Pending {
         self.envelope <= 1
     }
 
-    async fn run(
-        &self,
-        shared: &Shared,
-        mut stop: watch::Receiver<()>,
-    ) -> Result<Answered, Problem> {
+    async fn run(&self, shared: &Shared, stop: &watch::Receiver<()>) -> Result<Answered, Problem> {
         self.retained.clone()?;
         let request = Request::parse(&self.frames[self.envelope..])?;
-        let stopping = || {
-            let message = "the node is stopping: use another one";
-            Problem::new(ErrorCode::ShuttingDown, Effect::None, message)
-        };
         if stop.has_changed().is_err() {
-            return Err(stopping());
+            return Err(grace::refusal());
         }
         let is_read = request.is_read();
-        let interrupted = async {
-            let _stopped = stop.changed().await;
-            sleep(if is_read { READ_STOP_GRACE } else { STOP_GRACE }).await;
-        };
+        let waits = matches!(request, Request::Read { wait: Some(_), .. });
+        let interrupted = grace::cut_off(stop, if waits { WAIT_GRACE } else { GRACE });
         let answered = async {
             let reply = tokio::select! {
                 biased;
                 reply = operations::run(shared, request) => reply?,
-                () = interrupted => return Err(stopping().in_part()),
+                problem = interrupted => return Err(problem),
             };
             let memory = Some(size(&reply.1)).filter(|size| *size > FREE_BYTES);
             let memory = memory.map(|size| shared.node.budget().try_reserve(size, Priority::Reply));

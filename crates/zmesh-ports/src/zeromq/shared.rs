@@ -14,8 +14,6 @@ use crate::node::Node;
 use crate::port::problem::Problem;
 use crate::transport::refusal_log::LogLimit;
 
-/// The grace period at shutdown: a worker has as long to reply as a handler of the node has.
-pub(super) const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// The minimum interval between two warnings of one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -1,0 +1,60 @@
+//! Shell: What a stopping port of any protocol does with the requests in flight.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::coop::unconstrained;
+use tokio::time::sleep;
+
+use super::problem::Problem;
+use crate::error::{Effect, ErrorCode};
+
+/// How long a request may continue: as long as one that a handler of the node has received.
+pub(crate) const GRACE: Duration = Duration::from_secs(3);
+/// The same for a stream, and for a request that waits for an event, which may take minutes.
+pub(crate) const WAIT_GRACE: Duration = Duration::from_millis(200);
+/// When all connections are closed. The time after [`GRACE`] is for sending the errors.
+pub(super) const CLOSE_TIMEOUT: Duration = GRACE.saturating_add(Duration::from_millis(300));
+
+/// Returns the error for a request that is not started because the port has stopped.
+pub(crate) fn refusal() -> Problem {
+    Problem::new(ErrorCode::ShuttingDown, Effect::None, "the node is stopping: use another one")
+}
+
+/// Waits until `grace` after the port has stopped, and returns the error for a request in flight.
+/// The future must stay in one task.
+pub(crate) async fn cut_off(stop: &watch::Receiver<()>, grace: Duration) -> Problem {
+    let mut own = stop.clone();
+    let (mut stopped, mut is_registered) = (pin!(own.changed()), false);
+    // Polling `stopped` takes a lock, which a busy connection would do for each request.
+    let stopped = poll_fn(|cx| {
+        match std::mem::replace(&mut is_registered, true) && stop.has_changed().is_ok() {
+            true => Poll::Pending,
+            false => stopped.as_mut().poll(cx).map(drop),
+        }
+    });
+    // A task that has used up its turn would not be registered.
+    unconstrained(stopped).await;
+    sleep(grace).await;
+    refusal().in_part()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, timeout};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_grace_period_begins_when_the_port_stops() {
+        let (stop, stopping) = watch::channel(());
+        let mut cut = pin!(cut_off(&stopping, GRACE));
+        assert!(timeout(10 * GRACE, &mut cut).await.is_err());
+        let stopped = Instant::now();
+        drop(stop);
+        assert_eq!((cut.await.effect, stopped.elapsed()), (Effect::Unknown, GRACE));
+    }
+}
