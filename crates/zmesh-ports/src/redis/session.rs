@@ -23,6 +23,7 @@ use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::port::caller::{Caller, Denied};
 use crate::port::charge::FREE_BYTES;
+use crate::port::grace::{GRACE, cut_off};
 use crate::port::problem::Problem;
 use crate::port::tokens::Credentials;
 use crate::port::{Connection, REQUEST_TIMEOUT};
@@ -49,13 +50,17 @@ pub(super) async fn serve(port: &Shared, Connection { stream, caller, stop }: Co
         caller,
         id: registered.id,
         socket: Socket::new(stream, caller),
-        stop,
+        stop: stop.clone(),
         state: State::default(),
         batch: Vec::new(),
         batch_bytes: 0,
         batch_memory: 0,
     };
-    let Err(closed) = session.serve_requests().await;
+    let closed = tokio::select! {
+        biased;
+        Err(closed) = session.serve_requests() => closed,
+        problem = cut_off(&stop, GRACE) => Closed(Some(problem.into())),
+    };
     drop((registered, session.state));
     session.socket.close(closed).await;
 }
