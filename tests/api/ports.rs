@@ -28,7 +28,7 @@ struct Served {
 
 impl Served {
     async fn start(memory_max: usize, passwords: Option<&Path>) -> Self {
-        let cluster = TestCluster::start(1).await.unwrap();
+        let cluster = TestCluster::builder(1).log_groups(1).start().await.unwrap();
         let node = Node::builder("port").memory_max(memory_max);
         let node = node.connect(cluster.node(0).address().unwrap()).start().unwrap();
         node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
