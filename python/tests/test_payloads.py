@@ -8,16 +8,24 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
-from typing import Any, Literal, NamedTuple, Optional, TypedDict, Union
+from pathlib import Path
+from typing import Annotated, Any, Generic, Literal, NamedTuple, Optional, TypedDict, TypeVar, Union
 
 import pydantic
 import pytest
 
 import zmesh
 
+T = TypeVar("T")
+
 
 class Colour(enum.Enum):
     RED = "red"
+
+
+class Size(enum.Enum):
+    PAIR = (1, 2)
+    HALF = Decimal("0.5")
 
 
 class Customer(pydantic.BaseModel):
@@ -44,9 +52,97 @@ class Order:
     parts: list[Order] = field(default_factory=list)
 
 
+@dataclass
+class Created:
+    id: int
+
+
+@dataclass
+class Deleted:
+    id: int
+
+
+@dataclass
+class Refunded:
+    id: int
+    amount: int = 0
+
+
+@dataclass
+class Page(Generic[T]):
+    items: list[T]
+
+
+@dataclass
+class Days(Page[date], Generic[T]):
+    first: T
+
+
+@dataclass
+class Counter:
+    count: int = field(init=False, default=0)
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+    keys: list[pydantic.SecretBytes] = []
+
+
+class Renamed(pydantic.BaseModel):
+    sent: int = pydantic.Field(default=0, serialization_alias="Sent")
+    read: int = pydantic.Field(default=0, validation_alias="Read")
+    deep: int = pydantic.Field(default=0, validation_alias=pydantic.AliasPath("a", "b"))
+
+
+@pydantic.dataclasses.dataclass
+class Aliased:
+    n: int = pydantic.Field(default=0, alias="N")
+
+
+class Tree(pydantic.BaseModel):
+    size: int = pydantic.Field(default=0, serialization_alias="Size")
+    parts: Optional[list["Tree"]] = None  # noqa: UP037, UP045
+
+
+class Square(pydantic.BaseModel, extra="forbid"):
+    side: int
+
+    @pydantic.computed_field
+    def area(self) -> int:
+        return self.side**2
+
+
+class Strict(pydantic.BaseModel, strict=True):
+    at: datetime
+    id: uuid.UUID
+    data: bytes
+    counts: tuple[int, ...]
+
+
+class Box(pydantic.BaseModel, Generic[T]):
+    item: T
+
+
+class StrictBox(Box[T], Generic[T], strict=True):
+    pass
+
+
+class Custom(pydantic.BaseModel):
+    data: bytes
+    day: Annotated[
+        date,
+        pydantic.BeforeValidator(lambda text: date.fromisoformat(text.replace("/", "-"))),
+        pydantic.PlainSerializer(lambda day: f"{day:%Y/%m/%d}", when_used="json"),
+    ]
+
+
 NOON = datetime(2026, 1, 2, 12, tzinfo=timezone.utc)
 PART = Order(uuid.UUID(int=7), Decimal("0.10"), NOON, Colour.RED, Customer(name="Ada", since=NOON.date()))
 ORDER = Order(**{**vars(PART), "parts": [PART]})
+DAY = NOON.date()
+LOGIN = Login.model_validate({"password": "hunter2", "keys": [b"\xff"]})
+RENAMED = Renamed.model_validate({"sent": 1, "Read": 2, "a": {"b": 3}})
+STRICT = Strict(at=NOON, id=PART.id, data=b"\x89PNG", counts=(1,))
 
 
 @pytest.fixture(scope="module")
@@ -93,6 +189,21 @@ def test_handler_gets_the_annotated_type_or_is_not_run(shop: zmesh.Node) -> None
         (tuple[int, str], (1, "a")),
         (dict[uuid.UUID, tuple[bytes, ...]], {PART.id: (b"\xff",)}),
         (dict[tuple[int, int], bool], {(1, 2): True}),
+        (Union[Created, Refunded], Refunded(1, 50)),
+        (Union[Refunded, Created], Created(1)),
+        (Union[list[Created], list[Refunded]], [Refunded(1, 50)]),
+        (Union[Page[Created], Page[Refunded]], Page([Refunded(1)])),
+        (Union[datetime, date], DAY),
+        (Union[date, datetime], NOON),
+        (Union[date, str], "2026-01-02"),
+        (Page[Created], Page([Created(1)])),
+        (Days[Colour], Days([DAY], Colour.RED)),
+        (Literal[Colour.RED], Colour.RED),
+        (Size, Size.PAIR),
+        (Size, Size.HALF),
+        (Annotated[date, "day"], DAY),
+        (list[Annotated[date, ["unhashable"]]], [DAY]),
+        (Aliased, Aliased(**{"N": 1})),
     ],
 )
 def test_values_round_trip_with_their_type(shop: zmesh.Node, kind: Any, value: object) -> None:
@@ -114,6 +225,14 @@ def test_values_round_trip_with_their_type(shop: zmesh.Node, kind: Any, value: o
         (Point, {"x": 1}),
         (Tag, {}),
         (tuple[int, int], [1]),
+        (datetime, DAY),
+        (float, 2**53 + 1),
+        (Size, [1, 3]),
+        (Page[Created], Page(["a"])),
+        (Union[Created, Deleted], Deleted(1)),
+        (Box[Union[Created, Deleted]], {"item": {"id": 1}}),
+        (Strict, {**dict(STRICT), "counts": ["1"]}),
+        (Square, {"side": 1, "colour": "red"}),
     ],
 )
 def test_value_of_another_type_is_refused(shop: zmesh.Node, kind: Any, value: object) -> None:
@@ -121,10 +240,75 @@ def test_value_of_another_type_is_refused(shop: zmesh.Node, kind: Any, value: ob
         shop.call("echo", value, into=kind)
 
 
+@pytest.mark.parametrize(
+    "model",
+    [
+        LOGIN,
+        RENAMED,
+        STRICT,
+        Tree(parts=[Tree(size=1)]),
+        Square(side=2),
+        Custom.model_validate({"data": b"\xff", "day": "2026/01/02"}),
+        pydantic.RootModel[list[bytes]]([b"\xff"]),
+        pydantic.RootModel[list[Renamed]]([RENAMED]),
+        Box[list[Login]](item=[LOGIN]),
+        Box[dict[str, Optional[Renamed]]](item={"a": RENAMED}),
+        Box[Union[Square, Renamed]](item=RENAMED),
+        Box[Page[Renamed]](item=Page([RENAMED])),
+        Box[Union[datetime, date]](item=DAY),
+        Box[tuple[bytes, Path, Size]](item=(b"\xff", Path("a"), Size.PAIR)),
+        Box[Literal[Colour.RED]](item=Colour.RED),
+        Box[Any](item={1: float("inf")}),
+        Box[Strict](item=STRICT),
+        StrictBox[tuple[timedelta, bytes]](item=(timedelta(days=1), b"\xff")),
+        StrictBox[Path](item=Path("a")),
+        StrictBox[Created](item=Created(1)),
+        StrictBox[pydantic.SecretStr](item=LOGIN.password),
+    ],
+    ids=lambda model: type(model).__name__,
+)
+def test_model_arrives_unchanged(shop: zmesh.Node, model: pydantic.BaseModel) -> None:
+    assert shop.call("echo", model, into=type(model)) == model
+
+
+def test_model_keeps_its_own_serialized_form(shop: zmesh.Node) -> None:
+    custom = Custom.model_validate({"data": b"\xff", "day": "2026-01-02"})
+    assert shop.call("echo", [Box[Custom](item=custom), Square(side=2), RENAMED]) == [
+        {"item": {"data": b"\xff", "day": "2026/01/02"}},
+        {"side": 2, "area": 4},
+        {"Sent": 1, "read": 2, "deep": 3},
+    ]
+    assert shop.call("echo", {"data": "a", "day": "2026-01-02"}, into=Custom).day == DAY
+
+
+def test_model_prefers_its_input_names(shop: zmesh.Node) -> None:
+    payload = {"Sent": 9, "sent": 1, "read": 9, "Read": 2, "deep": 9, "a": {"b": 3}}
+    assert shop.call("echo", payload, into=Renamed) == RENAMED
+
+
+def test_field_outside_the_constructor_arrives(shop: zmesh.Node) -> None:
+    counter = Counter()
+    counter.count = 3
+    assert shop.call("echo", counter, into=Counter) == counter
+
+
+def test_uuid_of_rust_is_read_from_its_16_bytes(shop: zmesh.Node) -> None:
+    assert shop.call("echo", PART.id.bytes, into=uuid.UUID) == PART.id
+    assert shop.call("echo", {**dict(STRICT), "id": PART.id.bytes}, into=Strict) == STRICT
+
+
 def test_value_without_a_representation_is_not_sent(shop: zmesh.Node) -> None:
     endless: list[Any] = []
     endless.append(endless)
-    for value in (object(), Order, 1 << 64, "\ud800", endless, {"a": [print]}):
+    for value in (
+        object(),
+        Order,
+        1 << 64,
+        "\ud800",
+        endless,
+        timedelta(days=10**6, microseconds=1),
+        {"a": [print]},
+    ):
         with pytest.raises(zmesh.Error) as caught:
             shop.call("echo", value)
         assert (caught.value.code, caught.value.effect) == ("INVALID_PAYLOAD", "none")

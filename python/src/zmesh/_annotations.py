@@ -13,14 +13,16 @@ import types
 import typing
 import uuid
 from decimal import Decimal
-from typing import Any, Callable, Literal, Union, get_args, get_origin
+from typing import Any, Callable, Literal, get_args, get_origin
 
+from ._hints import UNIONS, bare, field_types, is_record, resolved
+from ._matching import closest, is_sent_as
+from ._models import Models, input_paths
 from ._payload import Raw
 
 Reader = Callable[[Any], Any]
 """Converts a value. Raises `ValueError` if it does not fit."""
 
-_UNIONS = (Union, getattr(types, "UnionType", Union))
 _COLLECTIONS: dict[Any, Callable[[Any], Any]] = {
     list: list,
     set: set,
@@ -47,30 +49,33 @@ def payload_annotation(handler: Callable[..., Any]) -> Any:
     while isinstance(function, functools.partial):
         function = function.func
     names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
-    return _hints(types.SimpleNamespace(__annotations__={"payload": annotation}), names)["payload"]
+    return resolved(types.SimpleNamespace(__annotations__={"payload": annotation}), names)["payload"]
 
 
 def is_bytes(annotation: Any) -> bool:
     """Whether the annotation asks for a payload's bytes, instead of the JSON value that they hold."""
-    return annotation in (bytes, Raw)
+    return annotation is not None and bare(annotation) in (bytes, Raw)
 
 
 def reader(annotation: Any) -> Reader:
     """Returns the reader for a type. Raises `TypeError` if payloads cannot have this type."""
+    try:
+        hash(annotation)
+    except TypeError:  # `Annotated` takes any metadata.
+        return _reader.__wrapped__(annotation)
     return _reader(annotation)
 
 
 @functools.lru_cache(maxsize=1024)
 def _reader(annotation: Any) -> Reader:
+    annotation = bare(annotation)
     origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if annotation in (Any, object) or isinstance(annotation, typing.TypeVar):
         return lambda value: value
-    if origin in _UNIONS:
+    if origin in UNIONS:
         return _union([reader(it) for it in arguments])
     if origin is Literal:
-        return lambda value: _fitting(
-            value, any(type(value) is type(it) and value == it for it in arguments), annotation
-        )
+        return lambda value: _one_of(arguments, value, annotation)
     if origin in _COLLECTIONS:
         item = reader(arguments[0] if arguments else Any)
         return lambda value: _COLLECTIONS[origin](_each(item, value))
@@ -78,8 +83,8 @@ def _reader(annotation: Any) -> Reader:
         return _mapping(*(arguments or (Any, Any)))
     if origin is tuple:
         return _tuple(arguments or (Any, ...))
-    if hasattr(annotation, "__supertype__"):
-        return reader(annotation.__supertype__)
+    if is_record(origin):
+        return _record(annotation)
     if annotation is None or isinstance(origin, type):
         return _class(origin or type(None))
     raise TypeError(f"a payload cannot be read as {annotation!r}")
@@ -87,11 +92,9 @@ def _reader(annotation: Any) -> Reader:
 
 def _class(kind: Any) -> Reader:
     if hasattr(kind, "model_validate"):
-        return kind.model_validate  # type: ignore[no-any-return]
-    if dataclasses.is_dataclass(kind) or hasattr(kind, "_fields") or hasattr(kind, "__total__"):
-        return _record(kind)
+        return functools.partial(Models(reader).read, kind)
     if issubclass(kind, enum.Enum):
-        return kind  # type: ignore[no-any-return]
+        return _enum(kind)
     if kind not in _SCALARS:
         raise TypeError(f"a payload cannot be read as {kind.__name__}: use a dataclass or a pydantic model")
     parsers = _SCALARS[kind]
@@ -105,11 +108,36 @@ def _class(kind: Any) -> Reader:
     return read
 
 
-def _record(kind: Any) -> Reader:
+def _enum(kind: type[enum.Enum]) -> Reader:
+    def read(value: Any) -> Any:
+        try:
+            return kind(value)
+        except ValueError:
+            return _one_of(kind, value, kind.__name__)
+
+    return read
+
+
+def _one_of(choices: abc.Iterable[Any], value: Any, expected: object) -> Any:
+    for choice in choices:
+        if type(choice) is type(value) and choice == value:
+            return choice
+    for choice in choices:
+        if is_sent_as(choice, value):
+            return choice
+    return _fitting(value, False, expected)
+
+
+def _record(annotation: Any) -> Reader:
     """Reads a dataclass, a named tuple or a typed dictionary. Unknown fields are ignored."""
-    hints = _hints(kind)
-    if dataclasses.is_dataclass(kind):
-        hints = {field.name: hints[field.name] for field in dataclasses.fields(kind) if field.init}
+    kind: Any = get_origin(annotation) or annotation
+    hints = field_types(annotation)
+    assigned = (
+        [it.name for it in dataclasses.fields(kind) if not it.init] if dataclasses.is_dataclass(kind) else []
+    )
+    aliases = {
+        name: input_paths(name, it)[0][0] for name, it in getattr(kind, "__pydantic_fields__", {}).items()
+    }
 
     def read(value: Any) -> Any:
         if type(value) is list and len(value) == len(hints):
@@ -119,10 +147,16 @@ def _record(kind: Any) -> Reader:
         fields = {name: _at(name, reader(hint), value[name]) for name, hint in hints.items() if name in value}
         if missing := getattr(kind, "__required_keys__", frozenset[str]()) - fields.keys():
             raise ValueError(f"{kind.__name__} lacks {', '.join(sorted(missing))}")
+        later = {name: fields.pop(name) for name in assigned if name in fields}
+        if aliases:
+            fields = {aliases.get(name, name): item for name, item in fields.items()}
         try:
-            return kind(**fields)
+            record = kind(**fields)
         except TypeError as error:
             raise ValueError(str(error)) from None
+        for name, item in later.items():
+            object.__setattr__(record, name, item)
+        return record
 
     return read
 
@@ -137,7 +171,7 @@ def _union(readers: list[Reader]) -> Reader:
                 problems.append(str(error))
         if not converted:
             raise ValueError("; or ".join(problems))
-        return next((it for it in converted if type(it) is type(value)), converted[0])
+        return converted[closest(converted, value)]
 
     return read
 
@@ -187,29 +221,27 @@ def _fitting(value: Any, fits: bool, expected: object) -> Any:
     return value
 
 
-def _hints(annotated: Any, names: dict[str, Any] | None = None) -> dict[str, Any]:
-    try:
-        return typing.get_type_hints(annotated, names)
-    except NameError as error:
-        raise TypeError(f"cannot resolve a payload's type: {error}; define it at module level") from None
-
-
 def _iso(kind: Any) -> dict[type, Reader]:
     return {str: lambda text: kind.fromisoformat(text.replace("Z", "+00:00"))}
+
+
+def _datetime(text: str) -> datetime.datetime:
+    _fitting(text, len(text) > len("2000-01-01"), "a time of day")
+    return datetime.datetime.fromisoformat(text.replace("Z", "+00:00"))
 
 
 _SCALARS: dict[type, dict[type, Reader]] = {
     type(None): {type(None): lambda value: None},
     bool: {bool: bool},
     int: {int: int},
-    float: {float: float, int: float},
+    float: {float: float, int: lambda number: float(_fitting(number, float(number) == number, "float"))},
     str: {str: str},
     # Rust sends a `Vec<u8>` as a list.
     bytes: {bytes: bytes, Raw: bytes, list: bytes},
     Raw: {bytes: Raw, Raw: Raw},
     Decimal: {str: Decimal, int: Decimal, float: lambda number: Decimal(str(number))},
     uuid.UUID: {str: uuid.UUID, bytes: lambda data: uuid.UUID(bytes=data)},
-    datetime.datetime: _iso(datetime.datetime),
+    datetime.datetime: {str: _datetime},
     datetime.date: _iso(datetime.date),
     datetime.time: _iso(datetime.time),
     datetime.timedelta: dict.fromkeys((int, float), lambda seconds: datetime.timedelta(seconds=seconds)),

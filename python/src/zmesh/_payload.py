@@ -5,8 +5,10 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import enum
+import math
 import uuid
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any
 
@@ -32,6 +34,8 @@ def plain(value: Any) -> Any:
     if isinstance(value, (datetime.date, datetime.time)):
         return value.isoformat()
     if isinstance(value, datetime.timedelta):
+        if datetime.timedelta(seconds=value.total_seconds()) != value:
+            raise ValueError(f"{value!r} is too long to be sent exactly as seconds")
         return value.total_seconds()
     if isinstance(value, (Decimal, uuid.UUID)):
         return str(value)
@@ -42,5 +46,68 @@ def plain(value: Any) -> Any:
     if isinstance(value, memoryview):
         return value.tobytes()
     if hasattr(type(value), "model_dump"):
-        return value.model_dump(mode="json", by_alias=True)
+        return _dumped(value)
     raise TypeError(f"a value of type {type(value).__name__} cannot be a payload")
+
+
+def _dumped(model: Any) -> Any:
+    """Returns a pydantic model's JSON form, with the parts that JSON would alter in their Python form."""
+    parts = beyond_json(model)
+    if not parts:
+        return model.model_dump(mode="json", by_alias=True)
+    exact = model.model_dump(by_alias=True)
+    if parts is True:
+        return _revealed(exact)
+    return _merged(model.model_dump(mode="json", by_alias=True, exclude=parts), exact)
+
+
+def beyond_json(value: Any) -> Any:
+    """Returns the parts that JSON would alter, in the form of pydantic's `exclude`: `True` is all."""
+    if value is None or isinstance(value, (str, int)):
+        return False
+    if isinstance(value, float):
+        return not math.isfinite(value)
+    if isinstance(value, (bytes, bytearray)) or hasattr(value, "get_secret_value"):
+        return True
+    if isinstance(value, (set, frozenset, deque)):
+        return any(map(beyond_json, value))
+    if isinstance(value, (list, tuple)):
+        parts = _parts(enumerate(value))
+        return True in parts.values() or parts  # Leaving out an item would move the others.
+    if isinstance(value, Mapping):
+        has_other_keys = any(key is None or isinstance(key, (int, float, bytes, tuple)) for key in value)
+        parts = _parts(value.items())
+        return has_other_keys or any(type(key) is not str for key in parts) or parts
+    if getattr(value, "__pydantic_root_model__", False):
+        return beyond_json(value.root)
+    if hasattr(type(value), "model_dump"):
+        return _parts([*vars(value).items(), *(value.model_extra or {}).items()])
+    return dataclasses.is_dataclass(type(value)) and _parts(plain(value).items())
+
+
+def _parts(items: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
+    return {key: parts for key, item in items if (parts := beyond_json(item))}
+
+
+def _merged(json: Any, exact: Any) -> Any:
+    """Fills the gaps of a JSON form from the Python form."""
+    if isinstance(json, dict) and isinstance(exact, dict) and all(type(key) is str for key in exact):
+        return json | {
+            key: _merged(json[key], it) if key in json else _revealed(it) for key, it in exact.items()
+        }
+    if isinstance(json, list) and isinstance(exact, (list, tuple)) and len(json) == len(exact):
+        return list(map(_merged, json, exact))
+    return _revealed(exact) if beyond_json(exact) is True else json
+
+
+def _revealed(value: Any) -> Any:
+    """Simplifies a part of a model's Python form."""
+    from pydantic_core import to_jsonable_python
+
+    if hasattr(value, "get_secret_value"):
+        return _revealed(value.get_secret_value())
+    if isinstance(value, Mapping):
+        return {_revealed(key): _revealed(item) for key, item in value.items()}
+    if isinstance(value, (list, tuple, set, frozenset, deque)):
+        return tuple(map(_revealed, value))
+    return value if isinstance(value, (float, bytes, bytearray)) else to_jsonable_python(value)
