@@ -4,16 +4,22 @@
 //! limits and draining are the library's. Python threads, or a task, take the jobs from the queue.
 //!
 //! Invariant: every request is answered, also if Python drops its job.
+//! Invariant: the handler of a job that is refused with `BUSY` does not run.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{self, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pyo3::exceptions::PyValueError;
+use pyo3::exceptions::{PyGeneratorExit, PyValueError};
 use pyo3::prelude::*;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::time::timeout;
 use zmesh::call::{Answer, Context, Offer, OfferOptions, Sender};
 use zmesh::protocol::handlers::Pattern;
 use zmesh::{Call, ErrorCode, HandlerError, Outcome, RegisterError};
@@ -24,6 +30,14 @@ use crate::error::Failure;
 use crate::node::Node;
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
+
+/// How long a stream waits for a place, which a generator that is being closed may still have.
+const PLACE_WAIT: Duration = Duration::from_millis(100);
+
+thread_local! {
+    /// The end of the stream whose generator runs on this thread.
+    static STREAM_END: RefCell<Option<watch::Receiver<()>>> = const { RefCell::new(None) };
+}
 
 /// The jobs of one node that Python has yet to take.
 #[pyclass(frozen, module = "zmesh._native")]
@@ -37,6 +51,9 @@ struct Queue {
     /// `None` once it is closed. The limits of the library's handlers bound its length.
     jobs: Mutex<Option<VecDeque<Job>>>,
     changed: Notify,
+    /// The number of threads or tasks that wait for a job.
+    idle: AtomicUsize,
+    submitted: AtomicUsize,
 }
 
 #[pymethods]
@@ -44,11 +61,13 @@ impl Jobs {
     #[new]
     fn new(node: &Node) -> Self {
         let (engine, jobs) = (node.inner.engine(), Mutex::new(Some(VecDeque::new())));
-        let queue = Arc::new(Queue { engine, jobs, changed: Notify::new() });
+        let (idle, submitted) = Default::default();
+        let queue = Arc::new(Queue { engine, jobs, changed: Notify::new(), idle, submitted });
         Self { queue: Owned::new(engine, queue), offers: Owned::new(engine, Mutex::default()) }
     }
 
     /// Queues requests as jobs of `handler`: this many concurrently, or else each peer's in order.
+    /// A concurrent one is refused while its caller still has time to try another server.
     fn on_request(
         &self,
         node: &Node,
@@ -62,12 +81,17 @@ impl Jobs {
                 Some(max) => node.on(pattern).concurrent(max).backlog(usize::MAX),
                 None => node.on(pattern),
             };
-            on.request_call(move |call| queue.submit(handler, call, None))
+            on.request_call(move |call| {
+                let left = concurrency.and_then(|_| call.peer.time_left());
+                queue.submit(handler, call, None, left.map(|left| left / 4 * 3))
+            })
         })?;
         registered.map(drop).map_err(not_registered)
     }
 
-    /// Queues calls as jobs that [send](Job::send) their replies.
+    /// Queues calls as jobs that [send](Job::send) their replies. Streams may last indefinitely, so
+    /// those beyond `concurrency` are refused. The library cannot count them: a generator may
+    /// outlast its call.
     fn on_stream(
         &self,
         node: &Node,
@@ -76,15 +100,19 @@ impl Jobs {
         concurrency: usize,
     ) -> PyResult<()> {
         let queue = Arc::clone(self.queue.get()?);
+        let places = Arc::new(Semaphore::new(concurrency.min(Semaphore::MAX_PERMITS)));
         let offer = node.inner.with(|node| {
-            let options = OfferOptions::new().concurrent(concurrency);
+            let options = OfferOptions::new().concurrent(usize::MAX);
             node.offer_stream(pattern, options, move |call, replies| {
-                let (open, ended) = watch::channel(());
-                let handled =
-                    queue.submit(handler, call, Some(Arc::new(Stream { replies, ended })));
+                let (queue, places) = (Arc::clone(&queue), Arc::clone(&places));
                 async move {
-                    let _open = open;
-                    handled.await.map(drop)
+                    let Ok(Ok(place)) = timeout(PLACE_WAIT, places.acquire_owned()).await else {
+                        let message = format!("the handler has its limit of {concurrency} streams");
+                        return Err(HandlerError::new(ErrorCode::Busy, message));
+                    };
+                    let (_open, ended) = watch::channel(());
+                    let stream = Arc::new(Stream { replies, ended, _place: place });
+                    queue.submit(handler, call, Some(stream), None).await.map(drop)
                 }
             })
         })?;
@@ -96,7 +124,7 @@ impl Jobs {
         let queue = Arc::clone(self.queue.get()?);
         let registered = node.inner.with(|node| {
             node.on(pattern).tick_raw(move |call| {
-                let handled = queue.submit(handler, call, None);
+                let handled = queue.submit(handler, call, None, None);
                 async { handled.await.map(|_| Bytes::new()) }
             })
         })?;
@@ -115,6 +143,8 @@ impl Jobs {
                     Some(jobs) => return Ok(jobs.drain(..max.min(jobs.len())).collect()),
                     None => return Ok(Vec::new()),
                 }
+                queue.idle.fetch_add(1, Ordering::Relaxed);
+                let _idle = Idle(&queue.idle);
                 changed.await;
             }
         }))
@@ -131,24 +161,58 @@ impl Jobs {
 }
 
 impl Queue {
+    /// Queues a job, and refuses it if Python has not taken it within `patience`.
     fn submit(
-        &self,
+        self: &Arc<Self>,
         handler: usize,
         call: Call,
         stream: Option<Arc<Stream>>,
+        patience: Option<Duration>,
     ) -> impl Future<Output = Outcome> + use<> {
-        let (reply, outcome) = oneshot::channel();
+        let (reply, mut outcome) = oneshot::channel();
         let running = Mutex::new(Some(Running { call, reply, stream }));
-        let job = Job { handler, running: Owned::new(self.engine, running) };
+        let number = self.submitted.fetch_add(1, Ordering::Relaxed);
+        let job = Job { handler, number, running: Owned::new(self.engine, running) };
+        let mut limit = None;
         match &mut *self.jobs.lock() {
-            Some(jobs) => jobs.push_back(job),
+            Some(jobs) => {
+                jobs.push_back(job);
+                if jobs.len() > self.idle.load(Ordering::Relaxed) {
+                    limit = patience.map(|patience| (patience, Arc::clone(self)));
+                }
+            }
             None => job.refuse(),
         }
         // The thread that waited last is the one that may still be running the runtime.
         self.changed.notify_last();
-        async {
-            outcome.await.unwrap_or_else(|_| Err(HandlerError::failed("the handler was cancelled")))
+        let cancelled = |_| Err(HandlerError::failed("the handler was cancelled"));
+        async move {
+            if let Some((patience, queue)) = limit {
+                if let Ok(outcome) = timeout(patience, &mut outcome).await {
+                    return outcome.unwrap_or_else(cancelled);
+                }
+                if queue.withdraw(number).is_some() {
+                    return Err(HandlerError::new(ErrorCode::Busy, "all workers are busy"));
+                }
+            }
+            outcome.await.unwrap_or_else(cancelled)
         }
+    }
+
+    /// Removes a job, unless Python has taken it.
+    fn withdraw(&self, number: usize) -> Option<Job> {
+        let mut jobs = self.jobs.lock();
+        let jobs = jobs.as_mut()?;
+        jobs.remove(jobs.iter().position(|job| job.number == number)?)
+    }
+}
+
+/// Ends a wait for a job, also if it is cancelled.
+struct Idle<'a>(&'a AtomicUsize);
+
+impl Drop for Idle<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -157,6 +221,7 @@ impl Queue {
 pub(crate) struct Job {
     #[pyo3(get)]
     handler: usize,
+    number: usize,
     /// `None` once it is answered.
     running: Owned<Mutex<Option<Running>>>,
 }
@@ -171,6 +236,7 @@ struct Stream {
     replies: Sender<Answer>,
     /// Closes when the library drops its handler.
     ended: watch::Receiver<()>,
+    _place: OwnedSemaphorePermit,
 }
 
 /// The sender's id, the subject, and the headers if there are any.
@@ -189,6 +255,33 @@ impl Job {
         }
         let headers = (!peer.headers().is_empty()).then(|| convert::header_pairs(peer.headers()));
         Ok((peer.id().to_string(), peer.subject().to_owned(), headers))
+    }
+
+    fn is_answered(&self) -> bool {
+        self.read(|_| Some(())).is_err()
+    }
+
+    /// Whether the caller has stopped waiting.
+    fn is_cancelled(&self) -> bool {
+        if let Ok(stream) = self.stream() {
+            return stream.ended.has_changed().is_err();
+        }
+        let Ok(Call { peer, .. }) = self.call() else { return true };
+        let _entered = self.running.engine().enter();
+        peer.time_left().is_some_and(|left| left.is_zero())
+            || pin!(peer.cancelled()).poll(&mut task::Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    /// The seconds until the deadline, if there is one.
+    fn time_left(&self) -> Option<f64> {
+        let left = self.call().map_or(Some(Duration::ZERO), |it| it.peer.context().time_left());
+        left.map(|left| left.as_secs_f64())
+    }
+
+    /// Dedicates this thread to the stream: see [`abandoned`].
+    fn own_thread(&self) -> PyResult<()> {
+        STREAM_END.set(Some(self.stream()?.ended.clone()));
+        Ok(())
     }
 
     fn payload(&self, as_value: bool) -> PyResult<Received> {
@@ -257,6 +350,19 @@ impl Job {
     fn refuse(self) {
         let error = HandlerError::new(ErrorCode::ShuttingDown, "the node's handlers have stopped");
         drop(self.finish(Err(error)));
+    }
+}
+
+/// Completes, with the exception that closes a generator, once the stream of this thread has ended.
+/// On other threads, it never completes.
+pub(crate) fn abandoned() -> impl Future<Output = PyErr> {
+    let ended = STREAM_END.try_with(|ended| ended.borrow().clone()).ok().flatten();
+    async move {
+        match ended {
+            Some(mut ended) => drop(ended.changed().await),
+            None => std::future::pending().await,
+        }
+        PyGeneratorExit::new_err("the caller of the stream has left")
     }
 }
 

@@ -162,8 +162,14 @@ impl Node {
         Ok(all)
     }
 
+    /// Starts a drain, which continues if the operation is dropped.
     fn drain(&self, timeout: Seconds) -> PyResult<Operation> {
-        self.operation(|node| async move { Ok(node.drain(timeout.0).await) })
+        let draining = self.inner.with(|node| {
+            let drained = node.clone();
+            node.spawn(async move { drained.drain(timeout.0).await })
+        })?;
+        let unfinished = async { Ok(draining.await.map_err(|_| Failure::stopped())?) };
+        Ok(Operation::new(self.inner.engine(), unfinished))
     }
 
     fn stop(&self) -> PyResult<Operation> {

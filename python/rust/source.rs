@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::convert::Seconds;
 use crate::engine::{Engine, Owned};
+use crate::handlers;
 use crate::operation::Operation;
 
 /// Something whose items are awaited one by one.
@@ -63,6 +64,7 @@ trait Erased: Send + Sync {
 
 impl<I: Items> Erased for Shared<I> {
     fn next(self: Arc<Self>, engine: &'static Engine, timeout: Duration) -> Operation {
+        let abandoned = handlers::abandoned();
         Operation::new(engine, async move {
             let next = async {
                 let began = tokio::time::Instant::now();
@@ -77,6 +79,7 @@ impl<I: Items> Erased for Shared<I> {
             tokio::select! {
                 biased;
                 _ = is_closed.wait_for(|it| *it) => Ok(None),
+                exit = abandoned => Err(exit),
                 item = next => item,
             }
         })

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import itertools
 import queue
 import threading
@@ -11,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from conftest import wait_until
 
 import zmesh
 import zmesh.aio
@@ -197,3 +199,81 @@ def test_messages_cross_sites(shop: zmesh.Node) -> None:
         with desk.subscribe("news", timeout=30) as news:
             assert shop.publish("news", 1) == 1
             assert next(news).sender == "shop"
+
+
+def test_unread_streams_need_no_worker_and_are_limited(shop: zmesh.Node, web: zmesh.Node) -> None:
+    @shop.serve("feed", concurrency=12)
+    def feed(sender: zmesh.Peer, value: None) -> Iterator[bytes]:
+        yield from itertools.repeat(bytes(100_000))
+
+    shop.serve("ping")(lambda sender, value: "pong")
+    streams = [web.stream("feed", timeout=10) for _ in range(12)]
+    assert all(next(replies) for replies in streams)
+    assert web.call("ping") == "pong"
+    refused = failure(next, web.stream("feed"))
+    assert (refused.code, refused.effect) == ("BUSY", "none")
+
+
+def test_generator_that_waits_for_an_iterator_is_closed(shop: zmesh.Node, web: zmesh.Node) -> None:
+    cancelled: queue.SimpleQueue[bool] = queue.SimpleQueue()
+
+    @shop.serve("tail")
+    def tail(sender: zmesh.Peer, value: None) -> Iterator[Any]:
+        try:
+            yield sender.cancelled
+            yield from shop.subscribe("quiet")
+        finally:
+            cancelled.put(sender.cancelled)
+
+    with web.stream("tail") as replies:
+        assert next(replies) is False
+    assert cancelled.get(timeout=10)
+
+
+def test_call_that_finds_no_worker_is_refused_without_effect() -> None:
+    started, finish = threading.Event(), threading.Event()
+    handled: list[int] = []
+    with zmesh.Node(bind=ANY_PORT, workers=1) as node:
+
+        @node.on_tick("block")
+        def block(sender: zmesh.Peer, value: None) -> None:
+            started.set()
+            finish.wait(30)
+
+        node.serve("add")(lambda sender, number: handled.append(number))
+        node.tick(node.id, "block")
+        assert started.wait(30)
+        refused = failure(node.call, "add", 1, timeout=2)
+        finish.set()
+        node.call("add", 2, timeout=30)
+    assert (refused.code, refused.effect, handled) == ("BUSY", "none", [2])
+
+
+def test_handler_sees_its_deadline_and_that_its_caller_left(shop: zmesh.Node, web: zmesh.Node) -> None:
+    senders: queue.SimpleQueue[zmesh.Peer] = queue.SimpleQueue()
+    finish = threading.Event()
+
+    @shop.serve("slow")
+    def slow(sender: zmesh.Peer, value: None) -> None:
+        senders.put(sender)
+        finish.wait(60)
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(lambda: web.call("slow", timeout=600))
+        try:
+            sender = senders.get(timeout=30)
+            assert not sender.cancelled and 500 < (sender.time_left or 0) <= 600
+            web.close()
+            wait_until(lambda: sender.cancelled)
+        finally:
+            finish.set()
+
+
+def test_callable_object_streams(shop: zmesh.Node, web: zmesh.Node) -> None:
+    class Count:
+        def __call__(self, sender: zmesh.Peer, end: int) -> Iterator[int]:
+            yield from range(end)
+
+    shop.serve("object")(Count())
+    shop.serve("partial")(functools.partial(Count()))
+    assert list(web.stream("object", 2)) == list(web.stream("partial", 2)) == [0, 1]

@@ -6,6 +6,7 @@ import contextlib
 import doctest
 import inspect
 import io
+import signal
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -88,6 +89,7 @@ def test_every_method_has_an_example() -> None:
 
 def test_examples_run(cluster: Cluster, names: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     """No example raises an undocumented exception or loops forever."""
+    monkeypatch.setattr(signal, "signal", lambda number, handler: None)
     begin = Stream.__init__
     monkeypatch.setattr(Stream, "__init__", lambda self, timeout: begin(self, timeout or 0.3))
     for name, text in _texts():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import weakref
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -47,7 +48,7 @@ class Delivery:
         self.tries = tries
         """Number of deliveries of this record, including this one."""
         self._runtime, self._native = runtime, native
-        self._settled = False
+        self._settled, self._receiver = False, runtime.caller()
 
     async def __aenter__(self) -> Delivery:
         return self
@@ -103,6 +104,7 @@ class Member(Stream[Delivery]):
         self._topic, self._group, self._prefetch = topic, group, prefetch
         self._place = topic, group, ""
         self._native: _native.Consumer | None = None
+        self._last: weakref.ref[Delivery] | None = None
         self.options = GROUP_DEFAULTS
         """The options of the consumer group."""
 
@@ -138,4 +140,11 @@ class Member(Stream[Delivery]):
         raise RuntimeError("use the consumer as a context manager: `with log.join(...) as member`")
 
     def _item(self, row: _native.Delivery) -> Delivery:
-        return Delivery(self._runtime, row)
+        delivery = Delivery(self._runtime, row)
+        self._last = weakref.ref(delivery)
+        return delivery
+
+    def _waits_for_caller(self) -> bool:
+        """Whether the calling thread or task has yet to settle the latest record."""
+        last = self._last() if self._last else None
+        return last is not None and not last._settled and last._receiver == self._runtime.caller()

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import inspect
+import itertools
 import logging
 import threading
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any, Callable
@@ -27,6 +29,8 @@ _LOG = logging.getLogger("zmesh")
 _BATCH = 256
 """The most handlers that start in one turn of the event loop."""
 _SENDERS_MAX = 4_096
+_KEYS = itertools.count()
+"""Identifies the handlers of all nodes."""
 _NEEDS_ASYNCIO = "an `async` handler requires a zmesh.aio.Node"
 
 Handler = Callable[..., Any]
@@ -52,9 +56,9 @@ class Handlers:
 
     def __init__(self, node: _native.Node, allow: AllowList | None) -> None:
         self._node, self._allow = node, allow
-        self._jobs = _native.Jobs(node)
-        self._lock, self._has_started = threading.Lock(), False
-        self._entries: list[_Entry] = []
+        self._jobs = self._streams = _native.Jobs(node)
+        self._lock = threading.Lock()
+        self._entries: dict[int, _Entry] = {}
         self._ticks: dict[str, _Entry] = {}
         self._requests: dict[str, _Entry] = {}
         self._senders: tuple[int, dict[tuple[str, str], Peer]] = (-1, {})
@@ -62,9 +66,9 @@ class Handlers:
     def serve(self, pattern: str, function: Handler, concurrency: int) -> None:
         """Registers a handler of concurrent requests, whose payload has the annotated type."""
         annotation = payload_annotation(function)
-        is_stream = _is_generator(function) or _is_generator(inspect.unwrap(function))
+        is_stream = any(map(_is_generator, _layers(function)))
         entry = _Entry(pattern, function, reader(annotation), not is_bytes(annotation), is_stream=is_stream)
-        register = self._jobs.on_stream if is_stream else self._jobs.on_request
+        register = self._streams.on_stream if is_stream else self._jobs.on_request
         self._add(entry, lambda key: register(self._node, pattern, key, concurrency))
 
     def on(self, pattern: str, function: Handler, *, is_tick: bool) -> None:
@@ -83,6 +87,12 @@ class Handlers:
     def close(self) -> None:
         """Refuses the messages whose handlers have not started."""
         self._jobs.close()
+        self._streams.close()
+
+    def is_caller(self) -> bool:
+        """Whether the calling code runs in one of these handlers, which has yet to finish."""
+        job = current.get()
+        return job is not None and job.handler in self._entries and not job.is_answered()
 
     def _check(self, function: Handler) -> None:
         if not callable(function):
@@ -91,13 +101,13 @@ class Handlers:
     def _add(self, entry: _Entry, register: Callable[[int], None]) -> None:
         self._check(entry.function)
         with self._lock:
-            self._entries.append(entry)
-            register(len(self._entries) - 1)
-            if not self._has_started:
-                self._has_started = True
-                self._start()
+            key = next(_KEYS)
+            self._entries[key] = entry
+            register(key)
+            self._start(entry)
 
-    def _start(self) -> None:
+    def _start(self, entry: _Entry) -> None:
+        """Starts to take the jobs of a new handler."""
         raise NotImplementedError
 
     def _continue(self, job: _native.Job, entry: _Entry, result: Any) -> None:
@@ -115,6 +125,8 @@ class Handlers:
         if entry.is_tick and len(self._ticks) > 1 and self._best_for(sender.subject) is not entry:
             job.reply(None)
             return
+        if not entry.is_tick:
+            sender = sender._of(job)
         token = current.set(job)
         try:
             result = entry.function(sender, payload)
@@ -161,6 +173,18 @@ class Handlers:
         return self._ticks.get(subject) or next(found, None)
 
 
+def _layers(function: Handler) -> Iterator[Handler]:
+    """The callable, and what it delegates to as a decorator, a partial function or a callable object."""
+    yield function
+    inner = inspect.unwrap(function)
+    if inner is not function:
+        yield from _layers(inner)
+    if isinstance(function, functools.partial):
+        yield from _layers(function.func)
+    elif callable(function) and not inspect.isroutine(function):
+        yield from _layers(type(function).__call__)
+
+
 def _is_generator(function: Handler) -> bool:
     return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
 
@@ -205,18 +229,30 @@ def _fail(job: _native.Job, entry: _Entry, error: BaseException) -> None:
 
 
 class Pool(Handlers):
-    """Runs handlers on daemon threads, which start as they are needed."""
+    """Runs handlers on daemon threads, which start as they are needed.
+
+    A stream may wait indefinitely, so it has a thread of its own instead of a worker.
+    """
 
     def __init__(self, node: _native.Node, allow: AllowList | None, workers: int) -> None:
         super().__init__(node, allow)
         self._workers, self._started, self._busy = workers, 0, 0
+        self._streams, self._has_streams = _native.Jobs(node), False
 
     def _check(self, function: Handler) -> None:
         super()._check(function)
-        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(_NEEDS_ASYNCIO)
+        for called in (function, type(function).__call__):
+            if inspect.iscoroutinefunction(called) or inspect.isasyncgenfunction(called):
+                raise TypeError(_NEEDS_ASYNCIO)
 
-    def _start(self) -> None:
+    def _start(self, entry: _Entry) -> None:
+        if entry.is_stream and not self._has_streams:
+            self._has_streams = True
+            threading.Thread(target=self._start_streams, name="zmesh streams", daemon=True).start()
+        elif not entry.is_stream and not self._started:
+            self._add_worker()
+
+    def _add_worker(self) -> None:
         self._started += 1
         threading.Thread(target=self._work, name="zmesh handler", daemon=True).start()
 
@@ -225,13 +261,28 @@ class Pool(Handlers):
             with self._lock:
                 self._busy += 1
                 if self._busy == self._started < self._workers:
-                    self._start()
+                    self._add_worker()
             try:
                 self._run(jobs.pop())
             except (KeyboardInterrupt, GeneratorExit):
                 _LOG.exception("a handler failed")
             with self._lock:
                 self._busy -= 1
+
+    def _start_streams(self) -> None:
+        while jobs := self._streams.take(_BATCH).wait():
+            for job in jobs:
+                try:
+                    threading.Thread(
+                        target=self._stream, args=(job,), name="zmesh stream", daemon=True
+                    ).start()
+                except RuntimeError as error:
+                    job.fail(number_of("BUSY"), f"there is no thread for another stream: {error}")
+
+    def _stream(self, job: _native.Job) -> None:
+        job.own_thread()
+        with contextlib.suppress(GeneratorExit):  # The caller has left.
+            self._run(job)
 
     def _continue(self, job: _native.Job, entry: _Entry, result: Any) -> None:
         with contextlib.closing(result):
@@ -248,7 +299,7 @@ class Tasks(Handlers):
 
     def __init__(self, node: _native.Node, allow: AllowList | None, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(node, allow)
-        self._loop = loop
+        self._loop, self._has_started = loop, False
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _check(self, function: Handler) -> None:
@@ -256,7 +307,10 @@ class Tasks(Handlers):
         if self._loop.is_closed():
             raise RuntimeError("the event loop in which this node was created is closed")
 
-    def _start(self) -> None:
+    def _start(self, entry: _Entry) -> None:
+        if self._has_started:
+            return
+        self._has_started = True
         try:
             is_on_loop = asyncio.get_running_loop() is self._loop
         except RuntimeError:

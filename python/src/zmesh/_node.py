@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
+import signal
+import threading
 import time
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from . import _native, _process
+from . import _native, _process, _signals
 from ._annotations import is_bytes, reader
 from ._calls import Replies, converted
 from ._documents import Documents
@@ -57,7 +60,8 @@ class Node:
     :param timeout: default timeout of operations, in seconds
     :param copies: acknowledge a write once it is on disk on all in-sync members, and on at least this many.
         By default, a majority is enough
-    :param workers: number of handler threads; with asyncio, handlers run on the event loop instead
+    :param workers: number of handler threads, besides one for each stream; with asyncio, handlers run on
+        the event loop instead
     :param ping_interval: seconds between heartbeats; at most a third of the other nodes' ghost timeout
     :param silence: the ghost timeout: seconds of silence after which a peer is considered lost
 
@@ -121,7 +125,7 @@ class Node:
             self._allow.follow(self._native)
         self._handlers = self._new_handlers(workers)
         self._starting_until = time.monotonic() + _STARTING if addresses or hubs else 0.0
-        self._has_first_links = False
+        self._has_first_links = self._is_draining = False
         self._relay: str | None = None if bind or hubs else ""
         self.store = Store(self)
         """The key-value store."""
@@ -154,36 +158,101 @@ class Node:
     async def __aexit__(self, *error: object) -> None:
         await self.close()
 
+    @property
+    def draining(self) -> bool:
+        """Whether a drain has started. A loop that does its own work, or an endless stream, should end."""
+        return self._is_draining
+
     async def close(self) -> None:
-        """Leaves the mesh. In-flight requests fail with an error; `drain` completes them."""
-        if _process.is_open(self._native):
-            self._handlers.close()
-            if self._allow:
-                self._allow.close()
-            await self.log._leave_all()
-            release_all(self.store)
-            await self._runtime.wait(self._native.stop())
-            _process.closed(self._native)
+        """Leaves the mesh. In-flight requests fail with an error, unless a `drain` is completing them."""
+        is_draining = self._native in _process.DRAINING
+        if is_draining and self._waits_for_caller():
+            return
+        try:
+            if is_draining:
+                await self.wait_closed()
+        finally:
+            if _process.is_open(self._native):
+                self._handlers.close()
+                await self.log._leave_all()
+                release_all(self.store)
+                await self._runtime.wait(self._native.stop())
+                self._forget()
 
     async def drain(self, timeout: float = 20.0) -> int:
         """Sends new calls to other nodes, completes the work that this one holds, and closes it.
 
         Returns the number of messages, deliveries, writes and locks that were unfinished after ``timeout``.
 
+        A handler, a signal handler and a consumer with an unsettled job cannot wait for their own work. For
+        them, it returns 0 immediately and continues in the background, as with `drain_on_signal`.
+
         >>> await zmesh.aio.Node(bind="tcp://127.0.0.1:0").drain()
         0
         """
-        if not _process.is_open(self._native):
+        if not _process.is_open(self._native) or self._waits_for_caller():
+            self._drain_in_background(timeout)
             return 0
-        unfinished = await self._runtime.wait(self._native.drain(timeout))
-        await self.close()
+        try:
+            unfinished = await self._runtime.wait(self._start_drain(timeout))
+        except BaseException:
+            _process.DRAINING.discard(self._native)  # Whoever interrupts it does not want `close` to wait.
+            raise
+        self._forget()
         return unfinished
+
+    def drain_on_signal(self, *signals: int, timeout: float = 20.0) -> None:
+        """Starts a `drain` in the background at the first of these signals: by default, SIGTERM or SIGINT.
+
+        The program continues, and its consumers' loops end after the job in progress. `wait_closed`, `close`
+        and the exit of the interpreter wait for the drain. If the signal is repeated, it has its earlier
+        effect. Call this from the main thread.
+
+        >>> node.drain_on_signal(timeout=20)
+        """
+        if not timeout >= 0:
+            raise ValueError(f"timeout must be at least 0, not {timeout}")
+        numbers = signals or (signal.SIGTERM, signal.SIGINT)
+        _signals.drain_on(numbers, lambda: self._drain_in_background(timeout))
+
+    def _waits_for_caller(self) -> bool:
+        """Whether a drain may be waiting for work that cannot continue until this call returns."""
+        has_job = any(member._waits_for_caller() for member in list(self.log._members.values()))
+        return has_job or self._handlers.is_caller() or _signals.is_in_handler()
+
+    def _start_drain(self, timeout: float) -> _native.Operation[int]:
+        drain = self._native.drain(timeout)
+        self._is_draining = True
+        _process.DRAINING.add(self._native)
+        return drain
+
+    def _drain_in_background(self, timeout: float) -> bool:
+        """Returns false if the node is closed."""
+
+        def finish(drain: _native.Operation[int]) -> None:
+            if unfinished := drain.wait():
+                logging.getLogger("zmesh").warning("the drain of %s left %d unfinished", self.id, unfinished)
+            self._forget()
+
+        if not _process.is_open(self._native):
+            return False
+        drain = self._start_drain(timeout)
+        threading.Thread(target=finish, args=(drain,), name="zmesh drain", daemon=True).start()
+        return True
+
+    def _forget(self) -> None:
+        """Frees what the interpreter holds for a node that has stopped."""
+        self._handlers.close()
+        if self._allow:
+            self._allow.close()
+        release_all(self.store)
+        _process.closed(self._native)
 
     async def wait_closed(self) -> None:
         """Waits until the node is closed, for a program that has nothing to do but handle messages.
 
         >>> async with zmesh.aio.Node(bind="tcp://127.0.0.1:0") as service:
-        ...     await service.drain()  # usually in another task, or in a signal handler
+        ...     await service.drain()  # usually in another task, or by `drain_on_signal`
         ...     await service.wait_closed()
         0
         """
@@ -250,7 +319,8 @@ class Node:
         ``HANDLER_ERROR``. A generator yields the replies of a `stream`, and is closed if the caller leaves.
 
         :param concurrency: how many requests are handled concurrently; more are queued. A blocking node
-            also needs one of its ``workers`` for each
+            also needs one of its ``workers`` for each. Streams need no worker, and more are refused with
+            ``BUSY``
 
         >>> @node.serve("math.total")
         ... async def total(sender, numbers: list[int]):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, Union
 from ._stream import Stream
 
 if TYPE_CHECKING:
-    from ._native import Source
+    from ._native import Job, Source
     from ._runtime import Runtime
 
 
@@ -30,6 +30,30 @@ class Peer:
     """In a handler: the headers of the current message, keyed by lowercase name."""
     subject: str = field(default="", compare=False)
     """In a handler: the subject of the current message."""
+
+    @property
+    def cancelled(self) -> bool:
+        """In a handler: whether the caller has stopped waiting, because it left or its deadline passed.
+
+        The handler is not interrupted. This is false for a tick, and true once the request is answered.
+        """
+        job: Job | None = vars(self).get("_job")
+        return job is not None and job.is_cancelled()
+
+    @property
+    def time_left(self) -> float | None:
+        """In a handler: seconds until the caller's deadline, or `None` without one, as for a tick."""
+        job: Job | None = vars(self).get("_job")
+        return job.time_left() if job else None
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {name: value for name, value in vars(self).items() if name != "_job"}
+
+    def _of(self, job: Job) -> Peer:
+        """Returns this peer as the sender of one request. `replace` would be several times slower."""
+        sender = object.__new__(Peer)
+        sender.__dict__.update(self.__dict__, _job=job)
+        return sender
 
 
 To = Union[str, Mapping[str, str], Peer]

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import os
 import socket
+import sys
+import threading
 from urllib.parse import urlsplit
 
 from . import _native
 
 _OPEN: dict[_native.Node, str | None] = {}
 """The open nodes, with the addresses on which they listen. A node runs even if nothing refers to it."""
+DRAINING: set[_native.Node] = set()
+"""The nodes whose drain must complete before they are closed, or the process exits."""
 
 
 def opened(node: _native.Node, bind: str | None) -> None:
@@ -19,6 +24,7 @@ def opened(node: _native.Node, bind: str | None) -> None:
     if bind and bind.endswith(":0"):
         bind = f"{bind[:-2]}:{(node.address() or '').partition('#')[0].rpartition(':')[2]}"
     _OPEN[node] = bind
+    _stop_with_child(os.getpid())
 
 
 def is_open(node: _native.Node) -> bool:
@@ -29,6 +35,43 @@ def is_open(node: _native.Node) -> bool:
 def closed(node: _native.Node) -> None:
     """Forgets a node."""
     _OPEN.pop(node, None)
+    DRAINING.discard(node)
+
+
+def _stop_all() -> None:
+    """Completes the drains in progress. The other nodes then send what is queued, and a goodbye."""
+    for node in list(DRAINING):
+        node.stopped().wait()
+    for node in list(_OPEN):
+        node.stop().wait()
+
+
+@functools.cache
+def _stop_with_child(_process_id: int) -> None:
+    """Replaces `atexit`, which the children that `multiprocessing` forks skip. It runs once per process."""
+    if "multiprocessing" in sys.modules:
+        import multiprocessing.util
+
+        if multiprocessing.parent_process() and multiprocessing.get_start_method(allow_none=True) != "spawn":
+            multiprocessing.util.Finalize(None, _stop_after_threads, exitpriority=-sys.maxsize)
+
+
+def _stop_after_threads() -> None:
+    """A child runs its finalizers before it waits for its threads, which may still use the nodes."""
+    ending = threading.main_thread(), threading.current_thread()
+
+    def running() -> list[threading.Thread]:
+        return [it for it in threading.enumerate() if it.is_alive() and not it.daemon and it not in ending]
+
+    def stop() -> None:
+        while others := [it for it in running() if it is not threading.current_thread()]:
+            others[0].join()
+        _stop_all()
+
+    if running():
+        threading.Thread(target=stop, name="zmesh exit", daemon=False).start()
+    else:
+        _stop_all()
 
 
 class _Exit:
@@ -37,10 +80,8 @@ class _Exit:
     has_run = False
 
     def __call__(self) -> None:
-        """Sends what is queued, and a goodbye."""
         self.has_run = True
-        for node in list(_OPEN):
-            node.stop().wait()
+        _stop_all()
 
     def __del__(self) -> None:
         if self.has_run:
@@ -54,6 +95,7 @@ def _abandon_all() -> None:
         (it.hostname, it.port) for it in map(urlsplit, filter(None, _OPEN.values())) if it.scheme == "tcp"
     }
     _OPEN.clear()
+    DRAINING.clear()
     if bound:
         timeout = socket.getdefaulttimeout()
         socket.setdefaulttimeout(None)  # Otherwise, inspecting a socket would make it non-blocking.

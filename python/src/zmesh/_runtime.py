@@ -35,6 +35,9 @@ class Runtime(Protocol):
     async def wait(self, operation: Operation[T]) -> T:
         """Runs an operation. Cancelling or interrupting the caller drops the Rust future."""
 
+    def caller(self) -> object:
+        """Identifies the thread or task that a wait would suspend."""
+
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that uses `Threads`, and therefore never suspends."""
@@ -55,6 +58,10 @@ class Threads:
     async def wait(self, operation: Operation[T]) -> T:
         """Blocks this thread."""
         return operation.wait()
+
+    def caller(self) -> object:
+        """Returns this thread's id."""
+        return threading.get_ident()
 
 
 class Loop:
@@ -79,6 +86,10 @@ class Loop:
         finally:
             waiters.futures.pop(token, None)
         return result  # type: ignore[return-value]
+
+    def caller(self) -> object:
+        """Returns this task."""
+        return asyncio.current_task()
 
 
 class _Waiters:

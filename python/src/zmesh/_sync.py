@@ -130,11 +130,17 @@ class Node(_Entered[aio.Node]):
         """The address that other nodes can dial, including the public key if the node uses keys."""
         return self._inner.address
 
+    @property
+    def draining(self) -> bool:
+        """Whether a drain has started. A loop that does its own work, or an endless stream, should end."""
+        return self._inner.draining
+
     announced = blocking(aio.Node.announced)
     call = blocking(aio.Node.call)
     close = blocking(aio.Node.close)
     counters = blocking(aio.Node.counters)
     drain = blocking(aio.Node.drain)
+    drain_on_signal = direct(aio.Node.drain_on_signal)
     events = wrapping(aio.Node.events, Steps[Event])
     on_request = direct(aio.Node.on_request)
     on_tick = direct(aio.Node.on_tick)
