@@ -17,13 +17,12 @@ use super::request::{Executor, Request};
 use super::shared::Shared;
 use super::socket::{Closed, Socket};
 use super::transaction::{Transaction, memory_of};
-use super::{clients, decoder, introspection, scripts};
+use super::{clients, decoder, introspection, scripts, waiters};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
-use crate::memory::Priority;
 use crate::port::caller::{Caller, Denied};
-use crate::port::charge::{Charge, FREE_BYTES};
+use crate::port::charge::FREE_BYTES;
 use crate::port::grace::{GRACE, cut_off};
 use crate::port::problem::Problem;
 use crate::port::tokens::Credentials;
@@ -297,11 +296,11 @@ impl Session<'_> {
     async fn wait(&mut self, blocked: &Blocked, is_write: bool) -> Result<Option<Answer>, Closed> {
         self.socket.flush().await?;
         let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
-        let mut charge = Charge::default();
-        if let Err(problem) = charge.set(self.caller, Priority::Request, memory_of(&blocked.words))
-        {
-            return Ok(Some(Err(problem.into())));
-        }
+        let memory = memory_of(&blocked.words) + blocked.keys.len() * waiters::KEY_BYTES;
+        let _charge = match self.socket.park(memory) {
+            Ok(charge) => charge,
+            Err(problem) => return Ok(Some(Err(problem.into()))),
+        };
         let (waiter, mut expired) =
             (port.waiters.join(blocked), pin!(sleep(Duration::from_millis(blocked.millis))));
         loop {
@@ -329,13 +328,13 @@ impl Session<'_> {
             "xread" | "xreadgroup" => {
                 self.socket.flush().await?;
                 tokio::select! {
-                    answer = self.port.topics.run(name, args) => answer,
+                    answer = self.port.topics.run(self.caller, name, args) => answer,
                     closed = self.socket.closed() => return Err(closed),
                     _ = self.stop.changed() => return Err(Closed(None)),
                 }
             }
             _ if request.executor == Executor::Log => {
-                let run = pin!(self.port.topics.run(name, args));
+                let run = pin!(self.port.topics.run(self.caller, name, args));
                 until_caller_leaves(self.socket.closed(), run).await
             }
             _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,
