@@ -70,7 +70,7 @@ pub(super) struct Interest {
 impl Interest {
     /// The client, if this is a member of a queue group.
     pub(super) fn member(&self) -> Option<ClientId> {
-        self.group.as_ref().and(self.subscribers.first()).map(|it| it.client)
+        self.group.as_ref().and_then(|_| self.subscribers.first()).map(|it| it.client)
     }
 }
 
