@@ -448,7 +448,8 @@ impl Node {
 
     /// The value of type `T` that was passed to [`attach`](Self::attach).
     pub(crate) fn attached<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        let kept = self.handle.attached.iter().filter_map(OnceLock::get);
+        // The services on the hot paths are attached last.
+        let kept = self.handle.attached.iter().rev().filter_map(OnceLock::get);
         kept.filter(|kept| kept.is::<T>()).find_map(|kept| Arc::clone(kept).downcast().ok())
     }
 

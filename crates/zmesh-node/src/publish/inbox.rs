@@ -447,9 +447,7 @@ impl Inbox {
     }
 
     fn pop(&mut self, is_lost: bool) -> Option<Item> {
-        let item = self.waiting.pop_front()?;
-        self.first += 1;
-        if let Item::Message(feed, message) = &item {
+        if let Item::Message(feed, message) = self.waiting.front()? {
             self.bytes -= size(message);
             self.allowance.cover(self.bytes);
             if self.on_slow == OnSlow::KeepLatest {
@@ -457,7 +455,8 @@ impl Inbox {
             }
             self.left(*feed, is_lost);
         }
-        Some(item)
+        self.first += 1;
+        self.waiting.pop_front()
     }
 
     fn entered(&mut self, feed: Feed) {

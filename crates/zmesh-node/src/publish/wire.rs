@@ -24,6 +24,9 @@ pub(super) const MESSAGE: &str = "_publish.message";
 /// the final counts of a publisher that stops.
 pub(super) const BURST: &str = "_publish.burst";
 
+/// The typical size of a small message in a burst, from which their number is estimated.
+const BURST_MESSAGE_BYTES: usize = 64;
+
 /// A node's subscription changes and progress reports.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Interest {
@@ -265,7 +268,8 @@ impl Envelope {
     /// Reads a [`BURST`].
     pub(super) fn decode_burst(input: Bytes) -> Result<Self, Malformed> {
         Self::decode_with(input, |input| {
-            let (mut input, mut contents) = (&input[..], Vec::new());
+            let capacity = (input.len() / BURST_MESSAGE_BYTES).min(BURST_MESSAGES_MAX);
+            let (mut input, mut contents) = (&input[..], Vec::with_capacity(capacity));
             while !input.is_empty() && contents.len() < BURST_MESSAGES_MAX {
                 contents
                     .push(Content::read_of_burst(&mut input, contents.last()).ok_or(Malformed)?);

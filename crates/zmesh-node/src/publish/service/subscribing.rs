@@ -166,7 +166,7 @@ impl Service {
             subscribing.wakers.insert(id, cx.waker().clone());
             return Poll::Pending;
         }
-        self.release(subscribing, &[]);
+        self.unlock(subscribing);
         Poll::Ready(taken)
     }
 
@@ -181,10 +181,15 @@ impl Service {
     pub(super) fn release(&self, mut subscribing: MutexGuard<'_, Subscribing>, woken: &[u64]) {
         let wakers: Vec<Waker> =
             woken.iter().filter_map(|id| subscribing.wakers.remove(id)).collect();
+        self.unlock(subscribing);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Unlocks the state, and wakes the task and a drain if they have work.
+    fn unlock(&self, subscribing: MutexGuard<'_, Subscribing>) {
         let is_due = subscribing.table.is_due_before(subscribing.wakes_at);
         let is_draining = subscribing.table.has_left_groups();
         drop(subscribing);
-        wakers.into_iter().for_each(Waker::wake);
         if is_due {
             self.work.notify_one();
         }
