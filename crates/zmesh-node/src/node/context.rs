@@ -66,11 +66,12 @@ impl Context {
         left.filter(|left| *left < UNLIMITED)
     }
 
-    /// Calls a function with this context.
-    pub(super) fn enter<T>(&self, call: impl FnOnce() -> T) -> T {
-        match self.deadline.is_none() && self.headers.is_empty() {
-            true => call(),
-            false => CURRENT.sync_scope(self.clone(), call),
+    /// Calls a function with the context, if there is one.
+    #[inline(always)]
+    pub(super) fn enter<T>(context: Option<&Self>, call: impl FnOnce() -> T) -> T {
+        match context {
+            Some(context) => CURRENT.sync_scope(context.clone(), call),
+            None => call(),
         }
     }
 

@@ -158,13 +158,12 @@ impl Dispatcher {
         }
         let deadline = delivery.deadline;
         let call = Call::new(&self.node, verb, delivery);
-        let mut found = std::mem::take(&mut self.found);
-        for Handler { call: handler, order, .. } in found.drain(..) {
+        while !self.found.is_empty() {
+            let Handler { call: handler, order, .. } = self.found.remove(0);
             let (call, middleware) = (call.clone(), middleware.clone());
             let receipt = receipt.clone();
             self.submit(order, Job { handler, call, middleware, reply_to, deadline, receipt });
         }
-        self.found = found;
         let handler = last.call;
         self.submit(last.order, Job { handler, call, middleware, reply_to, deadline, receipt });
     }
@@ -209,7 +208,7 @@ impl Dispatcher {
         let clone = |(_, handler): (_, &Handler)| handler.clone();
         match verb {
             Verb::Request => self.found.extend(table.request_handler(subject).map(clone)),
-            Verb::Tick => self.found.extend(table.tick_handlers(subject).map(clone)),
+            Verb::Tick => table.tick_handlers(subject).for_each(|it| self.found.push(clone(it))),
         }
         middleware.filter(|all| !all.is_empty()).cloned()
     }

@@ -171,6 +171,7 @@ impl SendQueue {
     }
 
     /// Records the sequence number of a received envelope; returns how many are missing before it.
+    #[inline]
     pub fn note_sequence(&mut self, sequence: u32) -> u32 {
         let missing =
             self.sequence_in.map_or(0, |last| sequence.wrapping_sub(last.wrapping_add(1)));
@@ -180,6 +181,7 @@ impl SendQueue {
     }
 
     /// How long an envelope sent at `sent_ms` on the peer's clock was in transit.
+    #[inline]
     pub fn lateness(&mut self, now: Time, sent_ms: u32) -> Duration {
         self.lateness.note(now, sent_ms)
     }
@@ -308,10 +310,12 @@ impl SendQueues {
         queue
     }
 
+    #[inline]
     pub fn link(&mut self, route: Route) -> Option<&mut SendQueue> {
         self.queues.get_mut(&route)
     }
 
+    #[inline]
     pub fn peek(&self, route: Route) -> Option<&SendQueue> {
         self.queues.get(&route)
     }

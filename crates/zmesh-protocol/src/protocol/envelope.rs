@@ -509,6 +509,7 @@ struct Header {
 impl Header {
     /// Parses the header. Magic and version are checked first, because nothing else is known about
     /// another protocol or version, not even its header length.
+    #[inline]
     fn parse(frame: &[u8]) -> Result<Self, EnvelopeError> {
         if !frame.starts_with(&MAGIC) {
             return Err(EnvelopeError::NotAnEnvelope);

@@ -49,7 +49,9 @@ impl Job {
         let began = is_counted.then(|| now.unwrap_or_else(|| shared.clock.now()));
         let (handler, span) = (self.handler, Span::handler(&self.call));
         // System handlers pass nothing on: the services have timeouts of their own.
-        let context = if is_system { Inherited::default() } else { self.call.peer.context() };
+        let peer = &self.call.peer;
+        let has_context = !is_system && (self.deadline.is_some() || !peer.headers().is_empty());
+        let context = has_context.then(|| peer.context());
         let begin = || match self.middleware {
             // A handler may also panic before it returns its future.
             None => catch_unwind(AssertUnwindSafe(|| handler(self.call))).unwrap_or_else(|panic| {
@@ -59,7 +61,7 @@ impl Job {
             // The middleware runs inside the poll, where panics are caught.
             Some(all) => Box::pin(async { Next::new(all, handler).run(self.call).await }),
         };
-        let future = span.within(|| context.enter(begin));
+        let future = span.within(|| Inherited::enter(context.as_ref(), begin));
         Running { future: span.around(future), began, context }
     }
 }
@@ -69,7 +71,7 @@ pub(super) struct Running {
     future: HandlerFuture,
     /// The start time; set only for application requests.
     began: Option<Time>,
-    context: Inherited,
+    context: Option<Inherited>,
 }
 
 impl Running {
@@ -80,7 +82,7 @@ impl Running {
         shared: &Shared,
         cx: &mut Context<'_>,
     ) -> Poll<(Outcome, Option<Time>)> {
-        let poll = || self.context.enter(|| self.future.as_mut().poll(cx));
+        let poll = || Inherited::enter(self.context.as_ref(), || self.future.as_mut().poll(cx));
         // A future that panicked is never polled again, so `AssertUnwindSafe` cannot expose its
         // broken state.
         let outcome = match catch_unwind(AssertUnwindSafe(poll)) {

@@ -64,6 +64,7 @@ impl Subject {
     }
 
     /// The subject as text.
+    #[inline]
     pub fn as_str(&self) -> &str {
         // Validated as ASCII at construction, so the default is never used.
         std::str::from_utf8(&self.0).unwrap_or_default()
@@ -85,6 +86,7 @@ impl Subject {
     }
 
     /// Validates the subject bytes of a received frame and keeps them without copying.
+    #[inline]
     pub(super) fn from_wire(bytes: Bytes) -> Result<Self, InvalidSubject> {
         Self::check(&bytes)?;
         Ok(Self(bytes))
