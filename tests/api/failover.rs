@@ -175,11 +175,12 @@ async fn node_that_is_cut_from_the_leader_only_is_served_through_other_members()
     }
     world.cut(leader, 3);
     world.cut(leader, follower);
-    for _ in 0..5 {
+    // The first detour takes a random time: up to an election timeout, then probes and backoff.
+    for limit in [SOON, MARGIN, MARGIN, MARGIN, MARGIN] {
         let began = Instant::now();
         for done in clients.iter().map(read_and_add).collect::<Vec<_>>() {
             let took = done.await - began;
-            assert!(took < Duration::from_secs(1), "{took:?}");
+            assert!(took < limit, "{took:?}");
         }
         sleep(SOON).await;
     }
