@@ -161,13 +161,13 @@ impl Jobs {
 }
 
 impl Queue {
-    /// Queues a job, and refuses it if Python has not taken it within `patience`.
+    /// Queues a job, and refuses it if Python has not taken it within `queue_timeout`.
     fn submit(
         self: &Arc<Self>,
         handler: usize,
         call: Call,
         stream: Option<Arc<Stream>>,
-        patience: Option<Duration>,
+        queue_timeout: Option<Duration>,
     ) -> impl Future<Output = Outcome> + use<> {
         let (reply, mut outcome) = oneshot::channel();
         let running = Mutex::new(Some(Running { call, reply, stream }));
@@ -178,7 +178,7 @@ impl Queue {
             Some(jobs) => {
                 jobs.push_back(job);
                 if jobs.len() > self.idle.load(Ordering::Relaxed) {
-                    limit = patience.map(|patience| (patience, Arc::clone(self)));
+                    limit = queue_timeout.map(|queue_timeout| (queue_timeout, Arc::clone(self)));
                 }
             }
             None => job.refuse(),
@@ -187,8 +187,8 @@ impl Queue {
         self.changed.notify_last();
         let cancelled = |_| Err(HandlerError::failed("the handler was cancelled"));
         async move {
-            if let Some((patience, queue)) = limit {
-                if let Ok(outcome) = timeout(patience, &mut outcome).await {
+            if let Some((queue_timeout, queue)) = limit {
+                if let Ok(outcome) = timeout(queue_timeout, &mut outcome).await {
                     return outcome.unwrap_or_else(cancelled);
                 }
                 if queue.withdraw(number).is_some() {

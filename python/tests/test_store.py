@@ -248,7 +248,7 @@ def test_buffers_are_bytes_and_numbers_have_a_range(node: zmesh.Node) -> None:
 def test_cancelled_steps_lose_no_item(cluster: Cluster) -> None:
     """This holds for a listing, a watch, a tail and the changes of a document."""
 
-    async def impatiently(items: AsyncIterator[Any]) -> list[Any]:
+    async def with_timeouts(items: AsyncIterator[Any]) -> list[Any]:
         got: list[Any] = []
         for timeout in itertools.cycle([0, 0.0002, 0.001, 0.003, 1]):
             with contextlib.suppress(asyncio.TimeoutError):
@@ -259,16 +259,16 @@ def test_cancelled_steps_lose_no_item(cluster: Cluster) -> None:
 
     async def scenario() -> None:
         async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
-            document = await node.documents.open("impatient")
-            async with node.store.watch("impatient/") as watch:
-                streams: list[Any] = [watch, node.log.tail("impatient"), document.changes(own=True)]
-                readers = asyncio.gather(*map(impatiently, streams))
+            document = await node.documents.open("timeouts")
+            async with node.store.watch("timeouts/") as watch:
+                streams: list[Any] = [watch, node.log.tail("timeouts"), document.changes(own=True)]
+                readers = asyncio.gather(*map(with_timeouts, streams))
                 for number in range(30):
-                    await node.store.set(f"impatient/{number:02}", str(number))
-                    await node.log.append("impatient", str(number))
+                    await node.store.set(f"timeouts/{number:02}", str(number))
+                    await node.log.append("timeouts", str(number))
                     await document.set(number)
                 changes, records, edits = await asyncio.wait_for(readers, 30)
-            for items in changes, records, await impatiently(node.store.list("impatient/")):
+            for items in changes, records, await with_timeouts(node.store.list("timeouts/")):
                 assert [int(item.value) for item in items] == list(range(30))
             assert [edit.patch[0]["value"] for edit in edits] == list(range(30))
 

@@ -1,6 +1,6 @@
 //! Collects the entries of a long reply page by page, within the memory budget.
 //!
-//! A small entry takes ten times more memory as a [`Reply`] than encoded, so it is encoded at once.
+//! A small entry takes ten times more memory as a [`Reply`], so it is encoded immediately.
 //! A large one keeps its value in the buffer that it shares with other readers.
 //!
 //! Pure.
