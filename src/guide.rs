@@ -14,6 +14,7 @@ pages! {
     locks: "../docs/guide/locks.md",
     messaging: "../docs/guide/messaging.md",
     publish_subscribe: "../docs/guide/publish-subscribe.md",
+    queues: "../docs/guide/queues.md",
     store: "../docs/guide/store.md",
     testing: "../docs/guide/testing.md",
     topics: "../docs/guide/topics.md",

@@ -2,18 +2,15 @@
 //!
 //! Pure and deterministic: equal commands produce equal states, and equal states produce equal
 //! snapshots. The state machine holds no records, only an index ([`Topic`]) into the Raft log,
-//! which has the only copy. Record age is measured by a replicated clock: a count of seconds
-//! advanced by commands. The leader's timer proposes those commands, so the clock is unaffected by
-//! system time changes and pauses while there is no leader.
+//! which has the only copy. Time enters as stamps and ticks; see [`clock`].
 //!
-//! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`) agree
-//! with the topics.
+//! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`,
+//! `timers`) agree with the topics.
 
 use std::collections::BTreeMap;
 use std::io::Read as Input;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -30,17 +27,20 @@ use super::options::TopicOptions;
 use super::record;
 use crate::log::batch::Batch;
 use crate::log::command::query::PAGE_ROWS_MAX;
-use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Machine};
+use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
 use part::Part;
 use rewrite::Relocation;
+use timers::Timers;
 use topic::{Location, Topic};
 
+mod clock;
 mod mirrors;
 pub(crate) mod part;
 pub(crate) mod rewrite;
 mod rounds;
 pub(crate) mod scan;
 mod snapshot;
+mod timers;
 pub(crate) mod topic;
 
 /// Maximum topics per Raft group.
@@ -52,19 +52,18 @@ pub const CURSORS_MAX: usize = 100_000;
 /// Maximum consumer groups per Raft group, across all topics.
 pub const CONSUMER_GROUPS_MAX: usize = 10_000;
 
-/// The maximum clock step, in seconds.
+/// The maximum step of record age, in seconds.
 pub(super) const STEP_MAX: u32 = 10;
-/// Clock steps per shortest age limit. A step is at least one second.
-const STEPS_IN_AGE: u32 = 8;
-/// The id of the clock's timer.
-const CLOCK_TIMER: u64 = 0;
 
 /// The state machine of one Raft group of topics. See the [module documentation](super).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LogMachine {
     /// Shared with snapshots that are being written.
     pub(super) topics: BTreeMap<Bytes, Arc<Topic>>,
-    /// The replicated clock: seconds elapsed while there was a leader and an age limit to enforce.
+    /// Log time, which is 0 until the first stamp.
+    time: Logged,
+    timers: Timers,
+    /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(super) clock: u32,
     /// Tracks the total size of all commands.
     extent: Extent,
@@ -116,7 +115,17 @@ impl LogMachine {
         topics.iter().for_each(|(name, topic)| ages.set(name, topic.options.shortest_seconds()));
         let cursors = topics.values().map(|topic| topic.cursors.len()).sum();
         let consumer_groups = topics.values().map(|topic| topic.groups.len()).sum();
-        Self { topics, clock, extent, low_water_marks, bytes, ages, cursors, consumer_groups }
+        Self {
+            topics,
+            clock,
+            extent,
+            low_water_marks,
+            bytes,
+            ages,
+            cursors,
+            consumer_groups,
+            ..Self::default()
+        }
     }
 
     fn change(&mut self, index: u64, command: Command, effects: &mut Effects) -> Changed {
@@ -125,7 +134,7 @@ impl LogMachine {
             Command::Append(append) => self.append(index, append, effects.level()),
             Command::Carry(parts) => Ok(self.carry(index, &parts)),
             Command::ClearCursor { topic, cursor } => self.clear_cursor(&topic, &cursor),
-            Command::Clock { seen, step } => Ok(self.advance(seen, step, effects)),
+            Command::Clock { seen, step } => Ok(self.age_on_alarm(seen, step, effects)),
             Command::Compact(step) => self.compact(index, step, effects.level()),
             Command::Configure { topic, options } => self.configure(&topic, options, effects),
             Command::Create { topic, options } => self.create(index, &topic, options, effects),
@@ -243,6 +252,7 @@ impl LogMachine {
             topic.groups.alarms().for_each(|alarm| effects.clear_alarm(alarm.id));
             let options = TopicOptions { age: None, compaction: None, ..topic.options };
             self.update_age_limit(name, options, effects);
+            self.update_timers(name);
         }
         Answer::Done
     }
@@ -255,6 +265,7 @@ impl LogMachine {
             topic.first
         })?;
         apply_timer_changes(name, alarms, effects);
+        self.update_timers(name);
         Ok(Answer::Offset(first))
     }
 
@@ -294,6 +305,7 @@ impl LogMachine {
             self.topics.remove(name);
         }
         apply_timer_changes(name, alarms, effects);
+        self.update_timers(name);
         Ok(Answer::Group(response.encode()))
     }
 
@@ -341,57 +353,6 @@ impl LogMachine {
             self.cursors -= 1;
         }
         Ok(Answer::Done)
-    }
-
-    /// Advances the clock, unless it has already moved since the timer was set.
-    fn advance(&mut self, seen: u32, step: u32, effects: &mut Effects) -> Answer {
-        if seen == self.clock {
-            self.clock = self.clock.saturating_add(step.min(STEP_MAX));
-            let due = self.topics.iter().filter(|(_, topic)| topic.is_due(self.clock));
-            for name in due.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-                self.expire(&name, effects);
-            }
-        }
-        self.set_clock(effects);
-        Answer::Done
-    }
-
-    fn expire(&mut self, name: &Bytes, effects: &mut Effects) {
-        let (clock, mut alarms) = (self.clock, Vec::new());
-        let expired = self.with(name, |topic| {
-            topic.trim_to_age(clock);
-            topic.groups.trim(topic.first, &mut alarms);
-        });
-        if expired.is_ok() {
-            apply_timer_changes(name, alarms, effects);
-        }
-    }
-
-    /// Updates a topic's age limit, and the clock timer if its step changes.
-    fn update_age_limit(&mut self, name: &Bytes, options: TopicOptions, effects: &mut Effects) {
-        let before = self.step();
-        self.ages.set(name, options.shortest_seconds());
-        if self.step() != before {
-            self.set_clock(effects);
-        }
-    }
-
-    fn set_clock(&self, effects: &mut Effects) {
-        match self.clock_timer() {
-            Some(alarm) => effects.set_alarm(alarm),
-            None => effects.clear_alarm(CLOCK_TIMER),
-        }
-    }
-
-    fn clock_timer(&self) -> Option<Alarm> {
-        let step = self.step()?;
-        let command = Command::Clock { seen: self.clock, step }.encode().ok()?;
-        Some(Alarm { id: CLOCK_TIMER, after: Duration::from_secs(step.into()), command })
-    }
-
-    /// The clock step in seconds, or `None` if no topic needs the clock.
-    fn step(&self) -> Option<u32> {
-        self.ages.shortest().map(|age| (age / STEPS_IN_AGE).clamp(1, STEP_MAX))
     }
 
     /// Changes a topic, and updates the derived fields.
@@ -594,12 +555,28 @@ impl Machine for LogMachine {
         let of_groups = self.topics.iter().flat_map(|(name, topic)| {
             topic.groups.alarms().filter_map(|alarm| wrap_timer(name, &alarm))
         });
-        self.clock_timer().into_iter().chain(of_groups).collect()
+        self.age_alarm().into_iter().chain(of_groups).collect()
+    }
+
+    fn log_time(&self) -> Option<Logged> {
+        Some(self.time)
+    }
+
+    fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {
+        self.advance_clock(stamp, effects);
+    }
+
+    fn tick(&mut self, index: u64, effects: &mut Effects) {
+        self.run_timers(index, effects);
+    }
+
+    fn next_timer(&self, after: u64) -> Option<u64> {
+        self.timers.next(after)
     }
 
     fn snapshot(&self) -> Image {
-        let (topics, clock, extent) = (self.topics.clone(), self.clock, self.extent.clone());
-        Box::new(move |out| snapshot::write(&topics, clock, &extent, out))
+        let state = self.clone();
+        Box::new(move |out| snapshot::write(&state, out))
     }
 
     fn restore(&mut self, input: &mut dyn Input) -> Result<(), InvalidSnapshot> {

@@ -184,7 +184,8 @@ impl LogMachine {
         let timers = topic.groups.alarms().filter_map(|alarm| wrap_timer(&to, &alarm));
         timers.for_each(|timer| effects.set_alarm(timer));
         self.update_age_limit(&to, topic.options, effects);
-        self.topics.insert(to, topic);
+        self.topics.insert(to.clone(), topic);
+        self.update_timers(&to);
     }
 
     /// Deletes the copied cursors and consumer groups that the source no longer has.

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! snapshot  version u8 | clock s u32 | position u64 | marks u32 | mark... | topics u32 | topic...
+//!           | sections, in version 4 only
 //! mark      index u64 | position u64
 //! topic     bytes u8 | name | id u64 | options | first u64 | next u64 | timestamp ms u64
 //!           | stamp s u32 | open u8 | began u64 | cursors u32 | cursor...
 //!           | group bytes u64 | groups | cleaned u64 | round u64 | until u64
-//!           | swept u64 | points u64 | point... | mirror, in version 3 only
-//! mirror    skip u64 | copied cursors u32 | name... | copied groups u32 | name...
+//!           | swept u64 | points u64 | point... | sections, in version 4 only
 //! cursor    bytes u8 | name | offset u64
 //! point     offset u64 | index u64 | timestamp ms u64 | stamp s u32 | bytes u32 | span u32
 //!           | checksum u32
@@ -15,9 +15,11 @@
 //!
 //! Numbers are little endian. Consumer groups have their own format. Topics, cursors and points are
 //! sorted. `began` is 0 if `open` is 0, and `until` is 0 if `round` is 0. Pure. Equal states
-//! produce equal bytes: the version is 3 only if a topic has something to store in `mirror`.
+//! produce equal bytes: the version is 4 only if there is something to store in [`sections`].
 //! Reading validates every invariant that the state machine relies on, and its
 //! allocations are bounded by the input size.
+
+mod sections;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Read, Write};
@@ -25,7 +27,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::topic::{Copied, SPAN_ENTRIES, Topic};
+use super::topic::{SPAN_ENTRIES, Topic};
 use super::{CURSORS_MAX, LogMachine, STEP_MAX, TOPIC_CURSORS_MAX, TOPICS_MAX};
 use crate::log::compaction::Round;
 use crate::log::consumers::Groups;
@@ -34,25 +36,22 @@ use crate::log::index::points::Point;
 use crate::log::name::{NAME_BYTES_MAX, is_name, put_name};
 use crate::log::options::TopicOptions;
 use crate::replica::InvalidSnapshot;
+use sections::{OF_MACHINE, OF_TOPIC};
 
 /// The version of the format.
 const VERSION: u8 = 2;
-/// The version that adds the state of mirrors, which exists only from feature level 4.
-const MIRROR_VERSION: u8 = 3;
+/// The version that adds sections, whose state exists only from feature level 4.
+const SECTIONS_VERSION: u8 = 4;
 /// The encoded size of topic options.
 const OPTIONS_BYTES: usize = 45;
 
-pub(crate) fn write(
-    topics: &BTreeMap<Bytes, Arc<Topic>>,
-    clock: u32,
-    extent: &Extent,
-    out: &mut dyn Write,
-) -> io::Result<()> {
+pub(crate) fn write(machine: &LogMachine, out: &mut dyn Write) -> io::Result<()> {
+    let LogMachine { topics, clock, extent, .. } = machine;
     let mut out = BufWriter::new(out);
     let mut bytes = BytesMut::new();
-    let version = version_of(topics);
+    let version = version_of(machine);
     bytes.put_u8(version);
-    bytes.put_u32_le(clock);
+    bytes.put_u32_le(*clock);
     extent.put(&mut bytes);
     bytes.put_u32_le(u32::try_from(topics.len()).expect("topic count is bounded"));
     out.write_all(&bytes)?;
@@ -70,28 +69,21 @@ pub(crate) fn write(
             }
             out.write_all(&bytes)?;
         }
-        if version == MIRROR_VERSION {
-            bytes.clear();
-            put_mirror(&mut bytes, topic);
-            out.write_all(&bytes)?;
+        if version == SECTIONS_VERSION {
+            sections::write(OF_TOPIC, &**topic, &mut out)?;
         }
+    }
+    if version == SECTIONS_VERSION {
+        sections::write(OF_MACHINE, machine, &mut out)?;
     }
     out.flush()
 }
 
-/// The oldest version that can store these topics.
-fn version_of(topics: &BTreeMap<Bytes, Arc<Topic>>) -> u8 {
-    let is_plain = |topic: &Arc<Topic>| topic.skip.is_none() && topic.copied == Copied::default();
-    if topics.values().all(is_plain) { VERSION } else { MIRROR_VERSION }
-}
-
-fn put_mirror(out: &mut BytesMut, topic: &Topic) {
-    let Copied { cursors, groups } = &topic.copied;
-    out.put_u64_le(topic.skip.unwrap_or(0));
-    out.put_u32_le(u32::try_from(cursors.len()).expect("cursor count is bounded"));
-    cursors.iter().for_each(|cursor| put_name(out, cursor));
-    out.put_u32_le(u32::try_from(groups.len()).expect("consumer group count is bounded"));
-    groups.iter().for_each(|group| put_name(out, group.as_bytes()));
+/// The oldest version that can store this state.
+fn version_of(machine: &LogMachine) -> u8 {
+    let is_plain = sections::are_empty(OF_MACHINE, machine)
+        && machine.topics.values().all(|topic| sections::are_empty(OF_TOPIC, &**topic));
+    if is_plain { VERSION } else { SECTIONS_VERSION }
 }
 
 /// Encodes a topic, excluding its points.
@@ -124,10 +116,10 @@ fn put_topic(out: &mut BytesMut, name: &[u8], topic: &Topic) {
 pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> {
     let mut input = Input(input);
     let version = input.u8()?;
-    if !(VERSION..=MIRROR_VERSION).contains(&version) {
+    if ![VERSION, SECTIONS_VERSION].contains(&version) {
         return Err(InvalidSnapshot::new(format!(
             "the snapshot has format {version}, but this version of zmesh reads {VERSION} and \
-             {MIRROR_VERSION}: dump it with the version that wrote it"
+             {SECTIONS_VERSION}: dump it with the version that wrote it"
         )));
     }
     let clock = input.u32()?;
@@ -141,16 +133,23 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> 
         let is_next = topics.last_key_value().is_none_or(|(last, _)| *last < name);
         require(is_next, "topics are not in order")?;
         let mut topic = read_topic(&mut input, clock, extent.position())?;
-        if version == MIRROR_VERSION {
-            read_mirror(&mut input, &mut topic)?;
+        if version == SECTIONS_VERSION {
+            sections::read(OF_TOPIC, &mut input, &mut topic)?;
         }
         cursors += topic.cursors.len();
         topics.insert(name, Arc::new(topic));
     }
     require(cursors <= CURSORS_MAX, "too many cursors")?;
-    require(version == version_of(&topics), "the version does not match the content")?;
+    let mut machine = LogMachine::from_parts(topics, clock, extent);
+    if version == SECTIONS_VERSION {
+        sections::read(OF_MACHINE, &mut input, &mut machine)?;
+    }
+    require(version == version_of(&machine), "the version does not match the content")?;
     input.end()?;
-    Ok(LogMachine::from_parts(topics, clock, extent))
+    for name in Vec::from_iter(machine.topics.keys().cloned()) {
+        machine.update_timers(&name);
+    }
+    Ok(machine)
 }
 
 fn read_extent(input: &mut Input<'_>) -> Result<Extent, InvalidSnapshot> {
@@ -223,19 +222,6 @@ fn read_cursors(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidS
         topic.cursors.insert(name, input.u64()?);
     }
     Ok(())
-}
-
-fn read_mirror(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSnapshot> {
-    topic.skip = Some(input.u64()?).filter(|skip| *skip > 0);
-    let may_skip = topic.first < topic.next && topic.open.is_none();
-    require(topic.skip.is_none_or(|skip| may_skip && skip > topic.next), "invalid skip")?;
-    let cursors = input.names()?;
-    let text = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
-    let groups: BTreeSet<String> = input.names()?.iter().map(text).collect();
-    let exist = cursors.iter().all(|cursor| topic.cursors.contains_key(cursor))
-        && groups.iter().all(|group| topic.groups.contains(group));
-    topic.copied = Copied { cursors, groups };
-    require(exist, "a copied cursor or consumer group does not exist")
 }
 
 fn read_round(input: &mut Input<'_>) -> Result<Option<Round>, InvalidSnapshot> {

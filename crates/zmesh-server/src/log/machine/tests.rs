@@ -1,6 +1,7 @@
 //! Unit tests and reference-model tests of the log state machine.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use super::*;
 use crate::log::record::HEADERS_LEVEL;

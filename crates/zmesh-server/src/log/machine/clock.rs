@@ -1,0 +1,128 @@
+//! What time does to the log: stamps advance the clock, and ticks run the timers that are due.
+//!
+//! From feature level 4, the leader stamps every command with log time, and proposes a tick when a
+//! [timer](super::timers) is due. Until the first stamp, the leader's [`Alarm`]s propose commands
+//! instead, as in earlier releases.
+//!
+//! Record age is counted in seconds, in steps that a timer measures. It is therefore unaffected by
+//! system time changes, and pauses while there is no leader.
+//!
+//! Pure. Invariant: a tick moves or cancels each timer that it runs, or does a part of its work, so
+//! ticks come to an end.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::timers::Timer;
+use super::{LogMachine, STEP_MAX, apply_timer_changes};
+use crate::log::command::Command;
+use crate::log::command::answer::Answer;
+use crate::log::options::TopicOptions;
+use crate::replica::{Alarm, Effects, Stamp};
+
+/// Steps per shortest age limit. A step is at least one second.
+const STEPS_IN_AGE: u32 = 8;
+/// The id of the alarm that advances record age.
+pub(super) const CLOCK_TIMER: u64 = 0;
+/// The number of timers that a tick runs, so that other commands keep their latency.
+const TICK_TIMERS: usize = 64;
+
+impl LogMachine {
+    /// Whether a stamp was applied. Only then is `self.time` valid, and are timers run.
+    pub(super) fn has_clock(&self) -> bool {
+        self.time.time > 0
+    }
+
+    pub(super) fn advance_clock(&mut self, stamp: Stamp, effects: &mut Effects) {
+        let is_first = !self.has_clock();
+        self.time.time = self.time.time.max(stamp.time);
+        if is_first {
+            effects.clear_alarm(CLOCK_TIMER);
+        }
+        if is_first || stamp.step.is_some() {
+            self.time.ahead = stamp.step.unwrap_or(0).min(self.time.time);
+            self.restart_age_step(effects);
+        }
+    }
+
+    /// Applies the tick at log index `_index`.
+    pub(super) fn run_timers(&mut self, _index: u64, effects: &mut Effects) {
+        for timer in Vec::from_iter(self.timers.due(self.time.time).take(TICK_TIMERS).cloned()) {
+            match timer {
+                Timer::Age => self.age_by(self.step().unwrap_or(0), effects),
+            }
+        }
+    }
+
+    /// Derives the timers of a topic from its state, or cancels them if it does not exist. Call it
+    /// after a change that may have moved one.
+    pub(super) fn update_timers(&mut self, _name: &Bytes) {}
+
+    /// Applies the command of the age alarm, unless age has advanced since the alarm was set.
+    pub(super) fn age_on_alarm(&mut self, seen: u32, step: u32, effects: &mut Effects) -> Answer {
+        match (self.has_clock(), seen == self.clock) {
+            (true, _) => {}
+            (false, true) => self.age_by(step, effects),
+            (false, false) => self.restart_age_step(effects),
+        }
+        Answer::Done
+    }
+
+    /// Updates a topic's age limit, and the age timer if its step changes.
+    pub(super) fn update_age_limit(
+        &mut self,
+        name: &Bytes,
+        options: TopicOptions,
+        effects: &mut Effects,
+    ) {
+        let before = self.step();
+        self.ages.set(name, options.shortest_seconds());
+        if self.step() != before {
+            self.restart_age_step(effects);
+        }
+    }
+
+    pub(super) fn age_alarm(&self) -> Option<Alarm> {
+        let step = self.step().filter(|_| !self.has_clock())?;
+        let command = Command::Clock { seen: self.clock, step }.encode().ok()?;
+        Some(Alarm { id: CLOCK_TIMER, after: Duration::from_secs(step.into()), command })
+    }
+
+    /// The step of record age in seconds, or `None` if no topic has an age limit.
+    pub(super) fn step(&self) -> Option<u32> {
+        self.ages.shortest().map(|age| (age / STEPS_IN_AGE).clamp(1, STEP_MAX))
+    }
+
+    fn age_by(&mut self, step: u32, effects: &mut Effects) {
+        self.clock = self.clock.saturating_add(step.min(STEP_MAX));
+        let due = self.topics.iter().filter(|(_, topic)| topic.is_due(self.clock));
+        for name in due.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.expire(&name, effects);
+        }
+        self.restart_age_step(effects);
+    }
+
+    fn expire(&mut self, name: &Bytes, effects: &mut Effects) {
+        let (clock, mut alarms) = (self.clock, Vec::new());
+        let expired = self.with(name, |topic| {
+            topic.trim_to_age(clock);
+            topic.groups.trim(topic.first, &mut alarms);
+        });
+        if expired.is_ok() {
+            apply_timer_changes(name, alarms, effects);
+            self.update_timers(name);
+        }
+    }
+
+    fn restart_age_step(&mut self, effects: &mut Effects) {
+        if self.has_clock() {
+            let due = self.step().map(|step| self.time.time + u64::from(step) * 1_000);
+            return self.timers.set(Timer::Age, due);
+        }
+        match self.age_alarm() {
+            Some(alarm) => effects.set_alarm(alarm),
+            None => effects.clear_alarm(CLOCK_TIMER),
+        }
+    }
+}

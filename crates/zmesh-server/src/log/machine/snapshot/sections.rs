@@ -1,0 +1,127 @@
+//! The tagged sections of a log snapshot, which hold the state that feature level 4 adds.
+//!
+//! ```text
+//! sections  (tag u8 | bytes u64 | body)... | 0        by tag; an empty body is left out
+//! 1 mirror  skip u64 | copied cursors u32 | name... | copied groups u32 | name...    of a topic
+//! 2 clock   time ms u64 | ahead ms u64 | next age step ms u64, or 0                  of the machine
+//! ```
+//!
+//! Pure. A section is a row in [`OF_TOPIC`] or [`OF_MACHINE`].
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{Input, require};
+use crate::log::machine::LogMachine;
+use crate::log::machine::timers::Timer;
+use crate::log::machine::topic::{Copied, Topic};
+use crate::log::name::put_name;
+use crate::replica::{InvalidSnapshot, Logged};
+
+/// A part of the state of a `T`.
+pub(super) struct Section<T> {
+    tag: u8,
+    /// Writes the body, or nothing if there is no such state.
+    put: fn(&mut BytesMut, &T),
+    /// Reads and validates the whole body, after the rest of `T` and the sections with lower tags.
+    read: fn(&mut Input<'_>, &mut T) -> Result<(), InvalidSnapshot>,
+}
+
+/// The sections that follow each topic, sorted by tag.
+pub(super) const OF_TOPIC: &[Section<Topic>] = &[
+    // Mirrors.
+    Section { tag: 1, put: put_mirror, read: read_mirror },
+];
+
+/// The sections that follow the last topic, sorted by tag.
+pub(super) const OF_MACHINE: &[Section<LogMachine>] = &[
+    // The replicated clock.
+    Section { tag: 2, put: put_clock, read: read_clock },
+];
+
+/// Whether `state` has nothing to store in any section.
+pub(super) fn are_empty<T>(sections: &[Section<T>], state: &T) -> bool {
+    let mut body = BytesMut::new();
+    sections.iter().all(|section| {
+        (section.put)(&mut body, state);
+        body.is_empty()
+    })
+}
+
+pub(super) fn write<T>(sections: &[Section<T>], state: &T, out: &mut dyn Write) -> io::Result<()> {
+    let mut body = BytesMut::new();
+    for section in sections {
+        body.clear();
+        (section.put)(&mut body, state);
+        if !body.is_empty() {
+            out.write_all(&[section.tag])?;
+            out.write_all(&(body.len() as u64).to_le_bytes())?;
+            out.write_all(&body)?;
+        }
+    }
+    out.write_all(&[0])
+}
+
+pub(super) fn read<T>(
+    sections: &[Section<T>],
+    input: &mut Input<'_>,
+    state: &mut T,
+) -> Result<(), InvalidSnapshot> {
+    let mut sections = sections.iter();
+    loop {
+        let tag @ 1.. = input.u8()? else { return Ok(()) };
+        let Some(section) = sections.find(|section| section.tag == tag) else {
+            return Err(InvalidSnapshot::new(format!("section {tag} is unknown or out of order")));
+        };
+        let bytes = input.u64()?;
+        let mut body = Read::take(&mut *input.0, bytes);
+        (section.read)(&mut Input(&mut body), state)?;
+        require(bytes > 0 && body.limit() == 0, "a section has the wrong length")?;
+    }
+}
+
+fn put_mirror(out: &mut BytesMut, topic: &Topic) {
+    if topic.skip.is_none() && topic.copied == Copied::default() {
+        return;
+    }
+    let Copied { cursors, groups } = &topic.copied;
+    out.put_u64_le(topic.skip.unwrap_or(0));
+    out.put_u32_le(u32::try_from(cursors.len()).expect("cursor count is bounded"));
+    cursors.iter().for_each(|cursor| put_name(out, cursor));
+    out.put_u32_le(u32::try_from(groups.len()).expect("consumer group count is bounded"));
+    groups.iter().for_each(|group| put_name(out, group.as_bytes()));
+}
+
+fn read_mirror(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSnapshot> {
+    topic.skip = Some(input.u64()?).filter(|skip| *skip > 0);
+    let may_skip = topic.first < topic.next && topic.open.is_none();
+    require(topic.skip.is_none_or(|skip| may_skip && skip > topic.next), "invalid skip")?;
+    let cursors = input.names()?;
+    let text = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
+    let groups: BTreeSet<String> = input.names()?.iter().map(text).collect();
+    let exist = cursors.iter().all(|cursor| topic.cursors.contains_key(cursor))
+        && groups.iter().all(|group| topic.groups.contains(group));
+    topic.copied = Copied { cursors, groups };
+    require(topic.skip.is_some() || topic.copied != Copied::default(), "empty mirror section")?;
+    require(exist, "a copied cursor or consumer group does not exist")
+}
+
+fn put_clock(out: &mut BytesMut, machine: &LogMachine) {
+    if machine.has_clock() {
+        out.put_u64_le(machine.time.time);
+        out.put_u64_le(machine.time.ahead);
+        out.put_u64_le(machine.timers.get(&Timer::Age).unwrap_or(0));
+    }
+}
+
+fn read_clock(input: &mut Input<'_>, machine: &mut LogMachine) -> Result<(), InvalidSnapshot> {
+    let (time, ahead) = (input.u64()?, input.u64()?);
+    let age_step = Some(input.u64()?).filter(|due| *due > 0);
+    require((1..u64::MAX / 2).contains(&time) && ahead <= time, "invalid log time")?;
+    require(age_step.is_some() == machine.step().is_some(), "invalid age timer")?;
+    machine.time = Logged { time, ahead };
+    machine.timers.set(Timer::Age, age_step);
+    Ok(())
+}
