@@ -90,6 +90,14 @@ pub mod env;
 mod former_names;
 #[cfg(doctest)]
 mod guide;
+/// Serde values in the store and in topics, which are stored as JSON.
+///
+/// Pass the result of [`encode`](json::encode) to any call that takes a value. Entries, events,
+/// records and deliveries have a `decode` method.
+pub mod json {
+    pub use zmesh_protocol::protocol::payload::PayloadError;
+    pub use zmesh_protocol::protocol::stored::{decode, encode};
+}
 pub mod kv;
 pub mod log;
 #[cfg(feature = "cli")]

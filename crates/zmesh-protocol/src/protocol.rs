@@ -11,5 +11,6 @@ pub mod json;
 pub mod part;
 pub mod payload;
 pub mod requests;
+pub mod stored;
 pub mod system;
 pub mod value;

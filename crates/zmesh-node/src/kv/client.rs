@@ -25,6 +25,7 @@ mod query;
 mod read;
 mod revision;
 mod snapshot;
+mod typed;
 mod watch;
 mod write;
 

@@ -2,6 +2,7 @@
 
 use crate::error::{Effect, ErrorCode};
 use crate::node::HandlerError;
+use crate::protocol::payload::PayloadError;
 use crate::replica::ClientError;
 
 use super::command::{Failure, InvalidCommand, Response};
@@ -35,6 +36,9 @@ pub enum Error {
         /// The name of the lock.
         name: String,
     },
+    /// A value cannot be encoded, or is not of the expected type. Nothing was changed.
+    #[error(transparent)]
+    Payload(#[from] PayloadError),
 }
 
 impl Error {
@@ -44,7 +48,7 @@ impl Error {
             Self::Client(error) => error.code(),
             Self::Conflict { .. } => ErrorCode::CasFailed,
             Self::Failed(failure) => failure.code(),
-            Self::Invalid(_) => ErrorCode::InvalidPayload,
+            Self::Invalid(_) | Self::Payload(_) => ErrorCode::InvalidPayload,
             Self::LockLost { .. } => ErrorCode::LockLost,
         }
     }
@@ -53,9 +57,11 @@ impl Error {
     pub const fn effect(&self) -> Effect {
         match self {
             Self::Client(error) => error.effect(),
-            Self::Conflict { .. } | Self::Failed(_) | Self::Invalid(_) | Self::LockLost { .. } => {
-                Effect::None
-            }
+            Self::Conflict { .. }
+            | Self::Failed(_)
+            | Self::Invalid(_)
+            | Self::LockLost { .. }
+            | Self::Payload(_) => Effect::None,
         }
     }
 
@@ -63,9 +69,11 @@ impl Error {
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Client(error) => error.is_retryable(),
-            Self::Conflict { .. } | Self::Failed(_) | Self::Invalid(_) | Self::LockLost { .. } => {
-                self.code().is_retryable()
-            }
+            Self::Conflict { .. }
+            | Self::Failed(_)
+            | Self::Invalid(_)
+            | Self::LockLost { .. }
+            | Self::Payload(_) => self.code().is_retryable(),
         }
     }
 }

@@ -25,6 +25,7 @@ mod lag;
 mod lookup;
 mod tail;
 mod topic;
+mod typed;
 
 pub use appended::{Accepted, Appended};
 pub use cursor::Cursor;

@@ -1,6 +1,7 @@
 //! Shell: Conversions that let handlers use `?` on errors of the standard library and tokio.
 
 use super::error::{HandlerError, RequestError, TickError};
+use crate::protocol::payload::PayloadError;
 
 /// Implements `From` for each listed error. A blanket conversion is impossible, because
 /// [`HandlerError`] is an error type itself.
@@ -34,6 +35,7 @@ failures![
     tokio::task::JoinError,
     tokio::time::error::Elapsed,
     uuid::Error,
+    PayloadError,
     RequestError,
     TickError,
 ];
