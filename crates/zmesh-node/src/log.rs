@@ -15,12 +15,15 @@ pub use batch::Batch;
 pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
 /// The client side of consumer groups.
 pub mod groups {
+    pub use super::client::consumers::dead_letters::DeadRecord;
     pub use super::client::consumers::delivery::Delivery;
     pub use super::client::consumers::error::GroupError;
     pub use super::client::consumers::group::Group;
     pub use super::client::consumers::member::{Member, MemberBuilder};
     #[doc(hidden)]
     pub use super::client::consumers::receipt::{Fetched, Receipt};
+    pub use super::client::consumers::worker::job::{Job, JobError};
+    pub use super::client::consumers::worker::{Worker, WorkerBuilder};
     pub use super::consumers::{
         BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
         GroupQuery, GroupResponse, GroupStatus, InvalidGroupResponse, MEMBERS_MAX, MemberStatus,

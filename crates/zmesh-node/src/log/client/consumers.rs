@@ -1,9 +1,11 @@
 //! The client side of consumer groups.
 
 mod consumer;
+pub(in crate::log) mod dead_letters;
 pub(in crate::log) mod delivery;
 pub(in crate::log) mod error;
 mod fetching;
 pub(in crate::log) mod group;
 pub(in crate::log) mod member;
 pub(in crate::log) mod receipt;
+pub(in crate::log) mod worker;

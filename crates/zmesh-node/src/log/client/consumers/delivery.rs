@@ -150,6 +150,11 @@ impl Delivery {
         self.ticket.member
     }
 
+    /// Identifies the delivery to its consumer group.
+    pub(crate) fn settlement(&self) -> Settlement {
+        self.ticket.settlement
+    }
+
     /// The time until which the record is guaranteed to be assigned to the consumer, unless
     /// [extended](Self::extend).
     pub(crate) fn expires(&self) -> Time {

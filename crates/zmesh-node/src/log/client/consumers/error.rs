@@ -40,6 +40,14 @@ pub enum GroupError {
         /// The name of the topic.
         topic: String,
     },
+    /// Retention or a trim has removed the record, and with it any dead letter.
+    #[error("retention has removed record {offset}: the oldest retained offset is {first}")]
+    Removed {
+        /// The offset of the record.
+        offset: u64,
+        /// The oldest retained offset.
+        first: u64,
+    },
 }
 
 impl GroupError {
@@ -54,6 +62,7 @@ impl GroupError {
             Self::Left | Self::Replaced { .. } => ErrorCode::NotInGroup,
             Self::Log(error) => error.code(),
             Self::Refused(refusal) => refusal.code(),
+            Self::Removed { .. } => ErrorCode::OffsetTooOld,
             Self::Stale { .. } => ErrorCode::StaleDelivery,
             Self::TopicRemade { .. } => ErrorCode::TopicRemade,
         }
@@ -65,6 +74,7 @@ impl GroupError {
             Self::Log(error) => error.effect(),
             Self::Left
             | Self::Refused(_)
+            | Self::Removed { .. }
             | Self::Replaced { .. }
             | Self::Stale { .. }
             | Self::TopicRemade { .. } => Effect::None,
@@ -77,6 +87,7 @@ impl GroupError {
             Self::Log(error) => error.is_retryable(),
             Self::Left
             | Self::Refused(_)
+            | Self::Removed { .. }
             | Self::Replaced { .. }
             | Self::Stale { .. }
             | Self::TopicRemade { .. } => self.code().is_retryable(),

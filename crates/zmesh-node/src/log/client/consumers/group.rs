@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::error::GroupError;
 use crate::id::NodeId;
 use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, Start, TIMEOUT_MAX};
-use crate::log::consumers::{DeadLetter, GroupResponse, GroupStatus, MemberStatus, Outcome};
 use crate::log::consumers::{GroupCommand, GroupQuery};
+use crate::log::consumers::{GroupResponse, GroupStatus, MemberStatus, Outcome};
 use crate::log::{Answer, Command, Error, Query, Topic};
 use crate::replica::{Applied, ClientError};
 
@@ -142,54 +142,6 @@ impl Group {
         }
     }
 
-    /// Lists up to [`BATCH_MAX`] dead letters, starting at offset `from`. The records themselves
-    /// remain in the topic.
-    ///
-    /// # Errors
-    ///
-    /// [`GroupError`]; the call has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn dead_letters(&self, from: u64) -> Result<Vec<DeadLetter>, GroupError> {
-        let group = self.name.clone();
-        match self.query(&GroupQuery::Dead { group, from, max: PAGE }).await? {
-            (_, GroupResponse::Dead(dead)) => Ok(dead),
-            (node, _) => Err(invalid(node)),
-        }
-    }
-
-    /// Requeues up to [`BATCH_MAX`] dead letters for delivery and resets their attempt counts.
-    /// Returns one outcome per offset.
-    ///
-    /// # Errors
-    ///
-    /// [`GroupError`].
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future does not cancel the operation, which may still take effect.
-    pub async fn requeue(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
-        let (group, offsets) = (self.name.clone(), offsets.to_vec());
-        self.settled(&GroupCommand::Requeue { group, offsets }).await
-    }
-
-    /// Discards up to [`BATCH_MAX`] dead letters; the records remain in the topic. Returns one
-    /// outcome per offset.
-    ///
-    /// # Errors
-    ///
-    /// [`GroupError`].
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future does not cancel the operation, which may still take effect.
-    pub async fn drop_dead(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
-        let (group, offsets) = (self.name.clone(), offsets.to_vec());
-        self.settled(&GroupCommand::Drop { group, offsets }).await
-    }
-
     /// Returns a handle pinned to the current cluster.
     pub(crate) async fn pinned(&self) -> Result<Self, GroupError> {
         Ok(Self { topic: self.topic.pinned().await?, name: self.name.clone() })
@@ -227,7 +179,10 @@ impl Group {
         }
     }
 
-    async fn query(&self, query: &GroupQuery) -> Result<(NodeId, GroupResponse), GroupError> {
+    pub(super) async fn query(
+        &self,
+        query: &GroupQuery,
+    ) -> Result<(NodeId, GroupResponse), GroupError> {
         decode_answer(self.topic.client().await?.query(self.wrap(query)?).await)
     }
 

@@ -170,9 +170,18 @@ impl Member {
     ///
     /// As [`next`](Self::next).
     pub async fn fetch(&mut self, max: usize) -> Result<Vec<Delivery>, GroupError> {
-        self.waits = None;
         let max = max.clamp(1, BATCH_MAX);
-        let _waits = self.consumer.want(u32::try_from(max).unwrap_or(1));
+        self.receive(max, max).await
+    }
+
+    /// Like [`fetch`](Self::fetch), but asks the consumer group for `wanted` records, possibly none.
+    pub(super) async fn receive(
+        &mut self,
+        wanted: usize,
+        max: usize,
+    ) -> Result<Vec<Delivery>, GroupError> {
+        self.waits = None;
+        let _waits = self.consumer.want(u32::try_from(wanted.min(BATCH_MAX)).unwrap_or(1));
         let mut fetched = vec![poll_fn(|cx| self.poll_receive(cx)).await?];
         let mut buffer = self.consumer.buffer.lock();
         while fetched.len() < max && self.error.is_none() {

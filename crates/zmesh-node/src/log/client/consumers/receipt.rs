@@ -90,7 +90,7 @@ impl Group {
         }
     }
 
-    async fn settle_all(
+    pub(super) async fn settle_all(
         &self,
         member: u64,
         verdict: Verdict,

@@ -1,0 +1,220 @@
+//! Dead letters: listing them, reading their records, and requeuing or discarding them.
+//!
+//! A dead letter is only an offset, so its record is subject to the topic's retention.
+
+use super::error::GroupError;
+use super::group::{Group, invalid};
+use crate::error::Effect;
+use crate::log::bookmark::Origin;
+use crate::log::consumers::{
+    BATCH_MAX, DeadLetter, GroupCommand, GroupQuery, GroupResponse, Outcome,
+};
+use crate::log::{self, Error, ReadLimits, Stored};
+use crate::protocol::headers::Headers;
+use crate::replica::ClientError;
+
+/// The size of records at which a page ends.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// A dead letter with its record.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct DeadRecord {
+    /// The offset of the record.
+    pub offset: u64,
+    /// The number of delivery attempts.
+    pub tries: u32,
+    /// The record, or `None` if compaction or retention has removed it.
+    pub stored: Option<Stored>,
+    /// The headers of the record.
+    pub headers: Headers,
+}
+
+impl Group {
+    /// Lists up to [`BATCH_MAX`] dead letters, starting at offset `from`. The records themselves
+    /// remain in the topic.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; the call has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn dead_letters(&self, from: u64) -> Result<Vec<DeadLetter>, GroupError> {
+        self.dead_page(from, BATCH_MAX).await
+    }
+
+    /// Lists all dead letters, in offset order.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; the call has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn all_dead_letters(&self) -> Result<Vec<DeadLetter>, GroupError> {
+        let mut all: Vec<DeadLetter> = Vec::new();
+        loop {
+            let page = self.dead_letters(all.last().map_or(0, |last| last.offset + 1)).await?;
+            if page.is_empty() {
+                return Ok(all);
+            }
+            all.extend(page);
+        }
+    }
+
+    /// Lists dead letters with their records, starting at offset `from`. A page ends after `max`
+    /// records, at most [`BATCH_MAX`], or about 1 MiB. An empty page is the last.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; the call has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn dead_records(&self, from: u64, max: usize) -> Result<Vec<DeadRecord>, GroupError> {
+        let (origin, _) = self.topic().lookup(self.topic().clock().now()).await?;
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for letter in self.dead_page(from, max).await? {
+            let dead = self.read_dead(origin, letter).await?;
+            bytes += dead.stored.as_ref().map_or(0, |stored| stored.record.bytes());
+            bytes += dead.headers.as_bytes().len();
+            page.push(dead);
+            if bytes >= PAGE_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns the dead letter at `offset` with its record, or `None` if it is not a dead letter.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; [`GroupError::Removed`] if retention has removed the record. The call has no
+    /// side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn dead_record(&self, offset: u64) -> Result<Option<DeadRecord>, GroupError> {
+        let (origin, view) = self.topic().lookup(self.topic().clock().now()).await?;
+        match self.dead_page(offset, 1).await?.first() {
+            Some(letter) if letter.offset == offset => {
+                self.read_dead(origin, *letter).await.map(Some)
+            }
+            _ if offset < view.first => Err(GroupError::Removed { offset, first: view.first }),
+            _ => Ok(None),
+        }
+    }
+
+    /// Requeues (redrives) dead letters for delivery and resets their attempt counts. Returns one
+    /// outcome per offset.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]. More than [`BATCH_MAX`] offsets take several steps, so that with
+    /// [`Effect::Unknown`] any part of them may have been requeued.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, any part of the operation may still take effect.
+    pub async fn requeue(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
+        self.in_batches(offsets, |group, offsets| GroupCommand::Requeue { group, offsets }).await
+    }
+
+    /// Requeues the current dead letters, each at most once. Returns their offsets and outcomes.
+    ///
+    /// # Errors
+    ///
+    /// As [`requeue`](Self::requeue).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`requeue`](Self::requeue).
+    pub async fn requeue_all(&self) -> Result<Vec<(u64, Outcome)>, GroupError> {
+        let offsets = self.dead_offsets().await?;
+        let outcomes = self.requeue(&offsets).await?;
+        Ok(offsets.into_iter().zip(outcomes).collect())
+    }
+
+    /// Discards dead letters; the records remain in the topic. Returns one outcome per offset.
+    ///
+    /// # Errors
+    ///
+    /// As [`requeue`](Self::requeue).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`requeue`](Self::requeue).
+    pub async fn drop_dead(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
+        self.in_batches(offsets, |group, offsets| GroupCommand::Drop { group, offsets }).await
+    }
+
+    /// Discards the current dead letters. Returns their offsets and outcomes.
+    ///
+    /// # Errors
+    ///
+    /// As [`requeue`](Self::requeue).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`requeue`](Self::requeue).
+    pub async fn drop_all_dead(&self) -> Result<Vec<(u64, Outcome)>, GroupError> {
+        let offsets = self.dead_offsets().await?;
+        let outcomes = self.drop_dead(&offsets).await?;
+        Ok(offsets.into_iter().zip(outcomes).collect())
+    }
+
+    async fn dead_offsets(&self) -> Result<Vec<u64>, GroupError> {
+        Ok(self.all_dead_letters().await?.iter().map(|letter| letter.offset).collect())
+    }
+
+    async fn dead_page(&self, from: u64, max: usize) -> Result<Vec<DeadLetter>, GroupError> {
+        let (group, max) = (self.name().to_owned(), u32::try_from(max).unwrap_or(u32::MAX));
+        match self.query(&GroupQuery::Dead { group, from, max }).await? {
+            (_, GroupResponse::Dead(dead)) => Ok(dead),
+            (node, _) => Err(invalid(node)),
+        }
+    }
+
+    async fn read_dead(&self, of: Origin, letter: DeadLetter) -> Result<DeadRecord, GroupError> {
+        let DeadLetter { offset, tries } = letter;
+        let limits = ReadLimits { records: 1, ..ReadLimits::default() };
+        let found = match self.topic().read_of(Some(of), offset, limits).await {
+            Ok((_, page, headers)) => {
+                page.records.into_iter().zip(headers).find(|(stored, _)| stored.offset == offset)
+            }
+            Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => None,
+            Err(error) => return Err(error.into()),
+        };
+        let (stored, headers) = found.unzip();
+        Ok(DeadRecord { offset, tries, stored, headers: headers.unwrap_or_default() })
+    }
+
+    /// Sends one command per batch of offsets. No offsets still take one, so that a missing
+    /// consumer group is reported.
+    async fn in_batches(
+        &self,
+        offsets: &[u64],
+        command: fn(String, Vec<u64>) -> GroupCommand,
+    ) -> Result<Vec<Outcome>, GroupError> {
+        let mut outcomes = Vec::new();
+        for start in (0..offsets.len().max(1)).step_by(BATCH_MAX) {
+            let batch = offsets[start..].iter().take(BATCH_MAX).copied().collect();
+            match self.settled(&command(self.name().to_owned(), batch)).await {
+                Ok(settled) => outcomes.extend(settled),
+                Err(error) if start == 0 || error.effect() == Effect::Unknown => return Err(error),
+                Err(error) => {
+                    let message = format!("{error}, after the first {start} dead letters");
+                    let error = ClientError::Unknown { code: error.code(), message, command: None };
+                    return Err(Error::from(error).into());
+                }
+            }
+        }
+        Ok(outcomes)
+    }
+}

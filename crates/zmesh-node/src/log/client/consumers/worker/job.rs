@@ -1,0 +1,113 @@
+//! Shell: A delivery that is lent to the handler of a worker.
+//!
+//! Invariant: a delivery that the handler has not taken returns to the worker when the job is
+//! dropped, so that the handler's result decides its verdict.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+
+use crate::log::client::consumers::delivery::Delivery;
+use crate::log::client::consumers::error::GroupError;
+use crate::time::{Clock, Time};
+
+/// Why the handler of a [`Worker`](super::Worker) failed. `?` converts any error to it.
+pub type JobError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A record for the handler of a [`Worker`](super::Worker). It dereferences to its [`Delivery`].
+///
+/// Unless the handler settles the job, the worker does so when the handler has returned and the job
+/// is dropped.
+#[derive(Debug)]
+pub struct Job {
+    /// The delivery and its way back to the worker; `None` once it is taken.
+    lent: Option<(Delivery, oneshot::Sender<Delivery>)>,
+    /// The time until which the record is certain to be assigned to this consumer.
+    expires: watch::Receiver<Time>,
+    clock: Clock,
+}
+
+impl Job {
+    pub(super) fn new(
+        delivery: Delivery,
+        expires: watch::Receiver<Time>,
+        clock: Clock,
+    ) -> (Self, oneshot::Receiver<Delivery>) {
+        let (back, returned) = oneshot::channel();
+        (Self { lent: Some((delivery, back)), expires, clock }, returned)
+    }
+
+    /// Requests a retry after this delay instead of the consumer group's backoff.
+    ///
+    /// # Errors
+    ///
+    /// As [`Delivery::nack`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`Delivery::nack`].
+    pub async fn nack(self, after: Duration) -> Result<(), GroupError> {
+        self.into_delivery().nack(after).await
+    }
+
+    /// Makes the record a dead letter without further attempts.
+    ///
+    /// # Errors
+    ///
+    /// As [`Delivery::bury`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`Delivery::bury`].
+    pub async fn bury(self) -> Result<(), GroupError> {
+        self.into_delivery().bury().await
+    }
+
+    /// Takes the delivery, which the handler must then settle, for example in a transaction. The
+    /// worker still extends its ack timeout until the handler returns.
+    #[expect(clippy::missing_panics_doc, reason = "only consuming the job takes its delivery")]
+    pub fn into_delivery(mut self) -> Delivery {
+        self.lent.take().expect("a job has its delivery until it is consumed").0
+    }
+
+    /// Whether another consumer may have received the record: the consumer group has rejected an
+    /// extension, or none was confirmed in time. The handler is not cancelled, but should stop.
+    pub fn is_lost(&self) -> bool {
+        *self.expires.borrow() <= self.clock.now()
+    }
+
+    /// Waits until the job [is lost](Self::is_lost).
+    ///
+    /// # Cancel safety
+    ///
+    /// Safe to drop and to call again.
+    pub async fn lost(&self) {
+        let mut expires = self.expires.clone();
+        while !self.is_lost() {
+            let until = self.clock.instant(*expires.borrow_and_update());
+            tokio::select! {
+                biased;
+                Ok(()) = expires.changed() => {}
+                () = tokio::time::sleep_until(until) => {}
+            }
+        }
+    }
+}
+
+impl Deref for Job {
+    type Target = Delivery;
+
+    fn deref(&self) -> &Delivery {
+        &self.lent.as_ref().expect("a job has its delivery until it is consumed").0
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        if let Some((delivery, back)) = self.lent.take() {
+            // After an error or a panic nothing waits for it, and dropping it reports the failure.
+            drop(back.send(delivery));
+        }
+    }
+}
