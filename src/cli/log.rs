@@ -15,6 +15,7 @@ mod append;
 mod consume;
 mod count;
 mod cursors;
+mod dead_letters;
 mod discard;
 mod from;
 mod groups;

@@ -6,15 +6,17 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::task::JoinSet;
+use tokio::sync::mpsc;
 use zmesh::config::Period;
 use zmesh::log::Stored;
-use zmesh::log::groups::{Delivery, Group, GroupError, Member};
+use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 
 use super::super::failure::{Exit, Failure};
 use super::super::output::Output;
@@ -22,8 +24,6 @@ use super::super::signals::Signals;
 use super::super::{Connect, Context, interrupt};
 use super::{Effect, LogError, Session, print};
 
-/// How many times a delivery is extended per acknowledgement timeout.
-const EXTENSIONS: u32 = 3;
 /// Interval between checks for remaining records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -69,91 +69,86 @@ pub(in crate::cli) struct Args {
 /// Consumes until interrupted or until the stop condition is met. In-flight records are finished.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let session = Session::open(&args.connect).await?;
-    let within = session.client.timeout();
-    let failed = |error: GroupError| LogError::from(error).failure(Effect::None, within);
-    let group = session.long_running().topic(args.topic.clone()).group(args.group.clone());
-    let consumed = async {
-        let name = args.member.clone().unwrap_or_else(|| session.client.node.id().to_string());
-        let mut member = group.member(name).join().await.map_err(failed)?;
-        let ack_timeout = group.status().await.map_err(failed)?.options.ack_timeout;
-        let worker = Worker {
-            topic: args.topic.clone(),
-            command: args.command.clone(),
-            retry_after: args.retry_after.0,
-            extend_after: ack_timeout / EXTENSIONS,
-            out: context.out,
-        };
-        let consumed = consume(args, &mut member, &group, &worker, within).await;
-        // If leaving fails, the consumer's session times out instead.
-        if let Err(error) = member.leave().await {
-            tracing::warn!(%error, "failed to leave the consumer group");
-        }
-        consumed
-    };
-    let consumed = consumed.await;
+    let consumed = consume(args, &session, context.out).await;
     session.client.close().await;
     consumed
 }
 
-async fn consume(
-    args: &Args,
-    member: &mut Member,
-    group: &Group,
-    worker: &Worker,
-    within: Duration,
-) -> Result<(), Failure> {
+async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Failure> {
+    let within = session.client.timeout();
+    let failed = |error: GroupError| LogError::from(error).failure(Effect::None, within);
+    let group = session.long_running().topic(args.topic.clone()).group(args.group.clone());
+    let name = args.member.clone().unwrap_or_else(|| session.client.node.id().to_string());
+    let (fatal, mut failures) = mpsc::channel(1);
+    let handler = Arc::new(Handler {
+        topic: args.topic.clone(),
+        command: args.command.clone(),
+        retry_after: args.retry_after.0,
+        out,
+        started: AtomicU64::new(0),
+        fatal,
+    });
+    // A prefetched record could be released and then overtaken, even with one job at a time.
+    let builder = group.worker(name).concurrency(args.jobs.into()).prefetch_max(0);
+    let shared = Arc::clone(&handler);
+    let builder = builder.jobs_max(args.count.unwrap_or(u64::MAX));
     let mut signals =
         Signals::listen().map_err(|error| Failure::from_error(Exit::Refused, &error))?;
     // This ends the process after a signal if its output is blocked.
     interrupt::install();
+    let worker = tokio::select! {
+        biased;
+        started = builder.start(move |job| Arc::clone(&shared).handle(job)) => {
+            started.map_err(failed)?
+        }
+        _ = signals.next() => return handler.interrupted(args),
+    };
     let mut is_interrupted = false;
-    let mut poll = tokio::time::interval(POLL_INTERVAL);
-    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut working = JoinSet::new();
-    let mut left = args.count.unwrap_or(u64::MAX);
-    // The result of the command, once known. When it is set, no new records are fetched.
-    let mut end = None;
-    while !working.is_empty() || (end.is_none() && left > 0) {
-        let has_capacity = end.is_none() && left > 0 && working.len() < usize::from(args.jobs);
+    let end = tokio::select! {
+        biased;
+        Some(failure) = failures.recv() => Err(failure),
+        _ = signals.next() => {
+            is_interrupted = true;
+            handler.interrupted(args)
+        }
+        ended = worker.wait() => ended.map_err(failed),
+        () = empty(&group), if args.until_empty => Ok(()),
+    };
+    drain(&worker, &mut signals, is_interrupted).await?;
+    failures.try_recv().map_or(end, Err)
+}
+
+/// Waits until the consumer group has no records left.
+async fn empty(group: &Group) {
+    while !group.status().await.is_ok_and(|status| status.lag == 0) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits for the running commands, and kills them at the second signal.
+async fn drain(
+    worker: &Worker,
+    signals: &mut Signals,
+    mut is_interrupted: bool,
+) -> Result<(), Failure> {
+    let mut has_warned = false;
+    loop {
         tokio::select! {
             biased;
+            // The caller has seen any error that ended the worker before the drain.
+            _ = worker.drain() => return Ok(()),
             _ = signals.next() => {
                 if std::mem::replace(&mut is_interrupted, true) {
-                    working.shutdown().await;
+                    let _superseded = worker.abort().await;
                     return Err(killed());
                 }
-                if !working.is_empty() && !args.command.is_empty() {
-                    tracing::warn!("waiting for the running commands; a second signal kills them");
-                }
-                let is_early = args.until_empty || (args.count.is_some() && left > 0);
-                end.get_or_insert_with(|| if is_early { Err(interrupted_early()) } else { Ok(()) });
             }
-            Some(worked) = working.join_next() => {
-                let worked: Result<Result<(), Failure>, _> = worked;
-                if let Ok(Err(failure)) = worked {
-                    end = Some(Err(failure));
-                }
-            }
-            next = member.next(), if has_capacity => match next {
-                Ok(delivery) => {
-                    left -= 1;
-                    working.spawn(worker.clone().work(delivery));
-                }
-                Err(error) if error.is_retryable() => {
-                    tracing::warn!(%error, "no response; retrying");
-                }
-                Err(error) => {
-                    end = Some(Err(LogError::from(error).failure(Effect::None, within)));
-                }
-            },
-            _ = poll.tick(), if has_capacity && args.until_empty && working.is_empty() => {
-                if group.status().await.is_ok_and(|status| status.lag == 0) {
-                    end = Some(Ok(()));
-                }
+            () = tokio::time::sleep(POLL_INTERVAL), if is_interrupted && !has_warned => {
+                tracing::warn!("waiting for the running commands; a second signal kills them");
+                has_warned = true;
             }
         }
     }
-    end.unwrap_or(Ok(()))
 }
 
 fn interrupted_early() -> Failure {
@@ -165,34 +160,58 @@ fn killed() -> Failure {
 }
 
 /// Processes records.
-#[derive(Clone, Debug)]
-struct Worker {
+#[derive(Debug)]
+struct Handler {
     topic: String,
     command: Vec<OsString>,
     retry_after: Duration,
-    /// Interval at which a delivery is extended.
-    extend_after: Duration,
     out: Output,
+    /// The number of jobs that have started.
+    started: AtomicU64,
+    /// Receives the first error that would affect every record.
+    fatal: mpsc::Sender<Failure>,
 }
 
-impl Worker {
-    /// Processes a record and reports the outcome to the consumer group. Fails only on errors that
-    /// would affect every record.
-    async fn work(self, delivery: Delivery) -> Result<(), Failure> {
-        let offset = delivery.offset;
-        let Some((program, arguments)) = self.command.split_first() else {
-            let Delivery { timestamp, ref record, .. } = delivery;
-            let stored = Stored { offset, timestamp, record: record.clone() };
-            let printed =
-                print::records(self.out, &[(stored, delivery.headers().clone())], |_| None);
-            let reported = if printed.is_ok() {
-                delivery.ack().await
-            } else {
-                delivery.nack(Duration::ZERO).await
-            };
-            warn_on_error(offset, reported);
-            return printed;
+impl Handler {
+    /// Processes a record. Settles it before returning, so that the next one cannot overtake it.
+    async fn handle(self: Arc<Self>, job: Job) -> Result<(), JobError> {
+        self.started.fetch_add(1, Ordering::Relaxed);
+        let delivery = job.into_delivery();
+        let processed = match self.command.split_first() {
+            Some((program, arguments)) => self.execute(program, arguments, &delivery).await,
+            None => self.print(&delivery).map(|()| true),
         };
+        let settled = match processed {
+            Ok(true) => delivery.ack().await,
+            Ok(false) => delivery.nack(self.retry_after).await,
+            Err(failure) => {
+                let _not_the_first = self.fatal.try_send(failure);
+                delivery.nack(Duration::ZERO).await
+            }
+        };
+        settled.map_err(|error| format!("the record may be redelivered: {error}").into())
+    }
+
+    /// The result of `consume` if it is interrupted now.
+    fn interrupted(&self, args: &Args) -> Result<(), Failure> {
+        let is_short = args.count.is_some_and(|count| self.started.load(Ordering::Relaxed) < count);
+        if args.until_empty || is_short { Err(interrupted_early()) } else { Ok(()) }
+    }
+
+    fn print(&self, delivery: &Delivery) -> Result<(), Failure> {
+        let Delivery { offset, timestamp, ref record, .. } = *delivery;
+        let stored = Stored { offset, timestamp, record: record.clone() };
+        print::records(self.out, &[(stored, delivery.headers().clone())], |_| None)
+    }
+
+    /// Runs the command, and returns whether it succeeded.
+    async fn execute(
+        &self,
+        program: &OsStr,
+        arguments: &[OsString],
+        delivery: &Delivery,
+    ) -> Result<bool, Failure> {
+        let offset = delivery.offset;
         let mut command = Command::new(program);
         command.args(arguments).kill_on_drop(true).stdin(Stdio::piped());
         command.env("ZMESH_TOPIC", &self.topic).env("ZMESH_OFFSET", offset.to_string());
@@ -207,15 +226,10 @@ impl Worker {
             headers if headers.is_empty() => command.env_remove("ZMESH_HEADERS"),
             headers => command.env("ZMESH_HEADERS", json!(headers).to_string()),
         };
-        let mut child = match command.spawn() {
-            Ok(child) => child,
-            Err(error) => {
-                warn_on_error(offset, delivery.nack(Duration::ZERO).await);
-                let message = format!("cannot start {}: {error}", program.to_string_lossy());
-                return Err(Failure::new(Exit::Usage, message)
-                    .next("the record was returned to the consumer group"));
-            }
-        };
+        let mut child = command.spawn().map_err(|error| {
+            let message = format!("cannot start {}: {error}", program.to_string_lossy());
+            Failure::new(Exit::Usage, message).next("the record was returned to the consumer group")
+        })?;
         let (input, value) = (child.stdin.take(), delivery.record.value.clone());
         let feeding = async move {
             if let Some(mut input) = input {
@@ -223,35 +237,12 @@ impl Worker {
                 let _ignored = input.write_all(&value).await;
             }
         };
-        let ended = async { tokio::join!(child.wait(), feeding).0 };
-        let status = tokio::select! {
-            status = ended => status,
-            never = self.extend(&delivery) => match never {},
-        };
+        let (status, ()) = tokio::join!(child.wait(), feeding);
         let is_done = status.as_ref().is_ok_and(|status| status.success());
         if !is_done {
             let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
             tracing::warn!(offset, tries = delivery.tries, status, "the command failed");
         }
-        warn_on_error(
-            offset,
-            if is_done { delivery.ack().await } else { delivery.nack(self.retry_after).await },
-        );
-        Ok(())
-    }
-
-    /// Keeps extending the delivery's acknowledgement timeout while the command runs.
-    async fn extend(&self, delivery: &Delivery) -> std::convert::Infallible {
-        loop {
-            tokio::time::sleep(self.extend_after).await;
-            warn_on_error(delivery.offset, delivery.extend().await);
-        }
-    }
-}
-
-fn warn_on_error(offset: u64, reported: Result<(), GroupError>) {
-    if let Err(error) = reported {
-        tracing::warn!(offset, %error, "failed to update the consumer group: the record may be \
-                                        redelivered");
+        Ok(is_done)
     }
 }

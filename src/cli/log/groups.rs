@@ -6,16 +6,14 @@ use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
 use zmesh::log::Topic;
-use zmesh::log::groups::{
-    BATCH_MAX, DeadLetter, Group, GroupError, GroupOptions, GroupStatus, MemberStatus, Outcome,
-    PENDING_MAX,
-};
+use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus, PENDING_MAX};
 
-use super::super::failure::{Exit, Failure};
+use super::super::failure::Failure;
 use super::super::output::Record;
 use super::super::{Connect, Context};
+use super::dead_letters::{self, OffsetArgs, Settle};
 use super::from::Position;
-use super::{ErrorCode, Session, changed, count, out_of_limits};
+use super::{Session, count, out_of_limits};
 
 /// Subcommands of `zmesh log groups`.
 #[derive(Debug, clap::Subcommand)]
@@ -26,7 +24,10 @@ pub(in crate::cli) enum Command {
     Show(GroupArgs),
     /// List dead letters: records that exceeded the delivery limit.
     Dead(GroupArgs),
-    /// Requeue dead letters for delivery.
+    /// Show dead letters with their keys, headers and values.
+    Inspect(OffsetArgs),
+    /// Requeue (redrive) dead letters for delivery.
+    #[command(alias = "redrive")]
     Requeue(OffsetArgs),
     /// Discard dead letters; the records stay in the topic.
     Drop(OffsetArgs),
@@ -52,23 +53,6 @@ pub(in crate::cli) struct GroupArgs {
     topic: String,
     /// Consumer group name.
     group: String,
-    #[command(flatten)]
-    connect: Connect,
-}
-
-/// Selects dead letters of a consumer group.
-#[derive(Debug, clap::Args)]
-pub(in crate::cli) struct OffsetArgs {
-    /// Topic name.
-    topic: String,
-    /// Consumer group name.
-    group: String,
-    /// Offsets of the dead letters.
-    #[arg(required_unless_present = "all")]
-    offsets: Vec<u64>,
-    /// Select all dead letters.
-    #[arg(long, conflicts_with = "offsets")]
-    all: bool,
     #[command(flatten)]
     connect: Connect,
 }
@@ -113,8 +97,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Dead(args) => {
             let session = Session::open(&args.connect).await?;
             let group = session.log.topic(args.topic.clone()).group(args.group.clone());
-            let rows = session.read(all_dead(&group)).await?;
-            context.out.table_or_json(&rows)
+            dead_letters::print(session.read(group.all_dead_letters()).await?, context)
         }
         Command::Delete(args) => {
             let session = Session::open(&args.connect).await?;
@@ -122,7 +105,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             session.change(group.delete()).await?;
             print_done(&args.group, context)
         }
-        Command::Drop(args) => settle(args, Settle::Drop, context).await,
+        Command::Drop(args) => dead_letters::settle(args, Settle::Drop, context).await,
+        Command::Inspect(args) => dead_letters::inspect(args, context).await,
         Command::List(args) => {
             let session = Session::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
@@ -134,7 +118,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             });
             context.out.table_or_json(&rows.await?.into_iter().map(Row).collect::<Vec<_>>())
         }
-        Command::Requeue(args) => settle(args, Settle::Requeue, context).await,
+        Command::Requeue(args) => dead_letters::settle(args, Settle::Requeue, context).await,
         Command::Show(args) => {
             let session = Session::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
@@ -230,73 +214,6 @@ async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
     print_done(&args.group, context)
 }
 
-/// The action to apply to dead letters.
-#[derive(Clone, Copy, Debug)]
-enum Settle {
-    Drop,
-    Requeue,
-}
-
-async fn settle(args: &OffsetArgs, settle: Settle, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
-    let group = session.log.topic(args.topic.clone()).group(args.group.clone());
-    let within = session.client.timeout();
-    let settling = async {
-        let offsets = match args.all {
-            true => all_dead(&group).await?.iter().map(|dead| dead.0.offset).collect(),
-            false => args.offsets.clone(),
-        };
-        let mut rows = Vec::new();
-        for batch in offsets.chunks(BATCH_MAX) {
-            let outcomes = match settle {
-                Settle::Drop => group.drop_dead(batch).await?,
-                Settle::Requeue => group.requeue(batch).await?,
-            };
-            rows.extend(
-                batch
-                    .iter()
-                    .zip(outcomes)
-                    .map(|(offset, outcome)| Settled { offset: *offset, outcome }),
-            );
-        }
-        Ok::<_, GroupError>(rows)
-    };
-    let rows = changed(settling, within).await;
-    session.client.close().await;
-    let rows = rows?;
-    let done = rows.iter().filter(|row| row.outcome == Outcome::Done).count();
-    match context.out.is_json() {
-        true => context.out.table_or_json(&rows)?,
-        false => context.out.text(&format!("OK {done} of {}", rows.len()))?,
-    }
-    let find = |outcome| rows.iter().find(|row| row.outcome == outcome);
-    if let Some(full) = find(Outcome::Full) {
-        let message = format!("record {} and others would exceed the pending limit", full.offset);
-        return Err(Failure::coded(Exit::Refused, ErrorCode::GroupFull, message)
-            .next("retry when the consumers have caught up"));
-    }
-    match find(Outcome::Stale) {
-        Some(stale) => {
-            let message = format!("record {} is not a dead letter", stale.offset);
-            Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message)
-                .next(format!("see `zmesh log groups dead {} {}`", args.topic, args.group)))
-        }
-        None => Ok(()),
-    }
-}
-
-async fn all_dead(group: &Group) -> Result<Vec<Dead>, GroupError> {
-    let mut all: Vec<Dead> = Vec::new();
-    loop {
-        let from = all.last().map_or(0, |last| last.0.offset + 1);
-        let page = group.dead_letters(from).await?;
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page.into_iter().map(Dead));
-    }
-}
-
 fn show(status: &GroupStatus, members: &[MemberStatus], context: &Context) -> Result<(), Failure> {
     if context.out.is_json() {
         let mut value = serde_json::to_value(status).unwrap_or_default();
@@ -364,31 +281,5 @@ impl Record for Row {
         std::iter::once(status.name.clone())
             .chain(numbers.map(|number| number.to_string()))
             .collect()
-    }
-}
-
-#[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct Dead(DeadLetter);
-
-impl Record for Dead {
-    const COLUMNS: &'static [&'static str] = &["offset", "tries"];
-
-    fn cells(&self) -> Vec<String> {
-        vec![self.0.offset.to_string(), self.0.tries.to_string()]
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct Settled {
-    offset: u64,
-    outcome: Outcome,
-}
-
-impl Record for Settled {
-    const COLUMNS: &'static [&'static str] = &["offset", "outcome"];
-
-    fn cells(&self) -> Vec<String> {
-        vec![self.offset.to_string(), format!("{:?}", self.outcome).to_lowercase()]
     }
 }

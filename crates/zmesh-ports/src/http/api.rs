@@ -13,6 +13,7 @@ use super::response::{self, Body};
 use super::routes::Route;
 
 mod conditional;
+mod dead_letters;
 pub(super) mod events;
 mod groups;
 mod idempotency;
@@ -41,6 +42,12 @@ pub(super) async fn handle(
     contract::check(route, request)?;
     let result = match route {
         Route::Call { subject } => messages::call(mesh, request, subject).await,
+        Route::DeadLetter { topic, group, offset } => {
+            dead_letters::one(mesh, request, groups::named(mesh, topic, group)?, offset).await
+        }
+        Route::DeadLetters { topic, group } => {
+            dead_letters::many(mesh, request, groups::named(mesh, topic, group)?).await
+        }
         Route::Deliveries { topic, group } => {
             groups::fetch(mesh, request, groups::named(mesh, topic, group)?).await
         }

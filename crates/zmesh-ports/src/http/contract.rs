@@ -59,6 +59,10 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
         | Route::Metrics
         | Route::OpenApi
         | Route::Readyz => vec![Contract { parameters: None, ..get(&[]) }],
+        Route::DeadLetter { .. } => vec![get(&[]), post(&[]), delete(&[])],
+        Route::DeadLetters { .. } => {
+            vec![get(&["from", "limit"]), post(&["offsets", "all"]), delete(&["offsets", "all"])]
+        }
         Route::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
         Route::Delivery { .. } => vec![post(&["verdict", "after"])],
         Route::Group { .. } => vec![get(&[]), put(&["from", "timeout", "tries"]), delete(&[])],

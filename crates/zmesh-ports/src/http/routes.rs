@@ -8,6 +8,8 @@ use super::problem::Problem;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Route<'a> {
     Call { subject: &'a str },
+    DeadLetter { topic: &'a str, group: &'a str, offset: &'a str },
+    DeadLetters { topic: &'a str, group: &'a str },
     Deliveries { topic: &'a str, group: &'a str },
     Delivery { topic: &'a str, group: &'a str, delivery: &'a str },
     Group { topic: &'a str, group: &'a str },
@@ -69,6 +71,10 @@ impl<'a> Route<'a> {
             ["v1", "topics", topic] => Self::Topic { topic },
             ["v1", "topics", topic, "records"] => Self::Records { topic },
             ["v1", "topics", topic, "records", offset] => Self::Record { topic, offset },
+            ["v1", "topics", topic, "groups", group, "dead"] => Self::DeadLetters { topic, group },
+            ["v1", "topics", topic, "groups", group, "dead", offset] => {
+                Self::DeadLetter { topic, group, offset }
+            }
             ["v1", "topics", topic, "groups", group, "deliveries"] => {
                 Self::Deliveries { topic, group }
             }
@@ -85,6 +91,8 @@ impl<'a> Route<'a> {
     pub(super) const fn pattern(self) -> &'static str {
         match self {
             Self::Call { .. } => "/v1/calls/{subject}",
+            Self::DeadLetter { .. } => "/v1/topics/{topic}/groups/{group}/dead/{offset}",
+            Self::DeadLetters { .. } => "/v1/topics/{topic}/groups/{group}/dead",
             Self::Deliveries { .. } => "/v1/topics/{topic}/groups/{group}/deliveries",
             Self::Delivery { .. } => "/v1/topics/{topic}/groups/{group}/deliveries/{delivery}",
             Self::Group { .. } => "/v1/topics/{topic}/groups/{group}",

@@ -1,0 +1,113 @@
+//! Handlers for the dead letters of a consumer group: `GET` reads them, `POST` requeues them and
+//! `DELETE` discards them.
+
+use hyper::{Method, Response, StatusCode};
+use serde_json::json;
+
+use super::topics::fields;
+use crate::error::{Effect, ErrorCode};
+use crate::http::mesh::Mesh;
+use crate::http::output::Writer;
+use crate::http::problem::Problem;
+use crate::http::request::Request;
+use crate::http::response::{self, Body};
+use crate::log::groups::{DeadRecord, Group, GroupError, Outcome};
+
+/// The default number of dead letters per page.
+const PAGE_SIZE: usize = 100;
+
+/// Reads, requeues or discards one dead letter.
+pub(super) async fn one(
+    mesh: &Mesh,
+    request: &Request,
+    group: Group,
+    offset: &str,
+) -> Result<Response<Body>, Problem> {
+    let offset = parse_offset(offset)?;
+    let not_dead = || {
+        let message = format!("record {offset} is not a dead letter");
+        Problem::new(ErrorCode::NotFound, Effect::None, message)
+    };
+    if request.is_read() {
+        let dead = group.dead_record(offset).await?.ok_or_else(not_dead)?;
+        return Ok(response::written(&mesh.replies, |writer| write(writer, &dead))?);
+    }
+    match settle(request, &group, &[offset]).await?[..] {
+        [(_, Outcome::Done)] => Ok(response::empty(StatusCode::NO_CONTENT)),
+        [(_, Outcome::Full)] => {
+            let message = format!("record {offset} would exceed the pending limit");
+            Err(Problem::new(ErrorCode::GroupFull, Effect::None, message))
+        }
+        _ => Err(not_dead()),
+    }
+}
+
+/// Lists a page of dead letters, or requeues or discards several.
+pub(super) async fn many(
+    mesh: &Mesh,
+    request: &Request,
+    group: Group,
+) -> Result<Response<Body>, Problem> {
+    if request.is_read() {
+        return list(mesh, request, &group).await;
+    }
+    let parameters = request.query()?;
+    let outcomes = match (parameters.get("offsets")?, parameters.flag("all")?) {
+        (Some(offsets), false) => {
+            let offsets = offsets.split(',').map(parse_offset).collect::<Result<Vec<_>, _>>()?;
+            settle(request, &group, &offsets).await?
+        }
+        (None, true) if request.method == Method::DELETE => group.drop_all_dead().await?,
+        (None, true) => group.requeue_all().await?,
+        _ => {
+            return Err(Problem::invalid("select dead letters with either \"offsets\" or \"all\""));
+        }
+    };
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&json!({}), "outcomes", |writer| {
+            writer.list(&outcomes, |writer, (offset, outcome)| {
+                writer.json(&json!({ "offset": offset, "outcome": outcome }));
+            });
+        });
+    })?)
+}
+
+async fn list(mesh: &Mesh, request: &Request, group: &Group) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let from: u64 = parameters.parsed("from")?.unwrap_or(0);
+    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
+    if limit == 0 {
+        return Err(Problem::invalid("\"limit\" must not be 0"));
+    }
+    let page = group.dead_records(from, limit).await?;
+    let next = json!({ "next": page.last().map_or(from, |last| last.offset + 1) });
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&next, "records", |writer| writer.list(&page, write));
+    })?)
+}
+
+async fn settle(
+    request: &Request,
+    group: &Group,
+    offsets: &[u64],
+) -> Result<Vec<(u64, Outcome)>, GroupError> {
+    let outcomes = match request.method == Method::DELETE {
+        true => group.drop_dead(offsets).await?,
+        false => group.requeue(offsets).await?,
+    };
+    Ok(offsets.iter().copied().zip(outcomes).collect())
+}
+
+fn write(writer: &mut Writer<'_>, dead: &DeadRecord) {
+    let Some(stored) = &dead.stored else {
+        return writer
+            .json(&json!({ "offset": dead.offset, "removed": true, "tries": dead.tries }));
+    };
+    let mut json = fields(stored, &dead.headers);
+    json["tries"] = dead.tries.into();
+    writer.valued(json, stored.value());
+}
+
+fn parse_offset(text: &str) -> Result<u64, Problem> {
+    text.parse().map_err(|_| Problem::invalid(format!("{text:?} is not an offset")))
+}
