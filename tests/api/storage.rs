@@ -3,6 +3,7 @@
 //! - `conformance`: both disks behave as the WAL requires, and the WAL behaves the same on both.
 //! - `damage`: files that were corrupted or modified externally.
 //! - `faults`: every system call fails once, at every point.
+//! - `indexes`: the index files of sealed segments.
 //! - `crashes`: random histories checked against a model.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "every other outcome is a failed test")]
@@ -11,6 +12,7 @@ mod conformance;
 mod crashes;
 mod damage;
 mod faults;
+mod indexes;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,6 +88,13 @@ impl WalDir {
         files
     }
 
+    /// The index files, in order.
+    fn indexes(&self) -> Vec<PathBuf> {
+        let mut files = self.disk.list(&self.dir).unwrap();
+        files.retain(|path| path.extension().is_some_and(|extension| extension == "idx"));
+        files
+    }
+
     fn read(&self, path: &Path) -> Vec<u8> {
         match &self.memory {
             Some(memory) => memory.contents(path).unwrap(),
@@ -139,7 +148,8 @@ impl WalDir {
     }
 }
 
-/// Returns all entries of the WAL.
+/// Returns all entries of the WAL. A read opens segments, so it is repeated after injected faults.
 fn contents(wal: &Wal) -> Vec<Entry> {
-    wal.entries(wal.first_index(), wal.last_index() + 1, u64::MAX).unwrap()
+    let mut reads = (0..10).map(|_| wal.entries(wal.first_index(), wal.last_index() + 1, u64::MAX));
+    reads.find(|read| !matches!(read, Err(WalError::Io { .. }))).unwrap().unwrap()
 }

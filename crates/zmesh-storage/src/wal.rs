@@ -1,10 +1,12 @@
 //! The write-ahead log (WAL): a replica's durable Raft state.
 //!
 //! A directory holds a two-slot metadata file (term, vote, commit, identity), segments of records,
-//! a lock file and a reserve of disk space. [`Wal`] appends entries, syncs them, reads them back
-//! and drops them after a snapshot. It never repairs data that may have been acknowledged. It
-//! truncates only a torn tail: an incomplete last write that was never synced, and so never
-//! acknowledged. With any other damage, the WAL does not open.
+//! an index file for each sealed segment, a lock file and a reserve of disk space. [`Wal`] appends
+//! entries, syncs them, reads them back and drops them after a snapshot. It never repairs data that
+//! may have been acknowledged. It truncates only a torn tail: an incomplete last write that was
+//! never synced, and so never acknowledged. With any other damage, the WAL does not open. Opening
+//! skips the records of indexed segments, so damage there is found by a read, a [`SegmentScrub`] or
+//! [`verify()`].
 //!
 //! All disk access goes through [`Disk`], so simulations run the production code.
 //!
@@ -18,14 +20,18 @@
 mod chunks;
 mod disk;
 mod error;
+mod index;
 mod lock;
 mod memory_disk;
 mod metadata;
+mod outline;
 mod read;
 mod read_only;
 mod record;
 mod recovery;
+mod replay;
 mod scrub;
+mod sealed;
 mod segment;
 mod space;
 mod sync;
@@ -35,7 +41,6 @@ mod verify;
 mod window;
 mod zeros;
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,6 +52,8 @@ pub use disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk};
 pub use error::WalError;
 #[doc(hidden)]
 pub use error::is_full;
+#[doc(hidden)]
+pub use index::is_index;
 pub use memory_disk::{Fault, Keep, MemoryDisk, Operation};
 pub use read_only::ReadOnlyDisk;
 pub use scrub::SegmentScrub;
@@ -59,9 +66,11 @@ use self::lock::DirectoryLock;
 #[doc(hidden)]
 pub use self::metadata::FORMAT_VERSION;
 use self::metadata::{BLOB_BYTES_MAX, Contents, Metadata, Tail};
+use self::outline::Outline;
 use self::record::{PAYLOAD_BYTES_MAX, Record, encoded_bytes};
-use self::segment::{START, Segment};
-use self::table::{Position, Table};
+use self::sealed::Sealed;
+use self::segment::{START, Segment, to_u32};
+use self::table::Table;
 use self::window::Window;
 use crate::id::NodeId;
 
@@ -196,8 +205,10 @@ pub struct Wal {
     dir: PathBuf,
     options: Options,
     metadata: Metadata,
-    /// Ordered by sequence number, without gaps; the last is the active segment. Never empty.
-    segments: VecDeque<Segment>,
+    sealed: Sealed,
+    /// The segment that is written, and the index of its records.
+    active: Segment,
+    outline: Outline,
     table: Table,
     window: Window,
     /// The write offset and the synced offset in the active segment.
@@ -222,7 +233,8 @@ impl Wal {
     /// Opens the WAL in `dir`, creating both if they do not exist.
     ///
     /// A torn tail is truncated: records above the stored commit index that a crash left incomplete
-    /// and that no sync covered. The remainder is synced before this returns.
+    /// and that no sync covered. The remainder is synced before this returns. A sealed segment is
+    /// read only if it has no valid index file, which is then written.
     ///
     /// # Errors
     ///
@@ -296,7 +308,7 @@ impl Wal {
             self.rotate(bytes)?;
         }
         self.finish_segment()?;
-        let seed = self.active().seed;
+        let seed = self.active.seed;
         self.buffer.clear();
         for entry in entries {
             Record::entry(entry, self.synced_offset).encode(seed, &mut self.buffer);
@@ -437,9 +449,9 @@ impl Wal {
             _ => return Err(WalError::OutOfRange { high: index, last: self.synced_index }),
         };
         self.finish_segment()?;
-        let first_sequence = match self.table.position(index + 1) {
-            Some(position) => position.sequence,
-            None => self.active().name.sequence,
+        let first_sequence = match self.table.segment(index + 1) {
+            Some((sequence, _)) => sequence,
+            None => self.active.name.sequence,
         };
         self.store(|contents| {
             contents.compaction = point;
@@ -489,13 +501,8 @@ impl Wal {
 
 /// Private helpers.
 impl Wal {
-    fn active(&self) -> &Segment {
-        self.segments.back().expect("there is always an active segment")
-    }
-
     fn write_buffer(&mut self) -> Result<(), WalError> {
-        let active = self.segments.back_mut().expect("there is always an active segment");
-        if let Err(error) = active.write(&self.buffer, self.offset) {
+        if let Err(error) = self.active.write(&self.buffer, self.offset) {
             let error = self.failed(error);
             let bytes = u32::try_from(self.buffer.len()).expect("`check_batch` bounds the sizes");
             self.unfinished = self.offset + bytes;
@@ -508,7 +515,7 @@ impl Wal {
     }
 
     fn free_bytes(&self) -> u64 {
-        u64::from(self.active().allocated - self.offset)
+        u64::from(self.active.allocated - self.offset)
     }
 
     fn check_not_poisoned(&self) -> Result<(), WalError> {
@@ -551,15 +558,12 @@ impl Wal {
 
     /// Indexes and caches an entry that was written at the current offset.
     fn index_entry(&mut self, entry: &Entry) {
-        let fits = |bytes: usize| u32::try_from(bytes).expect("`check_batch` bounds the sizes");
-        let position = Position {
-            sequence: self.active().name.sequence,
-            offset: self.offset,
-            payload_bytes: fits(entry.data.len()),
-        };
-        self.table.put(Point { index: entry.index, term: entry.term }, position);
+        let at = Point { index: entry.index, term: entry.term };
+        let bytes = to_u32(encoded_bytes(entry.data.len()));
+        self.table.put(at, self.active.name.sequence);
+        self.outline.put(at, bytes);
         self.window.push(entry.clone());
-        self.offset += fits(encoded_bytes(entry.data.len()));
+        self.offset += bytes;
     }
 
     /// Seals the active segment and starts a new one with at least `bytes` of free space.
@@ -572,7 +576,8 @@ impl Wal {
     }
 
     fn activate(&mut self, segment: Segment) {
-        self.segments.push_back(segment);
+        let outline = std::mem::replace(&mut self.outline, Outline::after(segment.before));
+        self.sealed.seal(&*self.disk, std::mem::replace(&mut self.active, segment), outline);
         self.offset = START;
         self.synced_offset = START;
         self.unfinished = START;
@@ -581,7 +586,7 @@ impl Wal {
     /// Durably updates the metadata, including the synced tail position.
     fn store(&mut self, change: impl FnOnce(&mut Contents)) -> Result<(), WalError> {
         let mut contents = self.metadata.contents().clone();
-        contents.tail = Tail { sequence: self.active().name.sequence, offset: self.synced_offset };
+        contents.tail = Tail { sequence: self.active.name.sequence, offset: self.synced_offset };
         change(&mut contents);
         self.metadata.store(contents).map_err(|error| self.failed(error))
     }
@@ -590,11 +595,11 @@ impl Wal {
     fn delete_segments_before(&mut self, sequence: u32) -> Result<(), WalError> {
         let mut result = Ok(());
         let mut deleted = false;
-        while self.segments.front().is_some_and(|old| old.name.sequence < sequence) {
-            let Some(old) = self.segments.pop_front() else { break };
+        while let Some(old) = self.sealed.pop_before(sequence) {
             deleted = true;
-            if let Err(error) = self.disk.remove(&old.path) {
-                result = Err(WalError::io("delete", &old.path)(error));
+            index::remove(&*self.disk, &index::path_of(&old));
+            if let Err(error) = self.disk.remove(&old) {
+                result = Err(WalError::io("delete", &old)(error));
             }
         }
         if deleted && let Err(error) = self.disk.sync_dir(&self.dir) {

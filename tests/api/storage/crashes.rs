@@ -31,6 +31,10 @@ pub(super) enum Step {
     Reset {
         above: u64,
     },
+    /// A bit of an index file flips.
+    DamageIndex {
+        seed: u64,
+    },
     /// The process crashes and a new one opens the WAL.
     Restart,
     /// The machine loses power.
@@ -176,6 +180,15 @@ impl History {
             Step::Store { below } => self.store(below),
             Step::Compact { below } => self.compact(below),
             Step::Reset { above } => self.reset(above),
+            Step::DamageIndex { seed } => {
+                let mut rng = fastrand::Rng::with_seed(seed);
+                if let Some(index) = rng.choice(self.wal_dir.indexes())
+                    && let bytes @ 1.. = self.wal_dir.read(&index).len()
+                {
+                    self.memory().flip_bit(&index, rng.usize(..bytes * 8));
+                }
+                Ok(())
+            }
             Step::Restart => {
                 self.wal = None;
                 self.open()
@@ -326,6 +339,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0_u64..20).prop_map(|below| Step::Store { below }),
         1 => (0_u64..40).prop_map(|below| Step::Compact { below }),
         1 => (0_u64..5).prop_map(|above| Step::Reset { above }),
+        1 => any::<u64>().prop_map(|seed| Step::DamageIndex { seed }),
         1 => Just(Step::Restart),
         2 => (keep(), any::<u64>()).prop_map(|(keep, seed)| Step::Crash { keep, seed }),
     ]

@@ -235,7 +235,7 @@ fn failed_read_refuses_and_changes_nothing() {
             Err(WalError::Io { .. }) => {}
             Err(other) => panic!("read {before}: {other}"),
             Ok(_) => {
-                assert!(before >= 8, "two slots, three headers, three segments");
+                assert!(before >= 5, "two slots and three headers; an index is optional");
                 memory.heal();
                 break;
             }

@@ -1,28 +1,29 @@
 //! Opens a WAL: finds its files, verifies them and locates the end of the log.
 //!
-//! Except for the files of a new WAL, nothing is written until everything has been read and
-//! verified. Recovery then zeroes a torn tail, deletes the leftovers of an interrupted rotation or
-//! compaction, and syncs the rest.
+//! Except for index files and the files of a new WAL, nothing is written until the
+//! [replay](super::replay) has succeeded. Recovery then zeroes a torn tail, deletes the leftovers
+//! of an interrupted rotation or compaction, and syncs the rest.
 //!
 //! After a killed process or a failed sync, some bytes may exist only in the page cache. They are
 //! treated as new writes: rewritten and synced before they are reported to the caller.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::chunks::Chunks;
 use super::disk::{Disk, OpenMode};
 use super::error::{WalError, is_full};
+use super::index;
 use super::lock::DirectoryLock;
 use super::metadata::{Contents, Metadata, Tail};
 use super::read_only::ReadOnlyDisk;
-use super::record::{Cause, Content, Record, Step, Walk, classify};
-use super::segment::{self, Name, START, Segment};
-use super::table::{Position, Table};
+use super::record::{Step, Walk};
+use super::replay::{Replay, replay};
+use super::sealed::Sealed;
+use super::segment::{self, Listed, Name, START, Segment, offset_of};
 use super::window::Window;
 use super::zeros;
-use super::{Identity, Options, Point, Recovered, Wal};
+use super::{Identity, Options, Recovered, Wal};
 
 /// Chunk size for rewriting unsynced records.
 const REWRITE_BYTES: usize = 1 << 20;
@@ -49,16 +50,16 @@ pub(super) fn open(
         false => survey(&*disk, dir, &files, metadata.contents())?,
     };
     if created {
-        segments.push_back(first_segment(&*disk, dir, &options, &mut metadata)?);
+        segments.push(first_segment(&*disk, dir, &options, &mut metadata)?);
     }
-    let replay = replay(&segments, &metadata)?;
-    let active = segments.back().expect("a segment was found or created");
+    let (replay, sealed, active) = replay(&*disk, &segments, metadata.contents())?;
     metadata.make_durable()?;
-    rewrite(active, metadata.contents().tail.offset, replay.offset)?;
-    let torn_bytes = cut(active, &replay)?;
-    let has_space = fill_holes(active)?;
+    rewrite(&active, metadata.contents().tail.offset, replay.offset)?;
+    let torn_bytes = cut(&active, &replay)?;
+    let has_space = fill_holes(&active)?;
     active.file.sync_data().map_err(WalError::io("sync", &active.path))?;
     delete(&*disk, dir, &leftovers)?;
+    delete_unused_indexes(&*disk, dir, &sealed)?;
     // This also repairs a slot that a torn write left invalid.
     let tail = Tail { sequence: active.name.sequence, offset: replay.offset };
     metadata.store(Contents { tail, ..metadata.contents().clone() })?;
@@ -72,7 +73,7 @@ pub(super) fn open(
         created,
         torn_bytes,
     };
-    let wal = assemble((disk, dir, lock), options, metadata, segments, replay);
+    let wal = assemble((disk, dir, lock), options, metadata, (sealed, active), replay);
     Ok((Wal { has_space, ..wal }, recovered))
 }
 
@@ -84,15 +85,15 @@ pub(super) fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<W
     let Some(metadata) = metadata else { return Ok(None) };
     let files = segment_files(&*disk, dir)?;
     let segments = survey(&*disk, dir, &files, metadata.contents())?.segments;
-    let replay = replay(&segments, &metadata)?;
-    Ok(Some(assemble((disk, dir, lock), Options::default(), metadata, segments, replay)))
+    let (replay, sealed, active) = replay(&*disk, &segments, metadata.contents())?;
+    Ok(Some(assemble((disk, dir, lock), Options::default(), metadata, (sealed, active), replay)))
 }
 
 fn assemble(
     (disk, dir, lock): (Arc<dyn Disk>, &Path, DirectoryLock),
     options: Options,
     metadata: Metadata,
-    segments: VecDeque<Segment>,
+    (sealed, active): (Sealed, Segment),
     replay: Replay,
 ) -> Wal {
     Wal {
@@ -100,7 +101,9 @@ fn assemble(
         dir: dir.to_path_buf(),
         options,
         metadata,
-        segments,
+        sealed,
+        active,
+        outline: replay.outline,
         synced_index: replay.table.last().index,
         table: replay.table,
         window: Window::new(options.window_bytes_max),
@@ -158,7 +161,7 @@ fn load_or_create(
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The segments in use, in order and without gaps.
-    pub(super) segments: VecDeque<Segment>,
+    pub(super) segments: Vec<Listed>,
     /// Segments that were already compacted, or created but never used.
     pub(super) leftovers: Vec<PathBuf>,
 }
@@ -193,10 +196,10 @@ pub(super) fn survey(
             check_unused(&segment)?;
             survey.leftovers.push(path.clone());
         } else {
-            survey.segments.push_back(segment);
+            survey.segments.push(Listed { path: segment.path, sequence });
         }
     }
-    remove_resurrected(&mut survey)?;
+    remove_resurrected(disk, &mut survey, &contents.identity)?;
     check_sequence(dir, &survey.segments, contents)?;
     Ok(survey)
 }
@@ -210,34 +213,28 @@ fn has_duplicate(files: &[PathBuf], path: &Path) -> bool {
 /// Removes deleted segments that have reappeared from the segment list. If a directory sync failed,
 /// a crash can undo the deletion of a leftover segment whose sequence number has since been reused.
 /// The leftover is recognizable because it has no records.
-fn remove_resurrected(survey: &mut Survey) -> Result<(), WalError> {
-    let mut place: Vec<Segment> = Vec::new();
-    for segment in std::mem::take(&mut survey.segments) {
-        if place.last().is_some_and(|last| last.name.sequence != segment.name.sequence) {
-            survey.add_duplicates(std::mem::take(&mut place))?;
-        }
-        place.push(segment);
-    }
-    survey.add_duplicates(place)
-}
-
-impl Survey {
-    /// Classifies segments that share a sequence number: keeps the used ones, or all if none is
-    /// used.
-    fn add_duplicates(&mut self, place: Vec<Segment>) -> Result<(), WalError> {
-        let mut used = Vec::with_capacity(place.len());
-        for segment in &place {
-            used.push(place.len() == 1 || check_unused(segment).is_err());
-        }
-        let any = used.contains(&true);
-        for (segment, used) in place.into_iter().zip(used) {
-            match used || !any {
-                true => self.segments.push_back(segment),
-                false => self.leftovers.push(segment.path),
+fn remove_resurrected(
+    disk: &dyn Disk,
+    survey: &mut Survey,
+    identity: &Identity,
+) -> Result<(), WalError> {
+    let mut unused = Vec::new();
+    let places = survey.segments.chunk_by(|one, other| one.sequence == other.sequence);
+    for place in places.filter(|place| place.len() > 1) {
+        let mut empty = Vec::new();
+        for listed in place {
+            if check_unused(&Segment::open(disk, &listed.path, identity)?).is_ok() {
+                empty.push(listed.path.clone());
             }
         }
-        Ok(())
+        // If none has records, it is unknown which one is in use.
+        if empty.len() < place.len() {
+            unused.append(&mut empty);
+        }
     }
+    survey.segments.retain(|listed| !unused.contains(&listed.path));
+    survey.leftovers.append(&mut unused);
+    Ok(())
 }
 
 /// Whether the segment contains at most a partial header because its creation was interrupted.
@@ -264,12 +261,8 @@ fn check_unused(segment: &Segment) -> Result<(), WalError> {
 }
 
 /// Checks for missing and duplicate segments. They are sorted by name, and thus by sequence number.
-fn check_sequence(
-    dir: &Path,
-    segments: &VecDeque<Segment>,
-    contents: &Contents,
-) -> Result<(), WalError> {
-    let mut found = segments.iter().map(|segment| (segment.name.sequence, &segment.path));
+fn check_sequence(dir: &Path, segments: &[Listed], contents: &Contents) -> Result<(), WalError> {
+    let mut found = segments.iter().map(|segment| (segment.sequence, &segment.path));
     let mut previous: Option<&PathBuf> = None;
     for expected in contents.first_sequence..=contents.tail.sequence {
         match (found.next(), previous) {
@@ -297,166 +290,14 @@ fn first_segment(
     dir: &Path,
     options: &Options,
     metadata: &mut Metadata,
-) -> Result<Segment, WalError> {
+) -> Result<Listed, WalError> {
     let contents = metadata.contents().clone();
     let sequence = contents.first_sequence;
     let bytes = segment_bytes(options.segment_bytes.max(u64::from(START)))?;
     let identity = &contents.identity;
     let segment = Segment::create(disk, dir, identity, sequence, contents.compaction, bytes)?;
     metadata.store(Contents { tail: Tail { sequence, offset: START }, ..contents })?;
-    Ok(segment)
-}
-
-/// The result of replaying the WAL's records.
-#[derive(Debug)]
-pub(super) struct Replay {
-    pub(super) table: Table,
-    /// End of the records in the last segment.
-    pub(super) offset: u32,
-    /// Size of the torn tail after `offset`.
-    pub(super) torn: u32,
-}
-
-/// Reads all segments. Writes nothing.
-fn replay(segments: &VecDeque<Segment>, metadata: &Metadata) -> Result<Replay, WalError> {
-    let contents = metadata.contents();
-    let oldest = segments.front().expect("a segment was found or created");
-    let mut replay = Replay::after(oldest.before);
-    let mut sealed: Option<&Segment> = None;
-    for segment in segments {
-        if let Some(sealed) = sealed {
-            replay.check_sealed(sealed, segment)?;
-        }
-        replay.segment(segment, contents)?;
-        sealed = Some(segment);
-    }
-    let active = segments.back().expect("a segment was found or created");
-    replay.check_end(active, contents)?;
-    replay.table.compact(contents.compaction);
-    Ok(replay)
-}
-
-pub(super) fn offset_of(bytes: u32) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX)
-}
-
-impl Replay {
-    /// An empty replay whose first record will follow `point`.
-    pub(super) fn after(point: Point) -> Self {
-        Self { table: Table::new(point), offset: START, torn: 0 }
-    }
-
-    /// Reads the records of the next segment.
-    pub(super) fn segment(
-        &mut self,
-        segment: &Segment,
-        contents: &Contents,
-    ) -> Result<(), WalError> {
-        let mut chunks = Chunks::new(segment, offset_of(START));
-        while let Some((offset, record)) = chunks.record()? {
-            self.record(segment, offset, &record)?;
-        }
-        self.offset = to_u32(chunks.offset());
-        if chunks.ends_in_zeros()? { Ok(()) } else { self.classify_end(segment, contents) }
-    }
-
-    /// Determines why non-zero bytes follow the last valid record. This reads the whole segment
-    /// into memory, but is rare.
-    fn classify_end(&mut self, segment: &Segment, contents: &Contents) -> Result<(), WalError> {
-        let bytes = segment.read()?;
-        let Step::Damaged { offset, damage } =
-            Walk::new(&bytes, segment.seed, offset_of(self.offset)).step()
-        else {
-            return Err(
-                segment.corrupt(offset_of(self.offset), "two reads returned different data")
-            );
-        };
-        let synced =
-            segment.name.sequence < contents.tail.sequence || self.offset < contents.tail.offset;
-        let corrupt = synced || classify(&bytes, segment.seed, offset) == Cause::Corrupt;
-        if corrupt && !cut_any_damage::is_planted() {
-            return Err(segment.corrupt(offset, damage));
-        }
-        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
-        self.torn = to_u32(used - offset);
-        Ok(())
-    }
-
-    /// Adds one record to the table.
-    fn record(
-        &mut self,
-        segment: &Segment,
-        offset: usize,
-        record: &Record<'_>,
-    ) -> Result<(), WalError> {
-        if record.content == Content::Header || record.index == 0 {
-            return Err(segment.corrupt(offset, "unexpected record"));
-        }
-        let Point { index: base, .. } = self.table.base();
-        if record.index <= base {
-            // This entry replaced entries in segments that have since been deleted, so restart the
-            // table here. The term of the preceding entry is unknown, but not needed: that entry is
-            // compacted.
-            self.table = Table::new(Point { index: record.index - 1, term: 0 });
-        }
-        let last = self.table.last();
-        let before = self.table.term(record.index - 1);
-        if before.is_none_or(|term| term > record.term) {
-            let reason = format!(
-                "entry {} of term {} follows entry {} of term {}",
-                record.index, record.term, last.index, last.term
-            );
-            return Err(segment.corrupt(offset, reason));
-        }
-        let position = Position {
-            sequence: segment.name.sequence,
-            offset: to_u32(offset),
-            payload_bytes: to_u32(record.payload.len()),
-        };
-        self.table.put(Point { index: record.index, term: record.term }, position);
-        Ok(())
-    }
-
-    /// Checks that `sealed` ends with the entry recorded in the header of `next`.
-    pub(super) fn check_sealed(&self, sealed: &Segment, next: &Segment) -> Result<(), WalError> {
-        let Point { index, term } = next.before;
-        if self.table.last() == next.before {
-            return Ok(());
-        }
-        let reason =
-            format!("the segment should end with entry {index} of term {term}, but does not");
-        Err(sealed.corrupt(offset_of(self.offset), reason))
-    }
-
-    /// Checks that the log contains everything the metadata records as durable.
-    pub(super) fn check_end(&self, active: &Segment, contents: &Contents) -> Result<(), WalError> {
-        if cut_any_damage::is_planted() {
-            return Ok(());
-        }
-        let offset = offset_of(self.offset);
-        if self.offset < contents.tail.offset {
-            let reason = format!("the log was synced up to byte {}", contents.tail.offset);
-            return Err(active.corrupt(offset, reason));
-        }
-        let (last, commit) = (self.table.last().index, contents.hard_state.commit);
-        if last < commit {
-            let reason = format!("the log ends with entry {last}, but {commit} is committed");
-            return Err(active.corrupt(offset, reason));
-        }
-        let Point { index, term } = contents.compaction;
-        // The base has term 0 (unknown) if `record` restarted the table.
-        let unknown = self.table.base() == Point { index, term: 0 };
-        if self.table.term(index) == Some(term) || unknown {
-            return Ok(());
-        }
-        let reason = format!("the log does not continue after entry {index} of term {term}");
-        Err(active.corrupt(offset, reason))
-    }
-}
-
-/// Converts an offset or size within a segment to 32 bits.
-fn to_u32(bytes: usize) -> u32 {
-    u32::try_from(bytes).expect("a segment has less than 4 GiB")
+    Ok(Listed { path: segment.path, sequence })
 }
 
 /// Rewrites the records that are not known to be synced. After a failed sync the OS marks their
@@ -508,6 +349,17 @@ fn delete(disk: &dyn Disk, dir: &Path, leftovers: &[PathBuf]) -> Result<(), WalE
     disk.sync_dir(dir).map_err(WalError::io("sync", dir))
 }
 
+/// Deletes the index files that belong to no sealed segment.
+fn delete_unused_indexes(disk: &dyn Disk, dir: &Path, sealed: &Sealed) -> Result<(), WalError> {
+    let used: BTreeSet<PathBuf> = sealed.paths().map(|path| index::path_of(path)).collect();
+    for path in disk.list(dir).map_err(WalError::io("list", dir))? {
+        if index::is_index(&path) && !used.contains(&path) {
+            index::remove(disk, &path);
+        }
+    }
+    Ok(())
+}
+
 /// Reserves space that an operator can free manually. A full disk is not an error.
 fn reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<(), WalError> {
     if bytes == 0 {
@@ -526,50 +378,5 @@ fn reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<(), WalError> {
             Ok(())
         }
         other => other.map_err(WalError::io("reserve", &path)),
-    }
-}
-
-zmesh_base::mutant! {
-    /// Treats any corruption as a torn last write.
-    mod cut_any_damage
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-    use std::sync::Arc;
-
-    use super::cut_any_damage::breaks;
-    use crate::id::NodeId;
-    use crate::wal::{Entry, EntryKind, HardState, Identity, MemoryDisk, Options, Wal};
-
-    /// With one synced bit flipped, the WAL opens with all entries or not at all.
-    fn damage_is_never_truncated(seed: u64) {
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
-        let options =
-            Options { segment_bytes: 1 << 13, reserve_bytes: 0, window_bytes_max: 1 << 10 };
-        let node = NodeId::new("a").unwrap();
-        let identity = Identity { cluster: uuid::Uuid::from_u128(1), node, raft_id: 1 };
-        let open = || Wal::open(Arc::new(disk.clone()), dir, options, identity.clone());
-        let entry =
-            |index| Entry { term: 1, index, kind: EntryKind::Normal, data: vec![b'x'; 50].into() };
-        let (mut wal, _) = open().unwrap();
-        wal.append(&(1..=9).map(entry).collect::<Vec<_>>()).unwrap();
-        wal.sync().unwrap();
-        wal.store_hard_state(HardState { term: 1, vote: 1, commit: 9 }).unwrap();
-        let file = wal.segments.back().unwrap().path.clone();
-        drop(wal);
-        disk.flip_bit(&file, rng.usize(..9 * 88 * 8));
-        if let Ok((_, recovered)) = open() {
-            assert_eq!(recovered.last_index, 9, "committed entries were truncated");
-        }
-    }
-
-    #[test]
-    fn mid_log_damage_is_never_treated_as_a_torn_tail() {
-        (0..200).for_each(damage_is_never_truncated);
-        let caught = (0..20).any(|seed| breaks(|| damage_is_never_truncated(seed)));
-        assert!(caught, "the mutant that truncates any damage was not caught");
     }
 }

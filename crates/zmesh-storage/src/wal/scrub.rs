@@ -3,7 +3,9 @@
 //! Rarely read data can be corrupted silently. Sealed segments are immutable, so they can be read
 //! concurrently with the writer through a separate handle.
 //!
-//! Pure, except that it reads the disk.
+//! Damage [revokes](index::revoke) the segment's index file, so that a restart does not forget it.
+//!
+//! Pure, except for disk access.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -11,15 +13,17 @@ use std::sync::Arc;
 
 use super::disk::Disk;
 use super::error::WalError;
+use super::index;
 use super::read_only::ReadOnlyDisk;
 use super::record::{self, Content, Damage, HEADER_BYTES};
-use super::segment::{START, Segment};
+use super::segment::{START, Segment, offset_of};
 use super::zeros;
 use super::{Identity, Wal};
 
 /// An in-progress scrub of one sealed segment.
 #[derive(Debug)]
 pub struct SegmentScrub {
+    disk: Arc<dyn Disk>,
     segment: Segment,
     offset: usize,
     /// Whether everything after `offset` has to be zero.
@@ -29,8 +33,7 @@ pub struct SegmentScrub {
 impl Wal {
     /// The paths of the sealed segments, oldest first.
     pub fn sealed(&self) -> Vec<std::path::PathBuf> {
-        let sealed = self.segments.iter().take(self.segments.len() - 1);
-        sealed.map(|segment| segment.path.clone()).collect()
+        self.sealed.paths().cloned().collect()
     }
 }
 
@@ -46,7 +49,10 @@ impl SegmentScrub {
         identity: &Identity,
     ) -> Result<Option<Self>, WalError> {
         match Segment::open(&ReadOnlyDisk(Arc::clone(disk)), path, identity) {
-            Ok(segment) => Ok(Some(Self { segment, offset: start(), has_ended: false })),
+            Ok(segment) => {
+                let (disk, offset) = (Arc::clone(disk), offset_of(START));
+                Ok(Some(Self { disk, segment, offset, has_ended: false }))
+            }
             Err(WalError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -57,7 +63,8 @@ impl SegmentScrub {
     ///
     /// # Errors
     ///
-    /// [`WalError::Corrupt`]: the bytes differ from what was written.
+    /// [`WalError::Corrupt`]: the bytes differ from what was written. The next [`Wal::open`]
+    /// refuses the segment.
     pub fn step(&mut self, bytes_max: usize) -> Result<usize, WalError> {
         let end = usize::try_from(self.segment.allocated).unwrap_or(usize::MAX);
         let left = end.saturating_sub(self.offset);
@@ -67,7 +74,8 @@ impl SegmentScrub {
             let path = &self.segment.path;
             let read = self.segment.file.read_at(&mut bytes, self.offset as u64);
             read.map_err(WalError::io("read", path))?;
-            match self.walk(&bytes, wanted == left)? {
+            let walked = self.walk(&bytes, wanted == left);
+            match walked.inspect_err(|_| index::revoke(&*self.disk, &self.segment.path))? {
                 Walked::To(padded_bytes) => {
                     self.offset += padded_bytes;
                     return Ok(padded_bytes);
@@ -124,8 +132,4 @@ enum Walked {
     To(usize),
     /// This many bytes are needed to verify the first record.
     Needs(usize),
-}
-
-fn start() -> usize {
-    usize::try_from(START).unwrap_or(usize::MAX)
 }

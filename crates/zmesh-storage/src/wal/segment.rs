@@ -41,6 +41,16 @@ const ZERO_FILL_WRITE_BYTES_MAX: usize = ZEROS.len() / 4;
 pub(super) const START: u32 = 80;
 const _: () = assert!(record::encoded_bytes(PAYLOAD_BYTES) == START as usize);
 
+/// Converts an offset or size within a segment for use as a slice index.
+pub(super) fn offset_of(bytes: u32) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// Converts an offset or size within a segment to 32 bits.
+pub(super) fn to_u32(bytes: usize) -> u32 {
+    u32::try_from(bytes).expect("a segment has less than 4 GiB")
+}
+
 /// A parsed segment file name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Name {
@@ -79,6 +89,13 @@ impl Name {
 /// The name of a segment whose first index is not known.
 pub(super) fn pattern(dir: &Path, sequence: u32) -> PathBuf {
     dir.join(format!("{sequence:010}-*.wal"))
+}
+
+/// A segment whose header is valid. Its file is closed, because a WAL may have thousands.
+#[derive(Debug)]
+pub(super) struct Listed {
+    pub(super) path: PathBuf,
+    pub(super) sequence: u32,
 }
 
 /// An open segment.

@@ -73,7 +73,7 @@ impl Wal {
 
     /// A segment with less free space than this is nearly full.
     fn low_water_bytes(&self) -> u64 {
-        u64::from(self.active().allocated - START) / LOW_WATER_SHARE
+        u64::from(self.active.allocated - START) / LOW_WATER_SHARE
     }
 
     /// Whether no partial write follows the last record.
@@ -84,11 +84,11 @@ impl Wal {
     /// Completes work that failed on a full disk: records the active segment in the metadata, and
     /// erases what a rejected write left after the last record.
     pub(super) fn finish_segment(&mut self) -> Result<(), WalError> {
-        if self.metadata.contents().tail.sequence != self.active().name.sequence {
+        if self.metadata.contents().tail.sequence != self.active.name.sequence {
             self.store(|_| {})?;
         }
         if !self.is_finished() {
-            let cut = self.active().cut(self.offset, self.unfinished);
+            let cut = self.active.cut(self.offset, self.unfinished);
             cut.map_err(|error| self.failed(error))?;
         }
         self.unfinished = self.offset;
@@ -97,7 +97,7 @@ impl Wal {
 
     /// The segment for a reset: the preallocated one if it matches, otherwise a new one.
     pub(super) fn segment_after(&mut self, point: Point) -> Result<Segment, WalError> {
-        let sequence = self.active().name.sequence + 1;
+        let sequence = self.active.name.sequence + 1;
         let fits =
             |segment: &mut Segment| segment.before == point && segment.name.sequence == sequence;
         if let Some(prepared) = self.prepared.take_if(fits) {
@@ -129,7 +129,7 @@ impl Wal {
         if bytes < smallest {
             return Err(self.failed(WalError::NoSpace { bytes: smallest }));
         }
-        let sequence = self.active().name.sequence + 1;
+        let sequence = self.active.name.sequence + 1;
         let identity = &self.metadata.contents().identity;
         let bytes = recovery::segment_bytes(bytes)?;
         let created = Segment::create(&*self.disk, &self.dir, identity, sequence, before, bytes);

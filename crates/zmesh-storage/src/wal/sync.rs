@@ -51,7 +51,7 @@ impl Wal {
     /// Captures the data that needs syncing.
     #[doc(hidden)]
     pub fn unsynced(&self) -> Unsynced {
-        let active = self.active();
+        let active = &self.active;
         Unsynced {
             file: self.has_unsynced().then(|| Arc::clone(&active.file)),
             end: (active.name.sequence, self.offset),
@@ -68,10 +68,10 @@ impl Wal {
     pub fn synced(&mut self, unsynced: &Unsynced, result: io::Result<()>) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         if let Err(error) = result {
-            let error = WalError::io("sync", &self.active().path)(error);
+            let error = WalError::io("sync", &self.active.path)(error);
             return Err(self.failed(error));
         }
-        let end = (self.active().name.sequence, self.offset);
+        let end = (self.active.name.sequence, self.offset);
         assert_eq!(end, unsynced.end, "the WAL must not be written during a sync");
         self.synced_offset = self.offset;
         self.synced_index = unsynced.last.index;

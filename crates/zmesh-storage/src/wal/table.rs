@@ -1,41 +1,37 @@
-//! The position and the term of each entry.
+//! The term and the segment of each entry.
 //!
-//! The table is dense: twelve bytes per entry and sixteen per run of equal terms. A sparse index
-//! would be smaller, but an entry may be replaced by a later record in the same segment. A scan
-//! from a sparse index point would therefore have to replay those replacements. Compaction bounds
-//! the table: a million entries take 12 MB.
+//! Both are stored as runs, so the table takes sixteen bytes per term and per segment, however many
+//! entries there are. The position within a segment is in its [outline](super::outline).
 //!
-//! Pure. Invariant: positions cover `base.index + 1 ..= last().index` without gaps; runs of terms
-//! start within that range, in order.
+//! Pure. Invariant: both kinds of runs cover `base.index + 1 ..= last`, in order and without gaps.
 
 use std::collections::VecDeque;
 
 use super::Point;
 
-/// The location of an entry's record.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Position {
-    /// Segment sequence number.
-    pub(super) sequence: u32,
-    /// Byte offset in the segment.
-    pub(super) offset: u32,
-    /// Size of the entry's data.
-    pub(super) payload_bytes: u32,
-}
-
-/// An in-memory index from entry index to file position and term.
+/// An in-memory index from entry index to term and segment.
 #[derive(Debug)]
 pub(super) struct Table {
     base: Point,
-    positions: VecDeque<Position>,
-    /// The first entry of each run of equal terms.
-    runs: VecDeque<Point>,
+    last: u64,
+    terms: Runs<u64>,
+    /// Segment sequence numbers.
+    segments: Runs<u32>,
 }
+
+/// The first index and the value of each run of entries with equal values.
+#[derive(Debug)]
+struct Runs<T>(VecDeque<(u64, T)>);
 
 impl Table {
     /// An empty table whose first entry will follow `base`.
     pub(super) const fn new(base: Point) -> Self {
-        Self { base, positions: VecDeque::new(), runs: VecDeque::new() }
+        Self {
+            base,
+            last: base.index,
+            terms: Runs(VecDeque::new()),
+            segments: Runs(VecDeque::new()),
+        }
     }
 
     /// The point before the first entry.
@@ -45,8 +41,8 @@ impl Table {
 
     /// The last entry; the base if there are none.
     pub(super) fn last(&self) -> Point {
-        let term = self.runs.back().map_or(self.base.term, |run| run.term);
-        Point { index: self.base.index + self.positions.len() as u64, term }
+        let term = self.terms.0.back().map_or(self.base.term, |(_, term)| *term);
+        Point { index: self.last, term }
     }
 
     /// The term at `index`, which may be the base.
@@ -54,61 +50,74 @@ impl Table {
         if index == self.base.index {
             return Some(self.base.term);
         }
-        self.position(index)?;
-        let after = self.runs.partition_point(|run| run.index <= index);
-        self.runs.get(after.checked_sub(1)?).map(|run| run.term)
+        self.terms.find(index, self.last).map(|(term, _)| term)
     }
 
-    /// The location of the entry at `index`.
-    pub(super) fn position(&self, index: u64) -> Option<Position> {
-        let place = index.checked_sub(self.base.index + 1)?;
-        self.positions.get(usize::try_from(place).ok()?).copied()
+    /// The sequence number of the segment that holds the entry at `index`, and the index after the
+    /// last entry that the log has in that segment.
+    pub(super) fn segment(&self, index: u64) -> Option<(u32, u64)> {
+        self.segments.find(index, self.last)
     }
 
     /// Inserts an entry at `at.index`, replacing all entries from that index onwards.
-    pub(super) fn put(&mut self, at: Point, position: Position) {
+    pub(super) fn put(&mut self, at: Point, sequence: u32) {
         assert!(at.index > self.base.index, "an entry below the base");
-        assert!(at.index <= self.last().index + 1, "a gap in the log");
-        self.truncate(at.index);
-        if self.last().term != at.term || self.runs.is_empty() {
-            self.runs.push_back(at);
-        }
-        self.positions.push_back(position);
+        assert!(at.index <= self.last + 1, "a gap in the log");
+        self.terms.put(at.index, at.term);
+        self.segments.put(at.index, sequence);
+        self.last = at.index;
     }
 
-    /// Drops the entries from `index` on.
-    fn truncate(&mut self, index: u64) {
-        let kept = usize::try_from(index - self.base.index - 1).unwrap_or(usize::MAX);
-        self.positions.truncate(kept);
-        while self.runs.back().is_some_and(|run| run.index >= index) {
-            self.runs.pop_back();
-        }
+    /// Appends entries up to `index`, with the term and the segment of the last one.
+    pub(super) fn extend_to(&mut self, index: u64) {
+        assert!(self.last > self.base.index, "there is no last entry");
+        self.last = self.last.max(index);
     }
 
     /// Drops the entries up to `point`, which becomes the base.
     pub(super) fn compact(&mut self, point: Point) {
-        while self.base.index < point.index && self.positions.pop_front().is_some() {
-            self.base.index += 1;
+        if point.index >= self.last {
+            *self = Self::new(point);
+            return;
         }
-        while self.runs.get(1).is_some_and(|next| next.index <= point.index + 1) {
-            self.runs.pop_front();
-        }
-        if self.positions.is_empty() {
-            self.runs.clear();
-        } else if let Some(first) = self.runs.front_mut() {
-            first.index = first.index.max(point.index + 1);
-        }
+        self.terms.start_at(point.index + 1);
+        self.segments.start_at(point.index + 1);
         self.base = point;
+    }
+}
+
+impl<T: Copy + PartialEq> Runs<T> {
+    /// The value at `index` and the index after its run, in a log that ends with `last`.
+    fn find(&self, index: u64, last: u64) -> Option<(T, u64)> {
+        let after = self.0.partition_point(|(first, _)| *first <= index);
+        let (_, value) = self.0.get(after.checked_sub(1)?).filter(|_| index <= last)?;
+        Some((*value, self.0.get(after).map_or(last + 1, |(first, _)| *first)))
+    }
+
+    /// Sets the value from `index` on.
+    fn put(&mut self, index: u64, value: T) {
+        while self.0.back().is_some_and(|(first, _)| *first >= index) {
+            self.0.pop_back();
+        }
+        if self.0.back().is_none_or(|(_, last)| *last != value) {
+            self.0.push_back((index, value));
+        }
+    }
+
+    /// Drops the values below `index`.
+    fn start_at(&mut self, index: u64) {
+        while self.0.get(1).is_some_and(|(first, _)| *first <= index) {
+            self.0.pop_front();
+        }
+        if let Some((first, _)) = self.0.front_mut() {
+            *first = index.max(*first);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn position(offset: u32) -> Position {
-        Position { sequence: 1, offset, payload_bytes: 0 }
-    }
 
     fn terms(table: &Table) -> Vec<Option<u64>> {
         (0..8).map(|index| table.term(index)).collect()
@@ -119,22 +128,22 @@ mod tests {
     fn terms_follow_replacement_and_compaction() {
         let mut table = Table::new(Point::default());
         for (index, term) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 4)] {
-            table.put(Point { index, term }, position(0));
+            table.put(Point { index, term }, 0);
         }
         let all = [Some(0), Some(1), Some(1), Some(2), Some(2), Some(4), None, None];
         assert_eq!(terms(&table), all);
 
-        table.put(Point { index: 4, term: 5 }, position(9));
+        table.put(Point { index: 4, term: 5 }, 9);
         assert_eq!(table.last(), Point { index: 4, term: 5 });
         let replaced = [Some(0), Some(1), Some(1), Some(2), Some(5), None, None, None];
         assert_eq!(terms(&table), replaced);
-        assert_eq!(table.position(4), Some(position(9)));
+        assert_eq!([3, 4, 5].map(|index| table.segment(index)), [Some((0, 4)), Some((9, 5)), None]);
 
         table.compact(Point { index: 2, term: 1 });
         assert_eq!(terms(&table), [None, None, Some(1), Some(2), Some(5), None, None, None]);
         table.compact(Point { index: 4, term: 5 });
         assert_eq!(table.last(), Point { index: 4, term: 5 });
-        table.put(Point { index: 5, term: 5 }, position(1));
+        table.put(Point { index: 5, term: 5 }, 1);
         assert_eq!(terms(&table), [None, None, None, None, Some(5), Some(5), None, None]);
     }
 
@@ -142,8 +151,8 @@ mod tests {
     #[test]
     fn replacing_the_first_entry_keeps_its_term() {
         let mut table = Table::new(Point { index: 3, term: 2 });
-        table.put(Point { index: 4, term: 2 }, position(0));
-        table.put(Point { index: 4, term: 2 }, position(1));
+        table.put(Point { index: 4, term: 2 }, 0);
+        table.put(Point { index: 4, term: 2 }, 1);
         assert_eq!(table.term(4), Some(2));
     }
 }

@@ -1,7 +1,8 @@
 //! Verifies a WAL without opening it, and locates any corruption.
 //!
-//! Opening stops at the first damage. Verification continues file by file, so that an operator sees
-//! all of it. Both use the same reader, so they report the same problems.
+//! Opening skips indexed segments and stops at the first damage. Verification reads every record
+//! and continues file by file, so that an operator sees all of it. Both use the same reader, so
+//! they describe a problem in the same way.
 //!
 //! Pure, except that it reads the disk.
 
@@ -13,17 +14,19 @@ use bytes::Bytes;
 
 use super::disk::Disk;
 use super::error::WalError;
+use super::index;
 use super::metadata::{Contents, Metadata, SlotState};
 use super::read_only::ReadOnlyDisk;
-use super::recovery::{self, Replay, Survey, offset_of};
-use super::segment::{START, Segment};
+use super::recovery::{self, Survey};
+use super::replay::Replay;
+use super::segment::{START, Segment, offset_of};
 use super::{HardState, Identity, Point};
 
 /// The type of a file in a replica's directory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FileKind {
-    /// A file that is not, or no longer, part of the replica.
+    /// An index file, which can be rebuilt, or a file that is not part of the replica.
     Other,
     /// The metadata file, which holds the term, vote and identity.
     Metadata,
@@ -46,7 +49,7 @@ pub enum Verdict {
         /// A description of the defect.
         reason: String,
     },
-    /// Data is corrupt or missing. The replica does not start.
+    /// Data is corrupt or missing. The replica does not start once it has found this.
     Damaged {
         /// The byte offset at which the damage starts.
         offset: u64,
@@ -80,7 +83,7 @@ pub struct FileReport {
 /// The verification report for a WAL directory.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LogReport {
-    /// The metadata file and the segments, in order.
+    /// The metadata file, and the segments with their index files, in order.
     pub files: Vec<FileReport>,
     /// The owner of the WAL, if the metadata is readable.
     pub identity: Option<Identity>,
@@ -140,7 +143,7 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReport, WalError> {
     report.last = contents.compaction;
     report.metadata(&disk, dir, contents)?;
     match recovery::survey(&disk, dir, &files, contents) {
-        Ok(survey) => report.log(&disk, &survey, &metadata),
+        Ok(survey) => report.log(&disk, &survey, contents)?,
         // It is unknown which files belong to the WAL, but each can be verified individually.
         Err(error) => {
             report.push_error(&disk, FileKind::Segment, error);
@@ -180,27 +183,32 @@ impl LogReport {
         Ok(())
     }
 
-    fn log(&mut self, disk: &dyn Disk, survey: &Survey, metadata: &Metadata) {
-        let contents = metadata.contents();
-        let Some(oldest) = survey.segments.front() else { return };
-        let mut replay = Replay::after(oldest.before);
-        let (mut whole, mut sealed): (bool, Option<&Segment>) = (true, None);
-        for segment in &survey.segments {
-            if let Some(sealed) = sealed.filter(|_| whole)
-                && let Err(error) = replay.check_sealed(sealed, segment)
+    fn log(
+        &mut self,
+        disk: &dyn Disk,
+        survey: &Survey,
+        contents: &Contents,
+    ) -> Result<(), WalError> {
+        let mut replay = Replay::after(contents.compaction);
+        let (mut whole, mut sealed): (bool, Option<Segment>) = (true, None);
+        for listed in &survey.segments {
+            let segment = Segment::open(disk, &listed.path, &contents.identity)?;
+            if let Some(sealed) = sealed.as_ref().filter(|_| whole)
+                && let Err(error) = replay.check_sealed(sealed, &segment)
             {
                 whole = false;
                 self.push_error(disk, FileKind::Segment, error);
             }
-            if !whole {
-                // An earlier segment is damaged, so verify this one independently of it.
+            if !whole || sealed.is_none() {
+                // After a damaged segment, verify this one independently of it.
                 replay = Replay::after(segment.before);
             }
-            whole &= self.segment(&mut replay, segment, contents);
+            whole &= self.segment(&mut replay, &segment, contents);
+            self.index(disk, &segment, &replay);
             sealed = Some(segment);
         }
         if let Some(active) = sealed.filter(|_| whole)
-            && let Err(error) = replay.check_end(active, contents)
+            && let Err(error) = replay.check_end(&active, contents)
         {
             self.push_error(disk, FileKind::Segment, error);
         }
@@ -212,6 +220,21 @@ impl LogReport {
             let verdict = Verdict::Harmless { offset: 0, reason };
             self.push(disk, path.clone(), FileKind::Segment, String::new(), verdict);
         }
+        Ok(())
+    }
+
+    /// Compares the index file of a segment, if it has one, with the records that were just read.
+    fn index(&mut self, disk: &dyn Disk, segment: &Segment, replay: &Replay) {
+        let verdict = match index::matches(disk, segment, &replay.outline) {
+            None => return,
+            Some(true) => Verdict::Sound,
+            Some(false) => Verdict::Harmless {
+                offset: 0,
+                reason: "it does not match its segment, from which it is rebuilt".to_owned(),
+            },
+        };
+        let content = "index of the segment".to_owned();
+        self.push(disk, index::path_of(&segment.path), FileKind::Other, content, verdict);
     }
 
     /// Reads the records of a segment and returns whether they are intact.

@@ -16,6 +16,8 @@ use crate::wal::{Disk, Identity, SegmentScrub, WalError};
 const STEP_BYTES_MAX: u64 = 1 << 20;
 /// Minimum bytes read per step.
 const STEP_BYTES_MIN: u64 = 4 << 10;
+/// The longest delay of the first pass, which leaves the disk to a replica that is catching up.
+const FIRST_PASS_AFTER: Duration = Duration::from_secs(60);
 
 /// The rate limiter for scrubbing: when to read, and how much.
 #[derive(Debug)]
@@ -26,11 +28,10 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Creates a limiter whose first pass is due after one interval, since startup has just read
-    /// all files.
+    /// Creates a limiter whose first pass is due soon, since a start does not read old segments.
     pub(crate) fn new(options: &Options, now: Time) -> Self {
         let (bytes_per_second, interval) = (options.scrub_bytes_per_second, options.scrub_interval);
-        Self { bytes_per_second, interval, due: now + interval }
+        Self { bytes_per_second, interval, due: now + interval.min(FIRST_PASS_AFTER) }
     }
 
     /// When the next step is due; `None` if scrubbing is disabled.

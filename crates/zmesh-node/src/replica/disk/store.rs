@@ -426,6 +426,8 @@ impl Store {
             let hard_state = wal.hard_state();
             begin_after(&mut wal, point, hard_state)?;
         }
+        // The replica applies these entries, and may have to send them to be elected.
+        wal.check_after(loaded.newest.as_ref().map_or(0, |newest| newest.point.index))?;
         let reached = wal.compaction().index;
         loaded.older.retain(|older| older.index >= reached);
         let (dir, mode) = (dir.to_path_buf(), SyncMode::Always);

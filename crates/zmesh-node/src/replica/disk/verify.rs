@@ -246,6 +246,7 @@ fn stray(name: &str) -> Verdict {
         "rejoin" => "the replica is rejoining because it may have lost writes",
         "unsynced" => "marks unsynced writes; also present while the replica runs",
         _ if name.ends_with(".aside") => "quarantined until the replica has rejoined",
+        _ if wal::is_index(Path::new(name)) => "an index that is not in use",
         _ if TEMP_FILES.contains(&name) => {
             "left by an interrupted write; the next start removes it"
         }

@@ -89,6 +89,34 @@ fn damage_anywhere_is_found_and_named() {
     }
 }
 
+/// A start reads the entries after the snapshot. It leaves the older ones to the first pass.
+#[test]
+fn start_refuses_damage_after_the_snapshot_and_damage_that_a_pass_found() {
+    for is_after_snapshot in [true, false] {
+        let (disk, store) = filled();
+        drop(store);
+        let dir = std::path::Path::new(DIR);
+        let mut segments = disk.list(dir).unwrap();
+        segments.retain(|file| file.extension().is_some_and(|it| it == "wal"));
+        let damaged = if is_after_snapshot { segments.len() - 2 } else { 0 };
+        disk.flip_bit(&segments[damaged], 200 * 8);
+        let open = || Store::open(Arc::new(disk.clone()), dir, wal::Options::default());
+        if !is_after_snapshot {
+            let (_, found) = pass(&open().unwrap().unwrap(), 4_096);
+            assert!(matches!(found[..], [Step::Damaged { .. }]), "{found:?}");
+        }
+        let error = open().unwrap_err().to_string();
+        assert!(error.contains("is corrupt at byte 80"), "{error}");
+    }
+}
+
+/// A member that restarts more often than the interval is still scrubbed.
+#[test]
+fn first_pass_does_not_wait_for_the_interval() {
+    let limiter = RateLimiter::new(&Options::default(), Time::ZERO);
+    assert_eq!(limiter.due(), Some(Time::ZERO + FIRST_PASS_AFTER));
+}
+
 /// The WAL is compacted and snapshots are pruned while a pass is in progress.
 #[test]
 fn files_deleted_during_a_pass_are_not_corruption() {

@@ -1,0 +1,178 @@
+//! The index file of a sealed segment: its [outline](super::outline) on disk.
+//!
+//! The file has the name of its segment, with the extension `idx`. Numbers are little endian.
+//!
+//! ```text
+//! file    head | run... | crc u32 | block...
+//! head    "zmeshidx" | version u32 | end u32 | end crc u32 | runs u32 | blocks u32
+//!         | blocks crc u32 | last index u64 | last term u64
+//! run     index u64 | term u64
+//! block   index u64 | offset u32 | bytes u32
+//! ```
+//!
+//! A start reads only up to `crc`; the blocks are read with the first entry that needs them.
+//!
+//! The file is derived data, so it is never synced, and whatever is wrong with it only costs a scan
+//! of its segment. Its checksums start from the segment's seed, which binds it to one segment of
+//! one directory. `end crc` covers the segment's bytes on both sides of `end`, so the file is also
+//! rejected if a build without index files has appended to the segment.
+//!
+//! Pure, except that it reads and writes the disk.
+
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, BufMut};
+
+use super::Point;
+use super::disk::{Disk, OpenMode};
+use super::outline::{Block, Outline, Summary};
+use super::segment::{Segment, offset_of};
+
+const EXTENSION: &str = "idx";
+const MAGIC: [u8; 8] = *b"zmeshidx";
+const VERSION: u32 = 1;
+const HEAD_BYTES: usize = 48;
+/// The size of a run, and of a block.
+const ROW_BYTES: usize = 16;
+const CRC_BYTES: usize = 4;
+/// `end crc` covers this many bytes before the end of the records, and as many after it.
+const END_BYTES: u32 = 32;
+
+/// The location and checksum of the blocks in an index file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Body {
+    offset: usize,
+    bytes: usize,
+    crc: u32,
+}
+
+/// The path of a segment's index file.
+pub(super) fn path_of(segment: &Path) -> PathBuf {
+    segment.with_extension(EXTENSION)
+}
+
+/// Whether the file has the extension of an index file.
+#[doc(hidden)]
+pub fn is_index(path: &Path) -> bool {
+    path.extension() == Some(OsStr::new(EXTENSION))
+}
+
+/// Writes the index file of a segment. Returns `None`, and leaves no file, if that fails.
+pub(super) fn write(disk: &dyn Disk, segment: &Segment, outline: &Outline) -> Option<Body> {
+    let path = path_of(&segment.path);
+    let written = encode(segment, outline).and_then(|(bytes, body)| {
+        disk.open(&path, OpenMode::CreateEmpty)?.write_at(&bytes, 0)?;
+        Ok(body)
+    });
+    if let Err(error) = &written
+        && error.kind() != ErrorKind::ReadOnlyFilesystem
+    {
+        tracing::warn!(file = %path.display(), %error, "cannot write an index; keeping it in memory");
+        remove(disk, &path);
+    }
+    written.ok()
+}
+
+/// Reads the summary of a segment; `None` if its index file is missing, damaged or stale.
+pub(super) fn read_summary(disk: &dyn Disk, segment: &Segment) -> Option<(Summary, Body)> {
+    let file = disk.open(&path_of(&segment.path), OpenMode::Reading).ok()?;
+    let mut bytes = vec![0; HEAD_BYTES];
+    file.read_at(&mut bytes, 0).ok()?;
+    let mut head = bytes.strip_prefix(&MAGIC)?;
+    let [version, end, sum, runs, blocks, crc] = [(); 6].map(|()| head.get_u32_le());
+    let last = Point { index: head.get_u64_le(), term: head.get_u64_le() };
+    let rows = |count: u32| offset_of(count).checked_mul(ROW_BYTES);
+    let offset = rows(runs)?.checked_add(HEAD_BYTES + CRC_BYTES)?;
+    let body = Body { offset, bytes: rows(blocks)?, crc };
+    if version != VERSION || file.len().ok()? != offset.checked_add(body.bytes)? as u64 {
+        return None;
+    }
+    bytes.resize(offset, 0);
+    file.read_at(&mut bytes[HEAD_BYTES..], HEAD_BYTES as u64).ok()?;
+    let (covered, mut stored) = bytes.split_at(offset - CRC_BYTES);
+    if crc32c::crc32c_append(segment.seed, covered) != stored.get_u32_le() {
+        return None;
+    }
+    let run = |mut row: &[u8]| Point { index: row.get_u64_le(), term: row.get_u64_le() };
+    let runs = covered[HEAD_BYTES..].chunks_exact(ROW_BYTES).map(run).collect();
+    (end_crc(segment, end).ok()? == sum).then_some((Summary { runs, last, end }, body))
+}
+
+/// Reads the blocks of a segment; `None` if they are missing or damaged.
+pub(super) fn read_blocks(disk: &dyn Disk, segment: &Segment, body: Body) -> Option<Vec<Block>> {
+    let file = disk.open(&path_of(&segment.path), OpenMode::Reading).ok()?;
+    let mut bytes = vec![0; body.bytes];
+    file.read_at(&mut bytes, body.offset as u64).ok()?;
+    let block = |mut row: &[u8]| Block {
+        index: row.get_u64_le(),
+        offset: row.get_u32_le(),
+        bytes: row.get_u32_le(),
+    };
+    let is_intact = crc32c::crc32c_append(segment.seed, &bytes) == body.crc;
+    is_intact.then(|| bytes.chunks_exact(ROW_BYTES).map(block).collect())
+}
+
+/// Whether the index file of a segment holds exactly `outline`; `None` if there is no such file.
+pub(super) fn matches(disk: &dyn Disk, segment: &Segment, outline: &Outline) -> Option<bool> {
+    disk.open(&path_of(&segment.path), OpenMode::Reading).ok()?;
+    Some(read_summary(disk, segment).is_some_and(|(summary, body)| {
+        summary == outline.summary
+            && read_blocks(disk, segment, body).is_some_and(|blocks| blocks == outline.blocks)
+    }))
+}
+
+/// Makes the next start read a damaged segment, and so refuse it. The blocks stay readable, so that
+/// the running WAL can still find the intact entries.
+pub(super) fn revoke(disk: &dyn Disk, segment: &Path) {
+    let path = path_of(segment);
+    let revoked = disk.open(&path, OpenMode::Existing).and_then(|file| {
+        file.write_at(&[0; MAGIC.len()], 0)?;
+        file.sync_data()
+    });
+    if let Err(error) = revoked {
+        tracing::debug!(file = %path.display(), %error, "cannot revoke an index");
+    }
+}
+
+/// Deletes an index file. If that fails, the next start deletes or rejects it.
+pub(super) fn remove(disk: &dyn Disk, path: &Path) {
+    if let Err(error) = disk.remove(path) {
+        tracing::debug!(file = %path.display(), %error, "cannot delete an index");
+    }
+}
+
+fn encode(segment: &Segment, outline: &Outline) -> io::Result<(Vec<u8>, Body)> {
+    let Outline { summary: Summary { runs, last, end }, blocks } = outline;
+    let mut rows = Vec::with_capacity(blocks.len() * ROW_BYTES);
+    for block in blocks {
+        rows.put_u64_le(block.index);
+        rows.put_u32_le(block.offset);
+        rows.put_u32_le(block.bytes);
+    }
+    let crc = crc32c::crc32c_append(segment.seed, &rows);
+    let count = |rows: usize| u32::try_from(rows).expect("a segment has less than 4 GiB");
+    let mut bytes = MAGIC.to_vec();
+    let sum = end_crc(segment, *end)?;
+    for number in [VERSION, *end, sum, count(runs.len()), count(blocks.len()), crc] {
+        bytes.put_u32_le(number);
+    }
+    for point in [last].into_iter().chain(runs) {
+        bytes.put_u64_le(point.index);
+        bytes.put_u64_le(point.term);
+    }
+    bytes.put_u32_le(crc32c::crc32c_append(segment.seed, &bytes));
+    let body = Body { offset: bytes.len(), bytes: rows.len(), crc };
+    bytes.extend_from_slice(&rows);
+    Ok((bytes, body))
+}
+
+/// The checksum of the segment's bytes around the offset `end`.
+fn end_crc(segment: &Segment, end: u32) -> io::Result<u32> {
+    let from = end.saturating_sub(END_BYTES);
+    let to = end.saturating_add(END_BYTES).min(segment.allocated);
+    let mut bytes = vec![0; offset_of(to.saturating_sub(from))];
+    segment.file.read_at(&mut bytes, u64::from(from))?;
+    Ok(crc32c::crc32c(&bytes))
+}

@@ -1,0 +1,216 @@
+//! The index files of sealed segments: they spare a start the records, and are never trusted over
+//! their segment.
+
+use zmesh::wal::{Fault, Operation, SegmentScrub, Verdict, verify};
+
+use super::*;
+
+/// Flips a bit in the data of the fifth record of a segment, and returns the record's offset.
+fn damage_fifth_record(wal_dir: &WalDir, segment: &Path) -> u64 {
+    let offset = START + 4 * RECORD;
+    wal_dir.damage(segment, |bytes| bytes[offset + 40] ^= 1);
+    offset as u64
+}
+
+fn assert_refused_at(wal_dir: &WalDir, segment: &Path, at: u64) {
+    match wal_dir.open() {
+        Err(WalError::Corrupt { file, offset, .. }) => assert_eq!((&*file, offset), (segment, at)),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The reads of a start depend on the number of segments, but not on their size.
+#[test]
+fn start_does_not_read_the_records_of_sealed_segments() {
+    let reads = |segment_bytes: u64| {
+        let wal_dir = WalDir::memory();
+        let options = Options { segment_bytes, ..options() };
+        let open =
+            |options| Wal::open(Arc::clone(&wal_dir.disk), &wal_dir.dir, options, identity());
+        let (mut wal, _) = open(options).unwrap();
+        let data = Bytes::from(vec![7; usize::try_from(segment_bytes / 2).unwrap()]);
+        for index in 1..=5 {
+            wal.append(&[Entry { data: data.clone(), ..entry(index, 1) }]).unwrap();
+        }
+        drop(wal);
+        // The active segment has the same size in both directories.
+        let (mut wal, _) = open(Options { segment_bytes: 1, ..options }).unwrap();
+        wal.append(&[Entry { data: vec![7; 1 << 20].into(), ..entry(6, 1) }]).unwrap();
+        drop(wal);
+        let memory = wal_dir.memory.as_ref().unwrap();
+        let before = memory.count(Operation::Read);
+        assert_eq!(open(options).unwrap().1.last_index, 6);
+        memory.count(Operation::Read) - before
+    };
+    assert_eq!(reads(1 << 10), reads(1 << 20));
+}
+
+/// A released directory has no index files.
+#[test]
+fn start_writes_missing_indexes() {
+    for wal_dir in WalDir::both() {
+        let all = wal_dir.filled(250);
+        let (image, indexes) = (wal_dir.image(), wal_dir.indexes());
+        assert_eq!(indexes.len(), wal_dir.segments().len() - 1);
+        indexes.iter().for_each(|index| wal_dir.disk.remove(index).unwrap());
+        assert_eq!(contents(&wal_dir.open().unwrap().0), all);
+        assert!(indexes.iter().all(|index| wal_dir.read(index) == image[index]));
+    }
+}
+
+/// The start rebuilds a damaged summary, and the first read rebuilds damaged blocks.
+#[test]
+fn index_with_any_damaged_byte_is_rebuilt() {
+    let wal_dir = WalDir::memory();
+    let all = wal_dir.filled(50);
+    let index = wal_dir.indexes().remove(0);
+    let intact = wal_dir.read(&index);
+    for at in 0..intact.len() {
+        let mut flipped = intact.clone();
+        flipped[at] ^= 1;
+        for damaged in [&flipped[..], &intact[..at]] {
+            wal_dir.write(&index, damaged);
+            let report = verify(&wal_dir.disk, &wal_dir.dir).unwrap();
+            let verdict = &report.files.iter().find(|it| it.file == index).unwrap().verdict;
+            assert!(report.is_sound() && matches!(verdict, Verdict::Harmless { .. }), "{report:?}");
+            assert_eq!(contents(&wal_dir.open().unwrap().0), all, "byte {at}");
+            assert_eq!(wal_dir.read(&index), intact, "byte {at}");
+        }
+    }
+}
+
+#[test]
+fn index_of_another_segment_is_rejected() {
+    let wal_dir = WalDir::memory();
+    let all = wal_dir.filled(50);
+    let indexes = wal_dir.indexes();
+    wal_dir.write(&indexes[0], &wal_dir.read(&indexes[1]));
+    assert_eq!(contents(&wal_dir.open().unwrap().0), all);
+}
+
+/// After an interrupted rotation, a released build appends to the segment and leaves its index. The
+/// segment may then even end with the same index and term as before.
+#[test]
+fn index_is_rejected_once_its_segment_has_grown() {
+    let (rotated, grown) = (WalDir::memory(), WalDir::memory());
+    let other = Entry { data: Bytes::from_static(b"other"), ..entry(5, 1) };
+    for (wal_dir, more) in [(&rotated, &[][..]), (&grown, std::slice::from_ref(&other))] {
+        let (mut wal, _) = wal_dir.open().unwrap();
+        for batch in [&entries(1..=5, 1)[..], more, &entries(6..=25, 1)[..]] {
+            wal.append(batch).unwrap();
+        }
+    }
+    let index = grown.indexes().remove(0);
+    grown.write(&index, &rotated.read(&index));
+    assert_eq!(grown.open().unwrap().0.entries(5, 6, u64::MAX).unwrap(), [other]);
+}
+
+/// Entries that were replaced by a later segment stay in the index of their own.
+#[test]
+fn replaced_entries_of_indexed_segments_stay_replaced() {
+    let wal_dir = WalDir::memory();
+    wal_dir.filled(50);
+    let (mut wal, _) = wal_dir.open().unwrap();
+    wal.append(&entries(15..=18, 2)).unwrap();
+    wal.append(&entries(19..=38, 3)).unwrap();
+    let all = [entries(1..=14, 1), entries(15..=18, 2), entries(19..=38, 3)].concat();
+    assert_eq!(contents(&wal), all);
+    drop(wal);
+    assert_eq!(contents(&wal_dir.open().unwrap().0), all);
+}
+
+/// A released build deletes segments without their indexes.
+#[test]
+fn indexes_are_deleted_with_their_segments_or_by_the_next_start() {
+    let wal_dir = WalDir::memory();
+    wal_dir.filled(50);
+    let (image, indexes) = (wal_dir.image(), wal_dir.indexes());
+    wal_dir.open().unwrap().0.compact(25).unwrap();
+    assert_eq!(wal_dir.indexes(), indexes[1..]);
+    wal_dir.write(&indexes[0], &image[&indexes[0]]);
+    drop(wal_dir.open().unwrap());
+    assert_eq!(wal_dir.indexes(), indexes[1..]);
+}
+
+#[test]
+fn wal_works_without_space_for_indexes() {
+    let wal_dir = WalDir::memory();
+    let all = wal_dir.filled(250);
+    wal_dir.indexes().iter().for_each(|index| wal_dir.disk.remove(index).unwrap());
+    let memory = wal_dir.memory.as_ref().unwrap();
+    memory.set_capacity(Some(wal_dir.image().values().map(|bytes| bytes.len() as u64).sum()));
+    assert_eq!(contents(&wal_dir.open().unwrap().0), all);
+    assert!(wal_dir.indexes().is_empty());
+    memory.set_capacity(None);
+    drop(wal_dir.open().unwrap());
+    assert_eq!(wal_dir.indexes().len(), 12);
+}
+
+/// Only a few segments are open, and one that cannot be opened fails only that read.
+#[test]
+fn sealed_segments_are_opened_on_demand() {
+    let wal_dir = WalDir::memory();
+    let all = wal_dir.filled(250);
+    let (wal, _) = wal_dir.open().unwrap();
+    assert_eq!(contents(&wal), all);
+    wal_dir.memory.as_ref().unwrap().fail(Operation::Open, 0, Fault::Broken);
+    assert_eq!(wal.entries(230, 231, 0).unwrap(), all[229..230], "it is still open");
+    assert!(matches!(wal.entries(1, 2, 0), Err(WalError::Io { .. })));
+    assert_eq!(wal.entries(1, 2, 0).unwrap(), all[..1]);
+}
+
+/// Entries of any size are found within and across blocks, up to the byte limit.
+#[test]
+fn reads_return_exactly_the_entries_that_fit() {
+    let wal_dir = WalDir::memory();
+    let options = Options { segment_bytes: 100_000, ..options() };
+    let open = || Wal::open(Arc::clone(&wal_dir.disk), &wal_dir.dir, options, identity());
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut sized = |index| {
+        let bytes = if index % 29 == 0 { 20_000 } else { rng.usize(..2_000) };
+        Entry { data: vec![7; bytes].into(), ..entry(index, 1) }
+    };
+    let all: Vec<Entry> = (1..=300).map(&mut sized).collect();
+    let (mut wal, _) = open().unwrap();
+    all.chunks(7).for_each(|batch| wal.append(batch).unwrap());
+    drop(wal);
+    let (wal, _) = open().unwrap();
+    for (place, first) in all.iter().enumerate() {
+        let (bytes_max, mut bytes) = (rng.usize(..60_000), 0);
+        let fits = |entry: &&Entry| {
+            bytes += (32 + entry.data.len()).next_multiple_of(8);
+            bytes <= bytes_max
+        };
+        let count = all[place..].iter().take_while(fits).count().max(1);
+        let found = wal.entries(first.index, 301, bytes_max as u64).unwrap();
+        assert!(found == all[place..place + count], "from {}", first.index);
+    }
+}
+
+/// The other entries stay readable meanwhile.
+#[test]
+fn damage_found_by_a_read_refuses_the_next_start() {
+    for wal_dir in WalDir::both() {
+        let all = wal_dir.filled(250);
+        let segment = wal_dir.segments().remove(0);
+        let offset = damage_fifth_record(&wal_dir, &segment);
+        assert!(!verify(&wal_dir.disk, &wal_dir.dir).unwrap().is_sound());
+        let (wal, _) = wal_dir.open().unwrap();
+        assert!(wal.entries(5, 6, 0).unwrap_err().is_damage());
+        assert_eq!(wal.entries(6, 251, u64::MAX).unwrap(), all[5..]);
+        assert_eq!(wal.entries(1, 5, u64::MAX).unwrap(), all[..4]);
+        drop(wal);
+        assert_refused_at(&wal_dir, &segment, offset);
+    }
+}
+
+#[test]
+fn damage_found_by_a_scrub_refuses_the_next_start() {
+    let wal_dir = WalDir::memory();
+    wal_dir.filled(50);
+    let segment = wal_dir.segments().remove(0);
+    let offset = damage_fifth_record(&wal_dir, &segment);
+    let mut scrub = SegmentScrub::begin(&wal_dir.disk, &segment, &identity()).unwrap().unwrap();
+    assert!(scrub.step(1 << 20).unwrap_err().is_damage());
+    assert_refused_at(&wal_dir, &segment, offset);
+}
