@@ -129,3 +129,16 @@ tests:
             exp_annotations:
               summary: "The clock of a differs from the cluster's"
               next: "Check time synchronization on that machine: timedatectl."
+  # Deleted pods leave service discovery instead of being reported as down.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="zmesh", instance="a"}', values: '1x10 stale'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: ZmeshNoTargets, exp_alerts: []}
+      - eval_time: 17m
+        alertname: ZmeshNoTargets
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zmesh}
+            exp_annotations:
+              summary: "Prometheus finds no zmesh node, so no other alert can fire"
+              next: "Check that the nodes exist, and that the scrape job is named zmesh."

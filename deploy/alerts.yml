@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down"
           next: "Check that the process is running, and read its log output: journalctl -u zmesh."
+      - alert: ZmeshNoTargets
+        expr: absent(up{job="zmesh"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no zmesh node, so no other alert can fire"
+          next: "Check that the nodes exist, and that the scrape job is named zmesh."
       - alert: ZmeshNoLeader
         expr: max by (job, service) (zmesh_replica_has_leader) == 0
         for: 30s
