@@ -45,7 +45,8 @@ function make(name, attributes = {}, ...inner) {
 async function getJson(path) {
   const token = sessionStorage.getItem("token");
   const headers = token ? { authorization: `Bearer ${token}` } : {};
-  const answer = await fetch(path, { headers, signal: AbortSignal.timeout(10000) });
+  // Relative to the console, which a proxy may serve under a sub-path.
+  const answer = await fetch(`.${path}`, { headers, signal: AbortSignal.timeout(10000) });
   const json = await answer.json();
   if (answer.ok) return json;
   throw Object.assign(new Error([json.message, json.next].filter(Boolean).join(": ")), { status: answer.status });
