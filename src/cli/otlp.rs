@@ -2,14 +2,14 @@
 
 #[cfg(feature = "otlp")]
 mod exporter;
+#[cfg(feature = "otlp")]
+mod settings;
 
 #[cfg(feature = "otlp")]
 pub(super) use exporter::Exporter;
 #[cfg(not(feature = "otlp"))]
 use zmesh::NodeId;
 
-#[cfg(not(feature = "otlp"))]
-use super::failure::{Exit, Failure};
 #[cfg(not(feature = "otlp"))]
 use super::logging::Spans;
 
@@ -20,9 +20,8 @@ pub(super) enum Exporter {}
 
 #[cfg(not(feature = "otlp"))]
 impl Exporter {
-    pub(super) fn start(_address: &str, _node: &NodeId) -> Result<Self, Failure> {
-        Err(Failure::new(Exit::Usage, "this zmesh was built without OTLP")
-            .next("build it with the feature `otlp`, or remove node.otlp (--otlp)"))
+    pub(super) fn start(address: Option<&str>, _node: &NodeId) -> Result<Option<Self>, String> {
+        address.map_or(Ok(None), |_| Err("this zmesh was built without the feature `otlp`".into()))
     }
 
     pub(super) fn layer(&self) -> Spans {

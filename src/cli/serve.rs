@@ -100,17 +100,37 @@ pub(super) enum StopReason {
     Signal,
 }
 
+/// Starts the log output and the export of spans, and logs the warnings about the configuration.
+fn start_diagnostics(
+    config: &Config,
+    id: &NodeId,
+    context: &Context,
+) -> Result<Option<Exporter>, Failure> {
+    let collector = config.settings().node.otlp.as_deref();
+    let started =
+        Exporter::start(collector, id).map_err(|why| format!("cannot export spans: {why}"));
+    let (exporter, untraced) = match started {
+        Ok(exporter) => (exporter, None),
+        // The variables may be meant for other programs in the same environment.
+        Err(reason) if collector.is_none() => (None, Some(reason)),
+        Err(reason) => {
+            let next = "check node.otlp (--otlp), such as http://localhost:4318, and OTEL_*";
+            return Err(Failure::new(Exit::Usage, reason).next(next));
+        }
+    };
+    let spans = exporter.as_ref().map(Exporter::layer);
+    logging::start(&config.log.level, config.log.format, context.ansi(), spans)?;
+    for warning in config.warnings.iter().chain(&untraced) {
+        tracing::warn!("{warning}");
+    }
+    Ok(exporter)
+}
+
 /// Runs the node.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let config = args.config.resolve(context)?;
     let id = config.node_id();
-    let exporter = config.settings().node.otlp.as_deref();
-    let exporter = exporter.map(|address| Exporter::start(address, &id)).transpose()?;
-    let spans = exporter.as_ref().map(Exporter::layer);
-    logging::start(&config.log.level, config.log.format, context.ansi(), spans)?;
-    for warning in &config.warnings {
-        tracing::warn!("{warning}");
-    }
+    let exporter = start_diagnostics(&config, &id, context)?;
     let mut stop = Stop::new(args.exit_with_parent.then(io::stdin))?;
     check_descriptors();
     if config.node.keys.is_some() {

@@ -3,66 +3,64 @@
 //! All work happens on the exporter's own thread. Spans that the collector does not accept are
 //! dropped, and this is logged.
 
-use std::fmt;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fs};
 
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 #[expect(deprecated, reason = "mesh links are not post-quantum either")]
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use ureq::Agent;
-use ureq::tls::TlsConfig;
+use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
 use zmesh::NodeId;
 
-use crate::cli::failure::{Exit, Failure};
+use super::settings::Settings;
 use crate::cli::logging::Spans;
 
-/// Timeout for sending one batch.
-const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that an exiting process waits for its last spans to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The default path, used if the address has none.
-const PATH: &str = "/v1/traces";
 
 /// Sends spans until it is [finished](Self::finish).
 #[derive(Debug)]
 pub(in crate::cli) struct Exporter(SdkTracerProvider);
 
 impl Exporter {
-    /// Starts sending the spans of `node` to `address`, such as `http://localhost:4318`.
-    pub(in crate::cli) fn start(address: &str, node: &NodeId) -> Result<Self, Failure> {
-        let refused = |error: &dyn fmt::Display| {
-            Failure::new(Exit::Usage, format!("cannot send spans to {address}: {error}"))
-                .next("specify a collector such as http://localhost:4318")
-        };
-        #[expect(deprecated, reason = "mesh links are not post-quantum either")]
-        let provider = Arc::new(default_provider());
-        let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider).build();
+    /// Starts sending the spans of `node` to `address`, such as `http://localhost:4318`, or to the
+    /// collector that the environment names. Returns `None` if there is none.
+    pub(in crate::cli) fn start(
+        address: Option<&str>,
+        node: &NodeId,
+    ) -> Result<Option<Self>, String> {
+        let settings = Settings::resolve(address, |name| env::var(name).ok())?;
+        settings.map(|settings| Self::with(&settings, node)).transpose()
+    }
+
+    fn with(settings: &Settings, node: &NodeId) -> Result<Self, String> {
         let agent = Agent::config_builder()
-            .timeout_global(Some(BATCH_TIMEOUT))
+            .timeout_global(Some(settings.timeout))
             .http_status_as_error(false)
-            .tls_config(tls)
+            .tls_config(tls(settings)?)
             .build();
         let exporter = SpanExporter::builder()
             .with_http()
             .with_http_client(Client(agent.into()))
-            .with_timeout(BATCH_TIMEOUT)
-            .with_endpoint(endpoint(address))
+            .with_timeout(settings.timeout)
+            .with_endpoint(&settings.endpoint)
             .build()
-            .map_err(|error| refused(&error))?;
-        let instance = KeyValue::new("service.instance.id", node.to_string());
-        let resource = Resource::builder().with_service_name("zmesh").with_attribute(instance);
+            .map_err(|error| format!("{}: {error}", settings.endpoint))?;
         let provider = SdkTracerProvider::builder().with_batch_exporter(exporter);
-        Ok(Self(provider.with_resource(resource.build()).build()))
+        Ok(Self(provider.with_resource(resource(node)).build()))
     }
 
     /// Returns the layer that passes the spans of this process to the exporter.
@@ -79,13 +77,46 @@ impl Exporter {
     }
 }
 
-/// Completes an address with the default scheme and path.
-fn endpoint(address: &str) -> String {
-    let address = address.trim().trim_end_matches('/');
-    let scheme = if address.contains("://") { "" } else { "http://" };
-    let (_, rest) = address.split_once("://").unwrap_or(("", address));
-    let path = if rest.contains('/') { "" } else { PATH };
-    format!("{scheme}{address}{path}")
+/// The default attributes, unless the environment sets them.
+fn resource(node: &NodeId) -> Resource {
+    let defaults =
+        [("service.name", "zmesh".to_owned()), ("service.instance.id", node.to_string())];
+    let named = env::var("OTEL_SERVICE_NAME").ok().filter(|name| !name.is_empty());
+    Resource::builder()
+        .with_attributes(defaults.map(|(key, value)| KeyValue::new(key, value)))
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(named.map(|name| KeyValue::new("service.name", name)))
+        .build()
+}
+
+fn tls(settings: &Settings) -> Result<TlsConfig, String> {
+    #[expect(deprecated, reason = "mesh links are not post-quantum either")]
+    let provider = Arc::new(default_provider());
+    let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
+    if let Some(path) = &settings.authorities {
+        tls = tls.root_certs(RootCerts::new_with_certs(&read_pem(path, certificates)?));
+    }
+    if let Some((certificate, key)) = &settings.identity {
+        let key = read_pem(key, |pem| PrivateKey::from_pem(pem).ok())?;
+        let chain = read_pem(certificate, certificates)?;
+        tls = tls.client_cert(Some(ClientCert::new_with_certs(&chain, key)));
+    }
+    Ok(tls.build())
+}
+
+fn read_pem<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, String> {
+    let pem = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    parse(&pem).ok_or_else(|| format!("{}: not a PEM file of the expected kind", path.display()))
+}
+
+fn certificates(pem: &[u8]) -> Option<Vec<Certificate<'static>>> {
+    let mut all = Vec::new();
+    for item in parse_pem(pem) {
+        if let PemItem::Certificate(certificate) = item.ok()? {
+            all.push(certificate);
+        }
+    }
+    (!all.is_empty()).then_some(all)
 }
 
 /// An HTTP client that blocks the exporter's thread while it sends a batch.
@@ -104,25 +135,12 @@ impl HttpClient for Client {
         Self: 'b,
     {
         Box::pin(async move {
-            let mut answer = self.0.run(request.map(|body| body.to_vec()))?;
+            // The SDK reports every failure as a "network error".
+            let answer = self.0.run(request.map(|body| body.to_vec()));
+            let mut answer =
+                answer.inspect_err(|error| tracing::warn!(%error, "cannot reach the collector"))?;
             let body = answer.body_mut().read_to_vec()?;
             Ok(answer.map(|_read| body.into()))
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn collector_is_found_by_its_host() {
-        for (address, found) in [
-            ("localhost:4318", "http://localhost:4318/v1/traces"),
-            ("http://localhost:4318/", "http://localhost:4318/v1/traces"),
-            ("https://api.example/otlp/v1/traces", "https://api.example/otlp/v1/traces"),
-        ] {
-            assert_eq!(endpoint(address), found);
-        }
     }
 }

@@ -108,7 +108,7 @@ settings! {
         leader_zone: String;
 
         /// OpenTelemetry collector to send traces to, such as http://localhost:4318
-        /// [default: none].
+        /// [default: OTEL_EXPORTER_OTLP_ENDPOINT, or none].
         ///
         /// Spans cover requests, handlers, publications, commits and HTTP, and are exported as OTLP
         /// over HTTP. OTEL_TRACES_SAMPLER and OTEL_TRACES_SAMPLER_ARG control sampling. One trace
