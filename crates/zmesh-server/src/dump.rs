@@ -12,7 +12,7 @@ use std::io;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::kv::command::RESERVED;
+use crate::kv::command::is_internal;
 use crate::kv::layout::ROW_BYTES_MAX;
 use crate::kv::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::log::{self, RECORD_BYTES_MAX, TopicOptions};
@@ -82,8 +82,7 @@ pub enum Item {
 impl Item {
     /// Checks that a cluster would accept the item.
     fn check(&self) -> Result<(), String> {
-        let bytes_max =
-            |key: &Bytes| if key.starts_with(RESERVED) { ROW_BYTES_MAX } else { KEY_BYTES_MAX };
+        let bytes_max = |key: &Bytes| if is_internal(key) { ROW_BYTES_MAX } else { KEY_BYTES_MAX };
         match self {
             Self::Key { key, .. } if key.is_empty() || key.len() > bytes_max(key) => {
                 Err(format!("a key must be 1 to {KEY_BYTES_MAX} bytes"))

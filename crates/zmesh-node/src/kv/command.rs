@@ -37,7 +37,9 @@ mod range;
 mod response;
 mod transaction;
 
-pub use attributes::{Annotated, Annotation, Attributes, LogTime, RESERVED};
+pub use attributes::{
+    Annotated, Annotation, Attributes, DATABASES, LogTime, RESERVED, is_internal,
+};
 pub use entry::{Entry, Event, Events, Page};
 pub use extension::{Eviction, Usage};
 pub use kind::Kind;
@@ -154,7 +156,8 @@ pub enum InvalidCommand {
     /// The value is too long.
     #[error("a value is limited to {VALUE_BYTES_MAX} bytes")]
     Value,
-    /// The key starts with the bytes `\xffredis/`, which the store uses itself.
+    /// The key starts with the bytes `\xffredis/`, which the store uses itself, and is not that of
+    /// a numbered Redis database.
     #[error("keys that start with \\xffredis/ are reserved")]
     Reserved,
     /// The TTL is zero.

@@ -26,6 +26,7 @@ pub(super) struct Client {
     pub(super) name: String,
     library: String,
     version: String,
+    pub(super) database: u8,
     pub(super) is_blocked: bool,
 }
 
@@ -88,10 +89,10 @@ impl Clients {
 
 impl Client {
     fn line(&self, id: u64) -> String {
-        let Self { address, name, library, version, is_blocked } = self;
+        let Self { address, name, library, version, database, is_blocked } = self;
         let flags = if *is_blocked { 'b' } else { 'N' };
         format!(
-            "id={id} addr={address} name={name} flags={flags} db=0 user=default lib-name={library} lib-ver={version}\n"
+            "id={id} addr={address} name={name} flags={flags} db={database} user=default lib-name={library} lib-ver={version}\n"
         )
     }
 }

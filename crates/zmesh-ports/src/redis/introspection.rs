@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::request::PORT_COMMANDS;
 use super::shared::{CONNECTIONS_MAX, Shared};
 use crate::kv::VALUE_BYTES_MAX;
+use crate::kv::layout::DATABASE_COUNT;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
 use crate::kv::redis::glob::Glob;
@@ -127,10 +128,11 @@ pub(super) async fn config(port: &Shared, args: &mut Args<'_>) -> Answer {
         false => Usage::default(),
     };
     let (clients, bytes) = (CONNECTIONS_MAX.to_string(), VALUE_BYTES_MAX.to_string());
+    let databases = DATABASE_COUNT.to_string();
     let settings = [
         ("appendonly", "yes"),
         ("cluster-enabled", "no"),
-        ("databases", "1"),
+        ("databases", &databases),
         ("maxclients", &clients),
         ("maxmemory-policy", policy(&usage)),
         ("notify-keyspace-events", ""),

@@ -20,6 +20,7 @@ use super::transaction::{Transaction, memory_of};
 use super::{clients, decoder, introspection, scripts, waiters};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
+use crate::kv::redis::commands;
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::port::caller::{Caller, Denied};
 use crate::port::charge::FREE_BYTES;
@@ -83,6 +84,7 @@ struct Session<'a> {
 #[derive(Default)]
 struct State {
     is_resp3: bool,
+    database: u8,
     credentials: Option<Credentials>,
     transaction: Transaction,
     channels: Channels,
@@ -245,7 +247,8 @@ impl Session<'_> {
     }
 
     fn batch_of(&self, commands: Vec<Vec<Bytes>>) -> Batch {
-        Batch { is_resp3: self.state.is_resp3, commands, ..Batch::default() }
+        let database = Some(self.state.database).filter(|database| *database != 0);
+        Batch { is_resp3: self.state.is_resp3, database, commands, ..Batch::default() }
     }
 
     /// Runs a batch on the store. It is not retried once the client has disconnected.
@@ -365,6 +368,7 @@ impl Session<'_> {
             "pubsub" => channels::describe(&port.node, args),
             "reset" => {
                 self.state = State::default();
+                self.select(0);
                 port.clients.lock().get(self.id).name.clear();
                 Ok(Reply::Status("RESET"))
             }
@@ -389,12 +393,17 @@ impl Session<'_> {
                 return Err("ERR DISCARD without MULTI".into());
             }
             "discard" | "unwatch" => *transaction = Transaction::default(),
-            "select" => require(args.integer()? == 0, "ERR DB index is out of range")?,
+            "select" => self.select(commands::database(args)?),
             "function" => require(args.flag("FLUSH"), args.unknown_subcommand())?,
             // Every node serves both reads and writes.
             _ => debug_assert!(matches!(name, "readonly" | "readwrite")),
         }
         Ok(())
+    }
+
+    fn select(&mut self, database: u8) {
+        self.state.database = database;
+        self.port.clients.lock().get(self.id).database = database;
     }
 
     fn authenticate(&mut self, words: &[Bytes]) -> Answer<()> {
@@ -486,8 +495,13 @@ impl Session<'_> {
             !transaction.has_failed,
             "EXECABORT Transaction discarded because of previous errors.",
         )?;
-        let commands =
-            queued.iter().filter(|it| it.executor == Executor::Store).map(|it| it.words.clone());
+        // The store follows each `SELECT` too, unless all select database 0, which works at any
+        // feature level.
+        let is_select = |request: &Request| request.name == "select";
+        let selects =
+            self.state.database != 0 || queued.iter().any(|it| is_select(it) && it.words[1] != "0");
+        let is_stored = |it: &Request| it.executor == Executor::Store || selects && is_select(it);
+        let commands = queued.iter().filter(|it| is_stored(it)).map(|it| it.words.clone());
         let mut batch = Batch { watched: Some(watched), ..self.batch_of(commands.collect()) };
         let outcome = self.store(&mut batch, queued.iter().any(|it| it.is_write), cluster).await?;
         match outcome.end {
@@ -505,8 +519,9 @@ impl Session<'_> {
         }
         let (mut stored, mut replies) = (outcome.replies.into_iter(), Vec::new());
         for request in &queued {
+            let reply = is_stored(request).then(|| stored.next()).flatten();
             replies.push(match request.executor {
-                Executor::Store => stored.next().map(Reply::Encoded).into(),
+                Executor::Store => reply.map(Reply::Encoded).into(),
                 Executor::Log | Executor::Port => {
                     let answer = self.answer(request.name, &mut Args::new(&request.words)).await;
                     let mut out = BytesMut::new();

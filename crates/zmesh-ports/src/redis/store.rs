@@ -1,6 +1,7 @@
 //! Shell: Runs command batches on the store, and tracks `SCAN` cursors.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use crate::kv::Kv;
 use crate::kv::command::extension::LEVEL;
 use crate::kv::redis::args::parsed;
 use crate::kv::redis::batch::{Batch, End, Outcome};
+use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
 use crate::port::problem::Problem;
 
@@ -32,6 +34,8 @@ pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
     cursors: Mutex<VecDeque<(u64, Bytes)>>,
+    /// Whether the members are known to have agreed on feature level 4.
+    has_level_4: AtomicBool,
 }
 
 impl Store {
@@ -42,7 +46,16 @@ impl Store {
 
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
-        Self { kv, rng: Mutex::new(fastrand::Rng::with_seed(seed)), cursors: Mutex::default() }
+        let (rng, (cursors, has_level_4)) = (fastrand::Rng::with_seed(seed), Default::default());
+        Self { kv, rng: Mutex::new(rng), cursors, has_level_4 }
+    }
+
+    pub(super) fn has_level_4(&self) -> bool {
+        let was_known = self.has_level_4.load(Ordering::Relaxed);
+        if !was_known && self.kv.client().agreed_level() >= LEVEL {
+            self.has_level_4.store(true, Ordering::Relaxed);
+        }
+        self.has_level_4.load(Ordering::Relaxed)
     }
 
     /// Runs a batch. A transaction runs in full; otherwise at least the first command runs. If
@@ -62,11 +75,13 @@ impl Store {
         let client = pinned.as_ref().unwrap_or(&self.kv).client();
         let patient = flushes(batch).then(|| client.clone().with_timeout(FLUSH_TIMEOUT));
         let (client, mut pauses) = (patient.as_ref().unwrap_or(client), AGREEMENT_PAUSES.iter());
+        if !self.has_level_4() && needs_level_4(batch) {
+            batch.database.get_or_insert(0);
+        }
         let (only_reads, mut has_started) = (!is_write, false);
         loop {
             let now = client.node().wall().unix_ms();
-            let is_plain =
-                !is_write && plain_reads::are_all(batch) && client.agreed_level() >= LEVEL;
+            let is_plain = !is_write && plain_reads::are_all(batch) && self.has_level_4();
             (batch.now, batch.seed) = match is_plain {
                 true => plain_reads::time_and_seed(now),
                 false => (now, self.rng.lock().u64(..)),
@@ -138,6 +153,11 @@ impl Store {
             }
         }
     }
+}
+
+fn needs_level_4(batch: &Batch) -> bool {
+    let mut found = batch.commands.iter().filter_map(|words| commands::named(words.first()?));
+    found.any(|command| command.needs_level_4)
 }
 
 fn flushes(batch: &Batch) -> bool {

@@ -13,7 +13,7 @@ use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, chec
 use super::piece::Piece;
 use super::{Counts, DumpError, Header, Item, VERSION_MAX};
 use crate::kv::InvalidCommand;
-use crate::kv::command::RESERVED;
+use crate::kv::command::is_internal;
 use crate::kv::layout::mixed;
 use crate::log::{Compaction, Record, TopicOptions};
 use crate::protocol::headers::Headers;
@@ -231,7 +231,7 @@ impl<R: BufRead> Reader<R> {
         if self.header.version < VERSION_MAX {
             return Err(format!("collections and expiry times need version {VERSION_MAX}"));
         }
-        if key.starts_with(RESERVED) {
+        if is_internal(&key) {
             return Err(InvalidCommand::Reserved.to_string());
         }
         Item::Key { key: key.clone(), value: Bytes::new() }.check().map(|()| key)

@@ -13,6 +13,9 @@
 //! t | expiry | key    an index of expiry times, which feature level 3 maintains
 //! ```
 //!
+//! The key `k` of the Redis database 1 is the key `\xffredis/~db1/k`, and so on. Those of database 0
+//! have no prefix.
+//!
 //! Numbers in row names are big endian, so that they sort numerically. The Redis commands of each
 //! type define its parts. Clients of earlier releases can write these rows, so they may be corrupt.
 //! That may cause wrong replies, but never a panic.
@@ -24,7 +27,7 @@
 use bytes::{BufMut, Bytes};
 
 use super::command::edit::Shape;
-use super::command::{KEY_BYTES_MAX, KeyRange, Kind, RESERVED};
+use super::command::{DATABASES, KEY_BYTES_MAX, KeyRange, Kind, RESERVED, is_internal};
 use crate::codec::{Malformed, Reader};
 
 pub const ELEMENTS: &[u8] = b"\xffredis/e";
@@ -37,6 +40,9 @@ pub const EXPIRIES: &[u8] = b"\xffredis/t";
 pub const ROW_BYTES_MAX: usize = ELEMENTS.len() + size_of::<u64>() + KEY_BYTES_MAX;
 /// The head of a new list, from which it can grow in both directions.
 pub const LIST_HEAD: u64 = 1 << 63;
+
+/// The number of Redis databases, as in Redis.
+pub const DATABASE_COUNT: u8 = 16;
 
 /// What a row stores, by its name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -74,10 +80,12 @@ pub struct Header {
 
 impl<'a> Row<'a> {
     pub fn of(name: &'a [u8]) -> Self {
-        let Some(rest) = name.strip_prefix(RESERVED) else { return Self::String { key: name } };
-        let Some((tag, rest)) = rest.split_first() else { return Self::Other };
+        if !is_internal(name) {
+            return Self::String { key: name };
+        }
+        let Some((tag, rest)) = name[RESERVED.len()..].split_first() else { return Self::Other };
         match (tag, rest.split_first_chunk().map(|(id, part)| (u64::from_be_bytes(*id), part))) {
-            (b'h', _) if !rest.starts_with(RESERVED) => Self::Header { key: rest },
+            (b'h', _) if !is_internal(rest) => Self::Header { key: rest },
             (b'e', Some((id, part))) => Self::Element { id, part },
             (b'r', Some((id, start))) => Self::Trim { id, start },
             _ => Self::Other,
@@ -119,6 +127,27 @@ impl Header {
     }
 }
 
+/// The store's name for a key of a Redis database.
+pub fn stored_key(database: u8, key: &[u8]) -> Bytes {
+    match database {
+        0 => Bytes::copy_from_slice(key),
+        _ => [DATABASES, database.to_string().as_bytes(), b"/", key].concat().into(),
+    }
+}
+
+/// Reverses [`stored_key`], or returns `None` if the name belongs to no database.
+pub fn split_key(name: &[u8]) -> Option<(u8, &[u8])> {
+    if !name.starts_with(RESERVED) {
+        return Some((0, name));
+    }
+    let (database, key) = match name.strip_prefix(DATABASES)? {
+        [digit @ b'1'..=b'9', b'/', key @ ..] => (digit - b'0', key),
+        [b'1', digit @ b'0'..=b'9', b'/', key @ ..] => (10 + (digit - b'0'), key),
+        _ => return None,
+    };
+    (database < DATABASE_COUNT).then_some((database, key))
+}
+
 pub fn header_row(key: &[u8]) -> Bytes {
     [HEADERS, key].concat().into()
 }
@@ -142,10 +171,13 @@ pub fn header_rows(keys: &KeyRange) -> KeyRange {
     KeyRange::between(header_row(&keys.start), end)
 }
 
-/// The rows that hold the strings in a range: those before and those after the reserved prefix.
-/// Either range may be empty.
+/// The rows that hold the strings in a range: those before and those after the internal rows.
 pub fn string_rows(keys: &KeyRange) -> [KeyRange; 2] {
-    let reserved = KeyRange::prefix(RESERVED);
+    around(keys, KeyRange::between(RESERVED, DATABASES))
+}
+
+/// The parts of a range before and after `reserved`. Either may be empty.
+pub(crate) fn around(keys: &KeyRange, reserved: KeyRange) -> [KeyRange; 2] {
     let end = if keys.end.is_empty() { &reserved.start } else { (&keys.end).min(&reserved.start) };
     let before = KeyRange::between(keys.start.clone(), end.clone());
     [before, KeyRange::between(reserved.end.max(keys.start.clone()), keys.end.clone())]

@@ -20,6 +20,7 @@ use super::command::{
     Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response,
 };
 use super::layout::{Row, header_row};
+use crate::codec::Malformed;
 use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
 
 mod capacity;
@@ -279,9 +280,9 @@ impl KvMachine {
     /// Runs a batch of Redis commands, and returns the changes and the response.
     fn run_batch(&self, batch: &Bytes, moment: &Moment, may_write: bool) -> (Drafted, Bytes) {
         let batch = match Batch::decode(batch.clone()) {
-            Ok(batch) => batch,
-            Err(malformed) => {
-                return (Drafted::default(), Response::Refused(malformed.into()).encode());
+            Ok(batch) if batch.database.is_none() || moment.has_clock() => batch,
+            Ok(_) | Err(Malformed) => {
+                return (Drafted::default(), Response::Refused(Malformed.into()).encode());
             }
         };
         let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);

@@ -22,8 +22,8 @@ use super::{
     Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, RETRY_DELAY, is_compacted,
     is_source_replaced, status,
 };
+use crate::kv::command::LogTime;
 use crate::kv::command::edit::Step;
-use crate::kv::command::{LogTime, RESERVED};
 use crate::kv::mirror::is_of_system;
 use crate::kv::whole::{Key, Mark, Value, View, Writer, expire_step};
 use crate::kv::{
@@ -275,7 +275,7 @@ impl Keys<'_> {
         }
         if self.prefix.is_empty() {
             // Earlier releases copied the rows of collections as if they were keys.
-            revisions::forget(self.target, RESERVED).await?;
+            revisions::forget_rows(self.target).await?;
         }
         let revision = source.revision;
         (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (true, false);

@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use crate::kv::command::edit::Step;
 use crate::kv::command::extension::LEVEL;
+use crate::kv::command::{DATABASES, RESERVED};
 use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
 use crate::kv::whole::{Key, KeyRows, Value, View, concurrently};
 use crate::kv::{
@@ -189,6 +190,11 @@ async fn expire(target: Kv, note: Entry, ttl: Duration) -> Result<bool, Error> {
 /// Deletes the notes of the keys with a prefix.
 pub(super) async fn forget(target: &Kv, prefix: &[u8]) -> Result<(), Error> {
     clear_range(target, &notes(prefix)).await
+}
+
+/// Deletes the notes of internal rows.
+pub(super) async fn forget_rows(target: &Kv) -> Result<(), Error> {
+    clear_range(target, &KeyRange::between(note_name(RESERVED), note_name(DATABASES))).await
 }
 
 /// Deletes a range of any size.

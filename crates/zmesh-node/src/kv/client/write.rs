@@ -8,8 +8,8 @@ use super::{Fence, Kv, Revision, Task, Written, unexpected_answer};
 use crate::kv::command::edit::{Edit, Expiry, Step};
 use crate::kv::command::extension::ExtendedCommand;
 use crate::kv::command::{
-    Command, Condition, InvalidCommand, KeyRange, Operation, RESERVED, Response, Settled,
-    StepResult, Transaction,
+    Command, Condition, InvalidCommand, KeyRange, Operation, Response, Settled, StepResult,
+    Transaction, is_internal,
 };
 use crate::kv::error::Error;
 
@@ -176,7 +176,7 @@ impl Set {
     async fn run(self) -> Result<Written, Error> {
         let Self { kv, key, value, lease, ttl, wants_previous, conditions } = self;
         let is_plain = conditions.is_empty() && lease.is_none() && ttl.is_none() && !wants_previous;
-        if is_plain && !key.starts_with(RESERVED) {
+        if is_plain && !is_internal(&key) {
             return kv.write(&Command::Set { key, value }).await;
         }
         let expire = ttl.map(|ttl| Step::Expire { key: key.clone(), expiry: Expiry::After(ttl) });
@@ -198,7 +198,7 @@ impl Clear {
 
     async fn run(self) -> Result<Written, Error> {
         let Self { kv, key, wants_previous, conditions } = self;
-        if conditions.is_empty() && !wants_previous && !key.starts_with(RESERVED) {
+        if conditions.is_empty() && !wants_previous && !is_internal(&key) {
             return kv.write(&Command::Clear { key }).await;
         }
         let clear = Step::Operation(Operation::Clear { key, wants_previous });

@@ -19,9 +19,20 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{InvalidResponse, Kind, Response};
 use crate::codec::{Malformed, Reader, Writer};
 
-/// The prefix of the rows that hold collections and expiry times. No key may start with it.
+/// The prefix of the rows that hold collections and expiry times, and of [`DATABASES`].
 #[doc(hidden)]
 pub const RESERVED: &[u8] = b"\xffredis/";
+
+/// The prefix of the keys of the Redis databases other than 0. They are ordinary keys, and sort
+/// after all [internal](is_internal) rows.
+#[doc(hidden)]
+pub const DATABASES: &[u8] = b"\xffredis/~db";
+
+/// Whether a name is that of a row which is not a key.
+#[doc(hidden)]
+pub fn is_internal(name: &[u8]) -> bool {
+    name.starts_with(RESERVED) && name < DATABASES
+}
 
 const LOGICAL: u8 = 12;
 

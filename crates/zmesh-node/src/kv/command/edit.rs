@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::attributes::RESERVED;
+use super::attributes::is_internal;
 use super::kind::Kind;
 use super::{
     Condition, InvalidCommand, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
@@ -123,10 +123,10 @@ impl Edit {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// Whether a condition or step names a row with the [reserved prefix](RESERVED).
+    /// Whether a condition or step names an [internal](is_internal) row.
     pub fn names_reserved_row(&self) -> bool {
         let keys = self.conditions.iter().map(Condition::key);
-        keys.chain(self.steps().filter_map(Step::key)).any(|key| key.starts_with(RESERVED))
+        keys.chain(self.steps().filter_map(Step::key)).any(|key| is_internal(key))
     }
 
     pub(super) fn check(&self) -> Result<(), InvalidCommand> {

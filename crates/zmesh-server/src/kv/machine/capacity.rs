@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::draft::Access;
 use super::keyspace::Keyspace;
 use super::store::Store;
-use crate::kv::command::{Limits, RESERVED};
+use crate::kv::command::{Limits, is_internal};
 use crate::kv::layout::header_row;
 
 /// The maximum number of keys that are considered for eviction on behalf of one write.
@@ -140,7 +140,7 @@ impl Keyspace<'_> {
         for candidate in evictable.range((from, Bound::Unbounded)).take(CANDIDATES_MAX) {
             let key = Bytes::copy_from_slice(candidate.1.bytes());
             let is_written = [&key, &header_row(&key)].iter().any(|it| self.draft.is_changed(it));
-            if is_written || key.starts_with(RESERVED) || self.draft.is_mirrored(&key) {
+            if is_written || is_internal(&key) || self.draft.is_mirrored(&key) {
                 continue;
             }
             let Some(object) = self.stored_header(&key) else { continue };

@@ -4,9 +4,14 @@
 //! reached, reads find nothing and writes are ignored, so the command ends quickly. The caller then
 //! finds the [limit](Draft::limit) and rolls the command back.
 //!
+//! While a Redis database other than 0 is selected, the draft adds its prefix to the name of every
+//! string and header that is read or written singly, so commands use the names that clients use.
+//! Ranges and `changes` have the stored names.
+//!
 //! Pure. Without a clock, the work of every access must stay as it is: replicas of feature level 3
 //! end a batch by it.
 
+use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -19,8 +24,8 @@ use super::merge::{directed, merged};
 use super::mirrors;
 use super::store::{NewValue, Store};
 use super::version::{Version, cost};
-use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX};
-use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row};
+use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
+use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row, header_row, stored_key};
 
 mod trims;
 
@@ -44,6 +49,8 @@ pub(super) struct Draft<'a> {
     /// Whether the rules of feature level 4 apply.
     pub(super) has_clock: bool,
     pub(super) access: Access,
+    /// The selected Redis database.
+    pub(super) database: u8,
     pub(super) changes: Changes,
     undo: Vec<Undo>,
     /// The total size written, not counting what was replaced.
@@ -94,8 +101,8 @@ pub(super) enum Limit {
 #[derive(Debug)]
 pub(super) enum Purge {
     Range(KeyRange),
-    /// All keys except locks and mirrors.
-    Unprotected,
+    /// The keys of one Redis database or of all, except locks and mirrors.
+    Unprotected(Option<u8>),
 }
 
 /// A changed row with the entry that it had in `changes` before.
@@ -112,6 +119,7 @@ impl<'a> Draft<'a> {
             index,
             has_clock,
             access,
+            database: 0,
             changes: Changes::new(),
             undo: Vec::new(),
             written: 0,
@@ -192,8 +200,24 @@ impl<'a> Draft<'a> {
         growth.sum()
     }
 
+    /// The stored name of a key or row in the selected database. A stored name maps to itself.
+    pub(super) fn scoped(&self, row: Bytes) -> Bytes {
+        self.renamed(&row).unwrap_or(row)
+    }
+
+    fn scoped_slice<'r>(&self, row: &'r [u8]) -> Cow<'r, [u8]> {
+        self.renamed(row).map_or(Cow::Borrowed(row), |row| Cow::Owned(row.into()))
+    }
+
+    fn renamed(&self, row: &[u8]) -> Option<Bytes> {
+        let kind = (self.database != 0).then(|| Row::of(row))?;
+        let key = stored_key(self.database, kind.key().filter(|it| !it.starts_with(RESERVED))?);
+        Some(if matches!(kind, Row::Header { .. }) { header_row(&key) } else { key })
+    }
+
     /// The value of a row, even if it is trimmed.
     fn stored(&self, row: &[u8]) -> Option<&[u8]> {
+        let row = &*self.scoped_slice(row);
         match self.spend(LOOKUP + row.len()).then(|| self.changes.get(row))? {
             Some(changed) => changed.as_ref().map(|new| &new.value[..]),
             None => self.store.get(row).map(Version::value),
@@ -214,6 +238,7 @@ impl<'a> Draft<'a> {
 
     /// The lease of a row, or 0.
     pub(super) fn lease(&self, row: &[u8]) -> u64 {
+        let row = &*self.scoped_slice(row);
         match self.changes.get(row) {
             Some(changed) => changed.as_ref().map_or(0, |new| new.lease),
             None => self.store.get(row).map_or(0, |version| version.lease),
@@ -221,7 +246,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn is_changed(&self, row: &[u8]) -> bool {
-        self.changes.contains_key(row)
+        self.changes.contains_key(&*self.scoped_slice(row))
     }
 
     /// Iterates over the rows in a range, even if they are trimmed.
@@ -246,15 +271,16 @@ impl<'a> Draft<'a> {
 
     /// Changes the value of a row. With a clock, the row keeps its lease.
     pub(super) fn put(&mut self, row: Bytes, value: Bytes) {
-        let lease = if self.has_clock && !row.starts_with(RESERVED) { self.lease(&row) } else { 0 };
+        let lease = if self.has_clock && !is_internal(&row) { self.lease(&row) } else { 0 };
         self.put_leased(row, value, lease);
     }
 
     /// Sets the value and the lease of a row.
     pub(super) fn put_leased(&mut self, row: Bytes, value: Bytes, lease: u64) {
+        let row = self.scoped(row);
         let (name, bytes_max) = match row.strip_prefix(HEADERS) {
             Some(key) if self.has_clock => (key, KEY_BYTES_MAX),
-            None if self.has_clock && row.starts_with(RESERVED) => (&row[..], ROW_BYTES_MAX),
+            None if self.has_clock && is_internal(&row) => (&row[..], ROW_BYTES_MAX),
             Some(_) | None => (&row[..], KEY_BYTES_MAX),
         };
         // Feature level 3 accepted a collection without a name. An existing one stays writable.
@@ -284,7 +310,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn is_mirrored(&self, key: &[u8]) -> bool {
-        self.index.has_mirrors && mirrors::is_marked(self.store, key)
+        self.index.has_mirrors && mirrors::is_marked(self.store, &self.scoped_slice(key))
     }
 
     /// Whether a row belongs to a mirrored key.
@@ -299,6 +325,7 @@ impl<'a> Draft<'a> {
 
     /// Records a change, whether or not the row exists.
     pub(super) fn change(&mut self, row: Bytes, new: Option<NewValue>) {
+        let row = self.scoped(row);
         if self.index.has_mirrors && self.is_row_mirrored(&row) {
             self.fail(Limit::Mirrored);
         }

@@ -10,8 +10,10 @@ use super::moment::Moment;
 use super::store::Store;
 use super::timers::{Timer, Timers};
 use super::version::Version;
-use crate::kv::command::{Eviction, KeyRange, Kind, RESERVED};
-use crate::kv::layout::{EXPIRIES, GARBAGE, HEADERS, Header, TRIMS};
+use crate::kv::command::{Eviction, KeyRange, Kind, RESERVED, is_internal};
+use crate::kv::layout::{
+    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, Row, TRIMS, split_key,
+};
 
 /// Counts and orders of the rows with the reserved prefix.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -24,9 +26,22 @@ pub(super) struct Index {
     pub(super) trims: usize,
     /// The number of rows that name something to reclaim.
     pub(super) garbage: usize,
+    /// The number of keys outside Redis database 0.
+    pub(super) foreign_keys: usize,
+    pub(super) databases: [Tally; DATABASE_COUNT as usize],
     pub(super) timers: Timers,
     /// If eviction is on, the keys that have an expiry, by the revision of their header.
     pub(super) evictable: Option<BTreeSet<(u64, Key)>>,
+}
+
+/// The totals of one Redis database, including expired keys that no tick has deleted yet.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct Tally {
+    /// Not counted for database 0, whose strings bypass the index.
+    pub(super) keys: usize,
+    /// The number of keys that have an expiry, and the sum of those times.
+    pub(super) expiring: usize,
+    pub(super) expiries: u128,
 }
 
 impl Index {
@@ -59,14 +74,31 @@ impl Index {
         count(&mut self.headers, &|_| name.starts_with(HEADERS));
         count(&mut self.trims, &|_| name.starts_with(TRIMS));
         count(&mut self.garbage, &|_| is_garbage(name));
+        if let Some(key) = Row::of(name).key().filter(|key| key.starts_with(RESERVED)) {
+            let is_key = |row: &Version| !is_inner(name, row.value());
+            count(&mut self.foreign_keys, &is_key);
+            self.tally(key).into_iter().for_each(|tally| count(&mut tally.keys, &is_key));
+        }
         if let Some((row, (time, key))) = before.and_then(|row| Some((row, expiry(row)?))) {
             self.evictable.as_mut().map(|keys| keys.remove(&(row.revision, key.clone())));
+            if let Some(tally) = self.tally(key.bytes()) {
+                tally.expiring -= 1;
+                tally.expiries -= u128::from(time);
+            }
             self.timers.remove(time, Timer::Key(key));
         }
         if let Some((row, (time, key))) = after.and_then(|row| Some((row, expiry(row)?))) {
             self.evictable.as_mut().map(|keys| keys.insert((row.revision, key.clone())));
+            if let Some(tally) = self.tally(key.bytes()) {
+                tally.expiring += 1;
+                tally.expiries += u128::from(time);
+            }
             self.timers.insert(time, Timer::Key(key));
         }
+    }
+
+    fn tally(&mut self, key: &[u8]) -> Option<&mut Tally> {
+        self.databases.get_mut(usize::from(split_key(key)?.0))
     }
 
     pub(super) fn eviction(&self) -> Eviction {
@@ -75,11 +107,9 @@ impl Index {
 
     /// The keys that have expired, and that no tick has deleted yet.
     pub(super) fn expired(&self, moment: &Moment) -> impl Iterator<Item = &[u8]> {
-        let keys = self.timers.due(moment.time.now).filter_map(|(expiry, timer)| match timer {
-            Timer::Key(key) if moment.is_past(Some(*expiry)) => Some(key.bytes()),
-            Timer::Key(_) | Timer::Lease(_) => None,
-        });
-        keys.filter(|key| !key.starts_with(RESERVED))
+        let due = self.timers.due_keys(moment.time.now);
+        let keys = due.filter(|(expiry, _)| moment.is_past(Some(*expiry))).map(|(_, key)| key);
+        keys.filter(|key| !is_internal(key))
     }
 }
 
@@ -91,7 +121,7 @@ fn expiry(row: &Version) -> Option<(u64, Key)> {
 
 /// Whether a row does not count as a key. A collection counts once, through its header.
 pub(super) fn is_inner(name: &[u8], value: &[u8]) -> bool {
-    name.starts_with(RESERVED)
+    is_internal(name)
         && (!name.starts_with(HEADERS) || value.first() == Some(&(Kind::String as u8)))
 }
 

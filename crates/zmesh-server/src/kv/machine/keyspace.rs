@@ -77,7 +77,7 @@ impl<'a> Keyspace<'a> {
 
     /// Reads a key's header, and deletes the key if it has expired.
     pub(super) fn header(&mut self, key: &Bytes) -> Option<Object> {
-        if is_reserved(key) {
+        if is_reserved(key) && (self.draft.database == 0 || key.starts_with(RESERVED)) {
             self.draft.fail(Limit::Reserved);
         }
         let object = self.stored_header(key)?;
@@ -150,7 +150,8 @@ impl<'a> Keyspace<'a> {
         }
         let access = std::mem::replace(&mut self.draft.access, Access::Upkeep);
         self.remove(object);
-        self.draft.ended.extend([object.key.clone(), header_row(&object.key)]);
+        let key = self.draft.scoped(object.key.clone());
+        self.draft.ended.extend([header_row(&key), key]);
         self.draft.access = access;
     }
 

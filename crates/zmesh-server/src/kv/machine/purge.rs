@@ -9,11 +9,12 @@
 use bytes::Bytes;
 
 use super::draft::{Access, Purge};
-use super::keyspace::is_reserved;
 use super::moment::Moment;
 use super::store::Store;
 use super::{KvMachine, mirrors};
-use crate::kv::command::KeyRange;
+use crate::kv::command::{KeyRange, RESERVED};
+use crate::kv::layout::stored_key;
+use crate::kv::mirror::is_of_system;
 
 /// The number of keys in one part.
 const PART_KEYS: usize = 4_096;
@@ -25,15 +26,20 @@ pub(super) fn threshold(store: &Store) -> usize {
 
 impl KvMachine {
     pub(super) fn purge(&mut self, revision: u64, purge: Purge) {
+        let spares_databases = matches!(purge, Purge::Unprotected(Some(0)));
         let (mut rest, spares_protected) = match purge {
             Purge::Range(range) => (range, false),
-            Purge::Unprotected => (KeyRange::all(), true),
+            Purge::Unprotected(database) => {
+                (KeyRange::prefix(stored_key(database.unwrap_or(0), b"")), true)
+            }
         };
         let moment = Moment::new(self.time, None);
         loop {
             self.store.compact(revision);
             let is_protected = |key: &[u8]| {
-                is_reserved(key) || (self.index.has_mirrors && mirrors::is_marked(&self.store, key))
+                is_of_system(key)
+                    || (spares_databases && key.starts_with(RESERVED))
+                    || (self.index.has_mirrors && mirrors::is_marked(&self.store, key))
             };
             let part = self.view(&moment).keys(&rest);
             let part = part.filter(|key| !(spares_protected && is_protected(key)));

@@ -180,7 +180,7 @@ impl Reader<'_> {
         self.lens == Lens::Rows
             && revision == 0
             && index.timers.next(0).is_some_and(|due| due <= self.moment.time.now)
-            && !key.starts_with(crate::kv::command::RESERVED)
+            && !crate::kv::command::is_internal(key)
             && self.machine.view(self.moment).get(key).is_none()
     }
 }

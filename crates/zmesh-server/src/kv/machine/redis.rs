@@ -32,11 +32,12 @@ const REPLIES_BYTES: usize = 128 << 10;
 const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
 const FLUSH_TOO_LARGE: Error =
-    Error::new("ERR too many keys to flush in a transaction: send FLUSHALL outside MULTI");
+    Error::new("ERR too many keys to flush in a transaction: send the command outside MULTI");
 
 /// Runs a batch. Unless `may_write` is set, stops before the first command that writes.
 pub(super) fn run(keyspace: Keyspace<'_>, batch: &Batch, may_write: bool) -> (Drafted, Outcome) {
     let mut db = Db::new(keyspace, batch.seed);
+    db.draft.database = batch.database.unwrap_or(0);
     let mut replies = Replies { is_resp3: batch.is_resp3, ..Replies::default() };
     let end = match &batch.watched {
         None => pipeline(&mut db, &batch.commands, may_write, &mut replies),
@@ -72,7 +73,8 @@ fn pipeline(
                 (false, _) => End::Again,
                 (true, false) => End::Writes,
                 (true, true) => {
-                    db.draft.purge = replies.push(&OK).ok().map(|()| Purge::Unprotected);
+                    db.draft.purge =
+                        replies.push(&OK).ok().map(|()| Purge::Unprotected(db.flushed));
                     End::Done
                 }
             };
@@ -128,6 +130,8 @@ fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
         if db.draft.has_clock {
             db.priority = command.priority;
             db.draft.access = if command.shrinks { Access::Shrinking } else { Access::Redis };
+        } else if command.needs_level_4 {
+            return Err(commands::unknown(words));
         }
         db.draft.spend(words.len() * draft::STEP);
         (command.run)(db, &mut Args::new(words))

@@ -36,6 +36,14 @@ impl Timers {
         lanes.flat_map(move |lane| lane.iter().take_while(move |(expiry, _)| *expiry < now))
     }
 
+    /// The keys that are due at `now`, with their expiry.
+    pub(super) fn due_keys(&self, now: u64) -> impl Iterator<Item = (u64, &[u8])> {
+        self.due(now).filter_map(|(expiry, timer)| match timer {
+            Timer::Key(key) => Some((*expiry, key.bytes())),
+            Timer::Lease(_) => None,
+        })
+    }
+
     /// The first time later than `after` at which a timer becomes due.
     pub(super) fn next(&self, after: u64) -> Option<u64> {
         let lanes = [&self.leases, &self.keys].into_iter();

@@ -8,7 +8,7 @@ use super::merge::merged;
 use super::moment::Moment;
 use super::store::Store;
 use super::version::Version;
-use crate::kv::command::{Annotation, Entry, KeyRange, Kind, RESERVED};
+use crate::kv::command::{Annotation, Entry, KeyRange, Kind, is_internal};
 use crate::kv::layout::{Header, Row, header_row, header_rows, string_rows};
 
 /// A read-only view of the store.
@@ -37,7 +37,7 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Found<'a>> {
-        if self.moment.is_some() && key.starts_with(RESERVED) {
+        if self.moment.is_some() && is_internal(key) {
             return None;
         }
         let has_header = self.moment.is_some() && self.has_headers;

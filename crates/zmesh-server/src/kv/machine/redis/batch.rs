@@ -1,7 +1,8 @@
 //! Redis command batches, their outcomes, and their encoding.
 //!
 //! ```text
-//! batch     10 | now u64 | seed u64 | RESP3 u8 | transaction u8 | if so: numbered | list of words
+//! batch     10 | now u64 | seed u64 | mode u8 | transaction u8 | if so: numbered | list of words
+//! mode      RESP3 + 2 * (0, or 1 + database)
 //! outcome   11 | replies: words | numbered | end
 //! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
 //! words     list of values
@@ -14,6 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::reply::Error;
 use crate::codec::{Malformed, Reader, Writer};
+use crate::kv::layout::DATABASE_COUNT;
 
 /// The first byte of a batch, as a command and as a query.
 pub(crate) const BATCH: u8 = 10;
@@ -27,6 +29,9 @@ pub struct Batch {
     pub now: u64,
     pub seed: u64,
     pub is_resp3: bool,
+    /// The database in which the batch starts. With one, it is refused below feature level 4.
+    /// Without one, it starts in database 0.
+    pub database: Option<u8>,
     /// For a transaction, the versions that the watched keys must still have.
     pub watched: Option<Vec<(u64, Bytes)>>,
     pub commands: Vec<Vec<Bytes>>,
@@ -68,6 +73,7 @@ pub enum End {
 pub struct Blocked {
     /// The timeout in milliseconds; 0 waits forever.
     pub millis: u64,
+    /// The keys, by their names in the store.
     pub keys: Vec<Bytes>,
     /// The command to retry when one of the keys changes.
     pub words: Vec<Bytes>,
@@ -80,7 +86,7 @@ impl Batch {
         out.put_u8(BATCH);
         out.put_u64_le(self.now);
         out.put_u64_le(self.seed);
-        out.put_u8(self.is_resp3.into());
+        out.put_u8(u8::from(self.is_resp3) + 2 * self.database.map_or(0, |it| 1 + it));
         out.put_u8(self.watched.is_some().into());
         self.watched.iter().for_each(|watched| put_numbered(&mut out, watched));
         out.put_list(&self.commands, |out, words| put_words(out, words));
@@ -91,10 +97,14 @@ impl Batch {
         let (BATCH, now @ 0..=0x7fff_ffff_ffff) = (input.u8()?, input.u64()?) else {
             return Err(Malformed);
         };
-        let (seed, is_resp3) = (input.u64()?, input.flag()?);
+        let (seed, mode) = (input.u64()?, input.u8()?);
+        let (is_resp3, database) = (mode % 2 == 1, (mode / 2).checked_sub(1));
+        if database >= Some(DATABASE_COUNT) {
+            return Err(Malformed);
+        }
         let watched = input.flag()?.then(|| numbered(&mut input)).transpose()?;
         let commands = input.list(words)?;
-        input.end().map(|()| Self { now, seed, is_resp3, watched, commands })
+        input.end().map(|()| Self { now, seed, is_resp3, database, watched, commands })
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod bits;
 mod command;
+mod databases;
 mod expiry;
 mod groups;
 mod hashes;
@@ -27,11 +28,13 @@ use bytes::Bytes;
 use super::args::Args;
 use super::reply::{Answer, Error, shown};
 pub use command::Command;
+pub use databases::database;
 
 /// All commands. Those whose names start with `_` are internal to the Redis port.
 pub fn all() -> impl Iterator<Item = &'static Command> {
     [
         bits::COMMANDS,
+        databases::COMMANDS,
         expiry::COMMANDS,
         groups::COMMANDS,
         hashes::COMMANDS,
@@ -48,7 +51,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
 }
 
 /// Looks up a command by name, ignoring case.
-pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
+pub fn named(name: &[u8]) -> Option<&'static Command> {
     static BY_NAME: LazyLock<HashMap<&[u8], &Command>> =
         LazyLock::new(|| all().map(|it| (it.name.as_bytes(), it)).collect());
     let mut lower = [0; 24];

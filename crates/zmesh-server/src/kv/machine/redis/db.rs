@@ -17,7 +17,10 @@ use super::glob::Glob;
 use super::reply::{Answer, Error, require};
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED};
-use crate::kv::layout::{EXPIRIES, HEADERS, Header, LIST_HEAD, header_row, mixed};
+use crate::kv::layout::{
+    EXPIRIES, HEADERS, Header, LIST_HEAD, Row, around, header_row, mixed, split_key, stored_key,
+};
+use crate::kv::mirror::is_of_system;
 
 /// Maximum size of a blocking command. It is limited because the outcome includes the command and
 /// its keys.
@@ -36,17 +39,38 @@ pub(crate) struct Db<'a> {
     pub(super) priority: Priority,
     pub(super) numbered: Vec<(u64, Bytes)>,
     pub(super) end: End,
+    /// The database of a flush that has ended with [`End::Again`], unless it is of all databases.
+    pub(super) flushed: Option<u8>,
 }
 
 impl<'a> Db<'a> {
     pub(super) fn new(keyspace: Keyspace<'a>, seed: u64) -> Self {
-        Self { keyspace, seed, priority: Priority::Ordinary, numbered: Vec::new(), end: End::Done }
+        Self {
+            keyspace,
+            seed,
+            priority: Priority::Ordinary,
+            numbered: Vec::new(),
+            end: End::Done,
+            flushed: None,
+        }
+    }
+
+    /// Runs `work` with another database selected.
+    pub(super) fn within<T>(&mut self, database: u8, work: impl FnOnce(&mut Self) -> T) -> T {
+        let selected = std::mem::replace(&mut self.draft.database, database);
+        let result = work(self);
+        self.draft.database = selected;
+        result
     }
 
     /// Fails if a limit was reached, or the changes since `mark` do not fit.
     pub(super) fn check(&mut self, mark: usize) -> Answer<()> {
         let fits = match self.draft.has_clock {
-            true => self.draft.limit().is_some() || self.keyspace.make_fit(mark, self.priority),
+            // Eviction uses stored names.
+            true => {
+                self.draft.limit().is_some()
+                    || self.within(0, |db| db.keyspace.make_fit(mark, db.priority))
+            }
             false => self.draft.fits_quota(),
         };
         if !fits {
@@ -76,7 +100,8 @@ impl<'a> Db<'a> {
         if size(words) > BLOCKED_BYTES_MAX {
             return self.draft.fail(Limit::BlockedSize);
         }
-        self.end = End::Blocked(Blocked { millis, keys: keys.to_vec(), words: words.to_vec() });
+        let keys = keys.iter().map(|key| self.draft.scoped(key.clone())).collect();
+        self.end = End::Blocked(Blocked { millis, keys, words: words.to_vec() });
     }
 
     pub(super) fn existing(&mut self, key: &Bytes, kind: Kind) -> Answer<Option<Object>> {
@@ -134,51 +159,67 @@ impl<'a> Db<'a> {
         if self.draft.spend(bytes.len()) { Bytes::copy_from_slice(bytes) } else { Bytes::new() }
     }
 
-    /// Iterates over the keys in a range with their types. The type is `None` for keys hidden from
-    /// clients.
+    /// Iterates over the selected database's keys in a range, with their types. The type is `None`
+    /// for keys hidden from clients.
     pub(super) fn keys(
         &self,
         range: &KeyRange,
     ) -> impl Iterator<Item = (&[u8], Option<Kind>)> + use<'_, 'a> {
-        let headers = self.elements(HEADERS.into(), range, false).map(|(key, header)| {
+        let prefix = stored_key(self.draft.database, b"");
+        let is_own = prefix.is_empty();
+        let is_hidden = move |key: &[u8]| is_own && is_reserved(key);
+        let [before, after] = around(range, KeyRange::prefix(RESERVED));
+        let headers = |range| self.elements(header_row(&prefix), range, false);
+        let headers = headers(&before).chain(headers(&after)).map(move |(key, header)| {
             let header = Header::decode(header).ok().filter(|it| !self.moment.is_past(it.expiry));
-            (key, header.filter(|_| !(self.draft.has_clock && is_reserved(key))).map(|it| it.kind))
+            (key, header.filter(|_| !(self.draft.has_clock && is_hidden(key))).map(|it| it.kind))
         });
-        let before = self.draft.range(range, false).take_while(|(key, _)| *key < RESERVED);
-        let start = KeyRange::prefix(RESERVED).end.max(range.start.clone());
-        let strings =
-            before.chain(self.draft.range(&KeyRange::between(start, range.end.clone()), false));
-        merged(
-            headers,
-            strings.map(|(key, _)| (key, (!is_reserved(key)).then_some(Kind::String))),
-            false,
-        )
+        let strings = self.elements(prefix.clone(), range, false);
+        let strings = strings.take_while(|(key, _)| *key < RESERVED);
+        let strings = strings.chain(self.elements(prefix.clone(), &after, false));
+        let strings = strings.map(move |(key, _)| (key, (!is_hidden(key)).then_some(Kind::String)));
+        merged(headers, strings, false)
     }
 
-    /// The number of keys. Without a clock, it includes expired ones that have not been swept.
+    /// The number of keys in the selected database. Without a clock, it includes expired ones that
+    /// have not been swept.
     pub(super) fn size(&self) -> usize {
         let draft = &self.draft;
-        let (store, changes) = (draft.store, &draft.changes);
+        let (store, index, changes) = (draft.store, draft.index, &draft.changes);
         draft.spend(changes.len() * STEP);
+        let is_selected = |key: &[u8]| split_key(key).is_some_and(|it| it.0 == draft.database);
+        let counts = |row: &[u8], value: &[u8]| {
+            !is_inner(row, value) && Row::of(row).key().is_none_or(is_selected)
+        };
         let added = changes
             .iter()
-            .filter(|(row, new)| new.as_ref().is_some_and(|it| !is_inner(row, &it.value)));
-        let removed = changes
-            .keys()
-            .filter(|row| store.get(row).is_some_and(|it| !is_inner(row, it.value())));
-        let system = ["_lock/", "_mirror"].map(|it| draft.range(&KeyRange::prefix(it), false));
-        let system = system.into_iter().flatten().filter(|(key, _)| is_reserved(key));
-        let mut hidden = draft.index.inner_rows + removed.count() + system.count();
+            .filter(|(row, new)| new.as_ref().is_some_and(|it| counts(row, &it.value)));
+        let removed =
+            changes.keys().filter(|row| store.get(row).is_some_and(|it| counts(row, it.value())));
+        let (stored, mut hidden) = match draft.database {
+            0 => (store.live.len(), index.inner_rows + index.foreign_keys + self.system_keys()),
+            database => (index.databases[usize::from(database)].keys, 0),
+        };
         if draft.has_clock {
             let is_unchanged = |key| changes.is_empty() || !draft.is_changed(&header_row(key));
-            let expired = draft.index.expired(self.moment);
-            hidden += expired.filter(|key| !is_reserved(key) && is_unchanged(*key)).count();
-            let system = draft.range(&KeyRange::prefix(header_row(b"_mirror")), false);
-            hidden += system
+            let expired = index.expired(self.moment).filter(|key| is_selected(key));
+            hidden += expired.filter(|key| !is_of_system(key) && is_unchanged(*key)).count();
+        }
+        (stored + added.count()).saturating_sub(hidden + removed.count())
+    }
+
+    /// The number of locks and notes of mirrors.
+    fn system_keys(&self) -> usize {
+        let draft = &self.draft;
+        let strings = ["_lock/", "_mirror"].map(|it| draft.range(&KeyRange::prefix(it), false));
+        let mut count = strings.into_iter().flatten().filter(|(key, _)| is_reserved(key)).count();
+        if draft.has_clock {
+            count += draft
+                .range(&KeyRange::prefix(header_row(b"_mirror")), false)
                 .filter(|(row, it)| !is_inner(row, it) && is_reserved(&row[HEADERS.len()..]))
                 .count();
         }
-        (store.live.len() + added.count()).saturating_sub(hidden)
+        count
     }
 
     /// Deletes a bounded number of expired keys and elements of deleted collections, and returns

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::db::Db;
-use crate::kv::layout::{header_row, mixed};
+use crate::kv::layout::{header_row, mixed, split_key};
 
 /// What a key is, in the two lowest bits of its version.
 const MISSING: u64 = 0;
@@ -19,6 +19,7 @@ const PLAIN: u64 = 1;
 const WITH_HEADER: u64 = 2;
 
 impl Db<'_> {
+    /// The version of a key of the selected database.
     pub(super) fn version(&mut self, key: &Bytes) -> u64 {
         let store = self.draft.store;
         if self.draft.has_clock {
@@ -29,12 +30,16 @@ impl Db<'_> {
         self.find(key).map_or(0, |_| revision(key) ^ mixed(revision(&header_row(key))))
     }
 
+    /// Whether the key with this stored name has changed.
     pub(super) fn has_changed(&mut self, key: &Bytes, version: u64) -> bool {
         if !self.draft.has_clock {
             return self.version(key) != version;
         }
         let (store, since, form) = (self.draft.store, version >> 2, version & 3);
-        if since > store.revision || self.form(key) != form {
+        let (database, name) = split_key(key).unwrap_or((0, key));
+        if since > store.revision
+            || self.within(database, |db| db.form(&key.slice_ref(name))) != form
+        {
             return true;
         }
         let mut rows = [key.clone(), header_row(key)].into_iter();

@@ -20,11 +20,28 @@ pub struct Command {
     /// Whether the command deletes data, and so has no work budget.
     pub(in crate::kv::machine) shrinks: bool,
     pub(in crate::kv::machine) priority: Priority,
+    /// Whether the command is unknown below feature level 4.
+    pub needs_level_4: bool,
     pub(crate) run: Run,
 }
 
+impl Command {
+    /// Marks a command that released members do not have.
+    pub(super) const fn since_level_4(self) -> Self {
+        Self { needs_level_4: true, ..self }
+    }
+}
+
 pub(super) const fn read(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { name, arity, is_write: false, shrinks: false, priority: Priority::Ordinary, run }
+    Command {
+        name,
+        arity,
+        is_write: false,
+        shrinks: false,
+        priority: Priority::Ordinary,
+        needs_level_4: false,
+        run,
+    }
 }
 
 pub(super) const fn write(name: &'static str, arity: i8, run: Run) -> Command {

@@ -5,14 +5,13 @@
 use bytes::Bytes;
 
 use super::super::args::Args;
-use super::super::batch::End;
 use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
+use super::databases::{OUT_OF_RANGE, SAME_KEY, database};
 use super::members::Scan;
 use crate::kv::command::KeyRange;
-use crate::kv::machine::purge;
 use crate::kv::machine::version::cost;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -29,15 +28,11 @@ pub(super) const COMMANDS: &[Command] = &[
     read("keys", 2, keys),
     read("memory", -2, memory),
     read("randomkey", 1, random),
-    read("dbsize", 1, |db, _| Ok(db.size().into())),
-    shrink("flushall", -1, flush),
-    shrink("flushdb", -1, flush),
     read("_scan", -2, scan),
     read("_watch", -2, watch),
 ];
 
-/// Maximum keys that `RANDOMKEY` chooses from, and that one `FLUSHALL` step deletes at feature
-/// level 3.
+/// Maximum keys that `RANDOMKEY` chooses from.
 const KEYS_MAX: usize = 4_096;
 
 fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -50,53 +45,65 @@ fn exists(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 fn rename(db: &mut Db<'_>, args: &mut Args<'_>, replaces: bool) -> Answer {
     let (from, to) = (args.word()?, args.word()?);
-    let mut object = db.find(from).ok_or(Error::NO_KEY)?;
+    let object = db.find(from).ok_or(Error::NO_KEY)?;
     if from == to || !replaces && db.find(to).is_some() {
         return Ok(false.into());
     }
+    let selected = db.draft.database;
+    relocate(db, object, selected, to);
+    Ok(true.into())
+}
+
+/// Moves a key of the selected database to the key `to` of `database`, with its expiry and lease.
+pub(super) fn relocate(db: &mut Db<'_>, mut object: Object, database: u8, to: &Bytes) {
     if object.kind == Kind::String {
-        duplicate(db, &object, to);
-        let lease = db.draft.lease(from);
+        duplicate(db, &object, database, to);
+        let lease = db.draft.lease(&object.key);
         if lease != 0 && db.draft.has_clock {
-            let value = db.copy(db.draft.get(to).unwrap_or_default());
-            db.draft.put_leased(to.clone(), value, lease);
+            let value = db.copy(db.draft.get(&object.key).unwrap_or_default());
+            db.within(database, |db| db.draft.put_leased(to.clone(), value, lease));
         }
-        db.delete(from);
+        db.delete(&object.key);
     } else {
-        db.delete(to);
+        db.within(database, |db| db.delete(to));
         db.remove_header(&object);
         object.key = to.clone();
         let expiry = object.expiry;
-        db.expire(object, expiry);
+        db.within(database, |db| db.expire(object, expiry));
     }
-    Ok(true.into())
 }
 
 fn copy(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (from, to, mut replaces) = (args.word()?, args.word()?, false);
+    let mut target = db.draft.database;
     while let Some(name) = args.option(&["REPLACE", "DB"]) {
-        replaces |= name == "REPLACE";
-        require(name == "REPLACE" || args.integer()? == 0, "ERR DB index is out of range")?;
+        match name {
+            "REPLACE" => replaces = true,
+            _ => target = database(args)?,
+        }
+        require(target == 0 || db.draft.has_clock, OUT_OF_RANGE)?;
     }
     args.end()?;
-    require(from != to, "ERR source and destination objects are the same")?;
-    let source = db.find(from).filter(|_| replaces || db.find(to).is_none());
-    Ok(source.inspect(|source| duplicate(db, source, to)).is_some().into())
+    require(from != to || target != db.draft.database, SAME_KEY)?;
+    let source =
+        db.find(from).filter(|_| replaces || db.within(target, |db| db.find(to).is_none()));
+    Ok(source.inspect(|source| duplicate(db, source, target, to)).is_some().into())
 }
 
-fn duplicate(db: &mut Db<'_>, source: &Object, to: &Bytes) {
+/// Copies a key of the selected database to the key `to` of `database`.
+fn duplicate(db: &mut Db<'_>, source: &Object, database: u8, to: &Bytes) {
     if source.kind == Kind::String {
         let value = db.copy(db.draft.get(&source.key).unwrap_or_default());
-        return db.set(to, value, source.expiry);
+        return db.within(database, |db| db.set(to, value, source.expiry));
     }
-    db.delete(to);
+    db.within(database, |db| db.delete(to));
     let mut target = db.empty(to, source.kind);
     (target.length, target.head) = (source.length, source.head);
     let elements = db.elements(source.element(&[]), &KeyRange::all(), false);
     let elements: Vec<_> =
         elements.map(|(key, value)| (target.element(&[key]), db.copy(value))).collect();
     elements.into_iter().for_each(|(key, value)| db.draft.put(key, value));
-    db.expire(target, source.expiry);
+    db.within(database, |db| db.expire(target, source.expiry));
 }
 
 fn keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -112,7 +119,7 @@ fn memory(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(args.flag("USAGE"), args.unknown_subcommand())?;
     let Some(object) = db.find(args.word()?) else { return Ok(Reply::Null) };
     let range = match object.kind == Kind::String {
-        true => KeyRange::key(object.key),
+        true => KeyRange::key(db.draft.scoped(object.key)),
         false => KeyRange::prefix(object.element(&[])),
     };
     Ok(db
@@ -123,46 +130,14 @@ fn memory(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         .into())
 }
 
-fn visible(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
+/// The keys of the selected database.
+pub(super) fn visible(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
     db.keys(&KeyRange::all()).filter_map(|(key, kind)| kind.map(|_| Bytes::copy_from_slice(key)))
 }
 
 fn random(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
     let keys: Vec<Bytes> = visible(db).take(KEYS_MAX).collect();
     Ok(keys.get(db.random_below(keys.len())).into())
-}
-
-fn flush(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    args.option(&["SYNC", "ASYNC"]);
-    args.end()?;
-    let has_more = if db.draft.has_clock { flush_all(db) } else { flush_step(db) };
-    if has_more {
-        db.end = End::Again;
-    }
-    Ok(OK)
-}
-
-fn unprotected(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
-    visible(db).filter(|key| !db.draft.is_mirrored(key))
-}
-
-/// Deletes all keys, or none if that takes a purge. Returns whether keys remain.
-fn flush_all(db: &mut Db<'_>) -> bool {
-    let needs_purge = unprotected(db).nth(purge::threshold(db.draft.store)).is_some();
-    if !needs_purge {
-        for key in Vec::from_iter(unprotected(db)) {
-            db.delete(&key);
-        }
-    }
-    needs_purge
-}
-
-/// Deletes some keys, as feature level 3 does. Returns whether keys may remain.
-fn flush_step(db: &mut Db<'_>) -> bool {
-    let keys: Vec<Bytes> = unprotected(db).take(KEYS_MAX).collect();
-    let deleted =
-        keys.iter().take_while(|key| db.delete(key) && !db.draft.has_done_enough()).count();
-    deleted < keys.len() || deleted == KEYS_MAX
 }
 
 /// Runs `SCAN`, but takes the key to resume from instead of a numeric cursor. The Redis port
@@ -185,6 +160,7 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn watch(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    db.numbered = args.rest().iter().map(|key| (db.version(key), key.clone())).collect();
+    db.numbered =
+        args.rest().iter().map(|key| (db.version(key), db.draft.scoped(key.clone()))).collect();
     Ok(OK)
 }

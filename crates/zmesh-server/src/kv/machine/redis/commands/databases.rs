@@ -1,0 +1,147 @@
+//! Commands for whole databases, and between them.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::super::args::Args;
+use super::super::batch::End;
+use super::super::db::Db;
+use super::super::reply::{Answer, Error, OK, Reply, require};
+use super::command::{Command, read, shrink, write};
+use super::keys::{relocate, visible};
+use crate::kv::layout::{DATABASE_COUNT, split_key};
+use crate::kv::machine::purge;
+
+pub(super) const COMMANDS: &[Command] = &[
+    read("select", 2, select).since_level_4(),
+    write("move", 3, move_key).since_level_4(),
+    write("swapdb", 3, swap).since_level_4(),
+    read("dbsize", 1, |db, _| Ok(db.size().into())),
+    shrink("flushall", -1, |db, args| flush(db, args, None)),
+    shrink("flushdb", -1, |db, args| flush(db, args, Some(db.draft.database))),
+    read("_keyspace", 1, describe).since_level_4(),
+];
+
+pub(super) const OUT_OF_RANGE: Error = Error::new("ERR DB index is out of range");
+pub(super) const SAME_KEY: Error = Error::new("ERR source and destination objects are the same");
+/// Maximum keys that one step of a flush deletes at feature level 3.
+const FLUSHED_MAX: usize = 4_096;
+
+/// Parses the number of a database.
+pub fn database(args: &mut Args<'_>) -> Answer<u8> {
+    u8::try_from(args.integer()?).ok().filter(|it| *it < DATABASE_COUNT).ok_or(OUT_OF_RANGE)
+}
+
+/// Selects a database for the rest of the batch.
+fn select(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    db.draft.database = database(args)?;
+    Ok(OK)
+}
+
+fn move_key(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, target) = (args.word()?, database(args)?);
+    require(target != db.draft.database, SAME_KEY)?;
+    let source = db.find(key).filter(|_| db.within(target, |db| db.find(key).is_none()));
+    Ok(source.map(|source| relocate(db, source, target, key)).is_some().into())
+}
+
+/// `SWAPDB` moves every key, so the work budget limits the size of the databases.
+fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let mut index = |invalid: &'static str| {
+        args.clone().integer().map_err(|_| invalid)?;
+        database(args)
+    };
+    let (first, second) =
+        (index("ERR invalid first DB index")?, index("ERR invalid second DB index")?);
+    if first == second {
+        return Ok(OK);
+    }
+    let taken = [first, second].map(|database| {
+        db.within(database, |db| {
+            let keys: Vec<Bytes> = visible(db).collect();
+            Vec::from_iter(keys.iter().filter_map(|key| {
+                let object = db.find(key)?;
+                let string = db.draft.get(key).filter(|_| !object.is_collection());
+                let string = string.map(|value| (db.copy(value), db.draft.lease(key)));
+                db.remove_header(&object);
+                db.draft.remove(key.clone());
+                Some((object, string))
+            }))
+        })
+    });
+    for (database, keys) in [second, first].into_iter().zip(taken) {
+        db.within(database, |db| {
+            for (object, string) in keys {
+                // This also deletes an expired key of the same name.
+                db.header(&object.key);
+                if let Some((value, lease)) = string {
+                    db.draft.put_leased(object.key.clone(), value, lease);
+                }
+                db.save(&object);
+            }
+        });
+    }
+    Ok(OK)
+}
+
+/// Flushes one database, or all.
+fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
+    args.option(&["SYNC", "ASYNC"]);
+    args.end()?;
+    let has_more = if db.draft.has_clock { flush_whole(db, only) } else { flush_step(db) };
+    if has_more {
+        (db.end, db.flushed) = (End::Again, only);
+    }
+    Ok(OK)
+}
+
+fn unprotected(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
+    visible(db).filter(|key| !db.draft.is_mirrored(key))
+}
+
+/// Deletes all keys, or none if that takes a purge. Returns whether keys remain.
+fn flush_whole(db: &mut Db<'_>, only: Option<u8>) -> bool {
+    let (threshold, mut keys) = (purge::threshold(db.draft.store), Vec::new());
+    for database in only.map_or(0..DATABASE_COUNT, |only| only..only + 1) {
+        let most = (threshold - keys.len()).saturating_add(1);
+        db.within(database, |db| keys.extend(unprotected(db).take(most).map(|it| (database, it))));
+        if keys.len() > threshold {
+            return true;
+        }
+    }
+    for (database, key) in keys {
+        db.within(database, |db| db.delete(&key));
+    }
+    false
+}
+
+/// Deletes some keys, as feature level 3 does. Returns whether keys may remain.
+fn flush_step(db: &mut Db<'_>) -> bool {
+    let keys: Vec<Bytes> = unprotected(db).take(FLUSHED_MAX).collect();
+    let deleted =
+        keys.iter().take_while(|key| db.delete(key) && !db.draft.has_done_enough()).count();
+    deleted < keys.len() || deleted == FLUSHED_MAX
+}
+
+/// The lines of `INFO keyspace`.
+fn describe(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
+    let (index, mut lines) = (db.draft.index, String::new());
+    let mut tallies = index.databases;
+    for (expiry, key) in index.timers.due_keys(db.now) {
+        if let Some((database, _)) = split_key(key) {
+            tallies[usize::from(database)].expiring -= 1;
+            tallies[usize::from(database)].expiries -= u128::from(expiry);
+        }
+    }
+    for (database, tally) in (0..).zip(tallies) {
+        let is_unused = database != 0 && tally.keys == 0;
+        let keys = if is_unused { 0 } else { db.within(database, |db| db.size()) };
+        if keys > 0 {
+            let mean = tally.expiries.checked_div(tally.expiring as u128).unwrap_or(0);
+            let (expires, ttl) = (tally.expiring, mean.saturating_sub(db.now.into()));
+            lines += &format!("db{database}:keys={keys},expires={expires},avg_ttl={ttl}\n");
+        }
+    }
+    Ok(Reply::from(lines))
+}
