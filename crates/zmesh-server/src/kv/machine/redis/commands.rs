@@ -4,20 +4,26 @@
 
 mod bits;
 mod command;
+mod dump;
 mod expiry;
 mod groups;
 mod hashes;
+mod hyperloglog;
 mod keys;
 mod lists;
 mod locks;
 mod members;
 mod pops;
+mod rdb;
 mod scores;
 mod sets;
+mod sort;
 mod sorted_sets;
 pub mod stream_id;
+mod stream_info;
 mod streams;
 mod strings;
+mod subsequence;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -32,16 +38,21 @@ pub use command::Command;
 pub fn all() -> impl Iterator<Item = &'static Command> {
     [
         bits::COMMANDS,
+        dump::COMMANDS,
         expiry::COMMANDS,
         groups::COMMANDS,
         hashes::COMMANDS,
+        hyperloglog::COMMANDS,
         keys::COMMANDS,
         lists::COMMANDS,
         locks::COMMANDS,
         sets::COMMANDS,
+        sort::COMMANDS,
         sorted_sets::COMMANDS,
+        stream_info::COMMANDS,
         streams::COMMANDS,
         strings::COMMANDS,
+        subsequence::COMMANDS,
     ]
     .into_iter()
     .flatten()

@@ -120,6 +120,30 @@ fn key_layout_is_stable() {
     assert_eq!(all.fold(0, crc32c::crc32c_append), 3_161_839_286);
 }
 
+/// The numbers are Valkey's. Every platform must compute the same ones.
+#[test]
+fn hyperloglog_counts_as_redis_does() {
+    let mut world = World { now: 1, ..World::default() };
+    world.tick();
+    world.run(&format!("pfadd few {}; pfadd many {}", numbers(1_000), numbers(50_000)));
+    assert_eq!(world.run("pfcount few; pfcount many; pfcount few many"), ":1001 :50354 :50354");
+}
+
+#[test]
+fn restored_key_has_the_same_payload_and_expires() {
+    let mut world = World { now: 1, ..World::default() };
+    world.tick();
+    world.run(EVERY_TYPE);
+    let dump = |world: &mut World, key| world.outcome(&world.batch(&format!("dump {key}"))).replies;
+    for key in ["k", "h", "l", "s", "z", "x"] {
+        let (reply, mut restore) = (dump(&mut world, key), world.batch("restore copy 5"));
+        let start = reply[0].iter().position(|byte| *byte == b'\n').unwrap() + 1;
+        restore.commands[0].extend([reply[0].slice(start..reply[0].len() - 2), "replace".into()]);
+        assert_eq!(world.outcome(&restore).replies, ["+OK\r\n"]);
+        assert_eq!((dump(&mut world, "copy"), world.run("pttl copy")), (reply, ":5".to_owned()));
+    }
+}
+
 /// Generates a random command with plausible arguments.
 fn any_command(rng: &mut fastrand::Rng) -> String {
     const WORDS: &str = "k h l s z x a a a 0 0 1 1 1 2 -1 -1 9223372036854775807 -9223372036854775808 \

@@ -28,38 +28,40 @@ pub(super) const COMMANDS: &[Command] = &[
     consume("xclaim", -6, claim),
     consume("xautoclaim", -6, claim_idle),
     read("xpending", -3, pending),
-    read("xinfo", -2, info),
 ];
 
-/// Lag is counted up to this limit, and reported as unknown beyond it.
-const LAG_MAX: usize = 50_000;
-
-struct Group {
-    stream: Stream,
-    name: Bytes,
+pub(super) struct Group {
+    pub(super) stream: Stream,
+    pub(super) name: Bytes,
 }
 
 /// An entry that was delivered but not yet acknowledged.
-#[derive(Clone)]
-struct Pending {
-    id: Id,
-    time: u64,
-    deliveries: u64,
-    consumer: Bytes,
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Pending {
+    pub(super) id: Id,
+    pub(super) time: u64,
+    pub(super) deliveries: u64,
+    pub(super) consumer: Bytes,
 }
 
 impl Group {
-    fn named(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
+    pub(super) fn named(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
         require(name.len() <= 1_024, "ERR the name of a group has at most 1024 bytes")?;
         Ok(Self { stream: Stream::open(db, key)?, name: name.clone() })
     }
 
-    fn existing(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
+    pub(super) fn existing(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
         let missing =
             || format!("NOGROUP No such key '{}' or consumer group '{}'", shown(key), shown(name));
         Ok(Some(Self::named(db, key, name)?)
             .filter(|group| group.last(db).is_some())
             .ok_or_else(missing)?)
+    }
+
+    /// The names of a stream's consumer groups.
+    pub(super) fn names(db: &Db<'_>, stream: &Stream) -> Vec<Bytes> {
+        let names = db.elements(stream.object.element(&[b"g"]), &KeyRange::all(), false);
+        names.map(|(name, _)| db.copy(name)).collect()
     }
 
     fn key(&self) -> Bytes {
@@ -70,11 +72,11 @@ impl Group {
         self.stream.object.element(&[&[part], &packed(&[self.name.len() as u64], &self.name), rest])
     }
 
-    fn last(&self, db: &Db<'_>) -> Option<Id> {
+    pub(super) fn last(&self, db: &Db<'_>) -> Option<Id> {
         db.draft.get(&self.key()).map(Id::decode)
     }
 
-    fn set_last(&self, db: &mut Db<'_>, last: Id) {
+    pub(super) fn set_last(&self, db: &mut Db<'_>, last: Id) {
         db.draft.put(self.key(), last.encode().to_vec().into());
     }
 
@@ -86,14 +88,19 @@ impl Group {
         db.draft.put(key, times);
     }
 
-    fn consumers<'a, 'd>(
+    /// Adds a consumer with its seen time and active time.
+    pub(super) fn put_consumer(&self, db: &mut Db<'_>, consumer: &[u8], times: [u64; 2]) {
+        db.draft.put(self.element(b'c', consumer), packed(&times, &[]));
+    }
+
+    pub(super) fn consumers<'a, 'd>(
         &self,
         db: &'a Db<'d>,
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a, 'd> {
         db.elements(self.element(b'c', &[]), &KeyRange::all(), false)
     }
 
-    fn pending<'a, 'd>(
+    pub(super) fn pending<'a, 'd>(
         &self,
         db: &'a Db<'d>,
         range: &KeyRange,
@@ -109,14 +116,14 @@ impl Group {
         })
     }
 
-    fn pending_by_consumer(&self, db: &Db<'_>) -> BTreeMap<Bytes, Vec<Id>> {
+    pub(super) fn pending_by_consumer(&self, db: &Db<'_>) -> BTreeMap<Bytes, Vec<Id>> {
         let mut all = BTreeMap::<_, Vec<_>>::new();
         self.pending(db, &KeyRange::all())
             .for_each(|it| all.entry(it.consumer).or_default().push(it.id));
         all
     }
 
-    fn put(&self, db: &mut Db<'_>, Pending { id, time, deliveries, consumer }: Pending) {
+    pub(super) fn put(&self, db: &mut Db<'_>, Pending { id, time, deliveries, consumer }: Pending) {
         if db.draft.spend(consumer.len()) {
             db.draft.put(self.element(b'p', &id.encode()), packed(&[time, deliveries], &consumer));
         }
@@ -336,75 +343,4 @@ fn pending(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             it.deliveries.into(),
         ])
     })))
-}
-
-fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let about =
-        args.option(&["STREAM", "GROUPS", "CONSUMERS"]).ok_or_else(|| args.unknown_subcommand())?;
-    let key = args.word()?;
-    let stream = Stream::existing(db, key)?;
-    let names = db.elements(stream.object.element(&[b"g"]), &KeyRange::all(), false);
-    let names: Vec<Bytes> = names.map(|(name, _)| db.copy(name)).collect();
-    let reply = match about {
-        "STREAM" => describe_stream(db, &stream, names.len()),
-        "GROUPS" => {
-            let groups = names
-                .iter()
-                .map(|name| Group::existing(db, key, name).map(|it| describe_group(db, &it)));
-            Reply::Array(groups.collect::<Answer<_>>()?)
-        }
-        _ => Group::existing(db, key, args.word()?).map(|group| describe_consumers(db, &group))?,
-    };
-    args.end().map(|()| reply)
-}
-
-fn describe_stream(db: &Db<'_>, stream: &Stream, groups: usize) -> Reply {
-    let [first, last] =
-        [false, true].map(|is_last| stream.ids(db, &KeyRange::all(), is_last).next());
-    Reply::map([
-        ("length", stream.object.length.into()),
-        // Clients expect these two fields, although there is no radix tree here.
-        ("radix-tree-keys", Reply::Integer(0)),
-        ("radix-tree-nodes", Reply::Integer(0)),
-        ("last-generated-id", stream.last.into()),
-        ("max-deleted-entry-id", stream.last_deleted.into()),
-        ("entries-added", stream.added.into()),
-        ("recorded-first-entry-id", first.unwrap_or_default().into()),
-        ("groups", groups.into()),
-        ("first-entry", first.map(|id| stream.entry(db, id)).into()),
-        ("last-entry", last.map(|id| stream.entry(db, id)).into()),
-    ])
-}
-
-fn describe_group(db: &Db<'_>, group: &Group) -> Reply {
-    let last = group.last(db).unwrap_or_default();
-    let lag = Some(group.stream.ids(db, &last.later(), false).take(LAG_MAX).count())
-        .filter(|lag| *lag < LAG_MAX);
-    let read =
-        lag.filter(|_| last > Id::MIN).map(|lag| group.stream.added.saturating_sub(lag as u64));
-    Reply::map([
-        ("name", (&group.name).into()),
-        ("consumers", group.consumers(db).count().into()),
-        ("pending", group.pending(db, &KeyRange::all()).count().into()),
-        ("last-delivered-id", last.into()),
-        ("entries-read", read.into()),
-        ("lag", lag.into()),
-    ])
-}
-
-fn describe_consumers(db: &Db<'_>, group: &Group) -> Reply {
-    let pending = group.pending_by_consumer(db);
-    Reply::array(group.consumers(db).map(|(name, times)| {
-        let [idle, inactive] = numbers(times).map(|time| match time {
-            0 => Reply::Integer(-1),
-            time => db.now.saturating_sub(time).into(),
-        });
-        let pending = pending.get(name).map_or(0, Vec::len).into();
-        Reply::map([
-            ("name", name.into()),
-            ("pending", pending),
-            ("idle", idle),
-            ("inactive", inactive),
-        ])
-    }))
 }

@@ -112,6 +112,14 @@ fn take(db: &mut Db<'_>, list: &mut Object, side: Side, count: usize) -> Vec<Byt
     taken
 }
 
+pub(super) fn all(db: &Db<'_>, list: &Object) -> Vec<Bytes> {
+    values(db, list, 0..list.length, Left).map(|value| db.copy(value)).collect()
+}
+
+pub(super) fn append(db: &mut Db<'_>, list: &mut Object, values: impl IntoIterator<Item = Bytes>) {
+    put(db, list, Right, values);
+}
+
 fn only(mut values: Vec<Bytes>) -> Reply {
     values.pop().into()
 }

@@ -49,7 +49,7 @@ impl Stream {
         db.find(key).ok_or(Error::NO_KEY).and_then(|_| Self::open(db, key))
     }
 
-    fn save(&self, db: &mut Db<'_>) {
+    pub(super) fn save(&self, db: &mut Db<'_>) {
         let Self { object, last, last_deleted: deleted, added } = self;
         db.draft.put(
             object.element(&[b"i"]),
@@ -88,16 +88,28 @@ impl Stream {
         entries.map(|(_, (id, _))| Id::decode(id)).collect()
     }
 
-    /// An id with its fields, which are null if the entry was deleted.
-    pub(super) fn entry(&self, db: &Db<'_>, id: Id) -> Reply {
+    /// The fields of an entry, alternating with their values.
+    pub(super) fn fields(&self, db: &Db<'_>, id: Id) -> Option<Vec<Bytes>> {
         let fields =
             db.draft.get(&self.key(id)).and_then(|fields| batch::words(&mut db.copy(fields)).ok());
-        let fields = fields.filter(|fields| db.draft.spend(fields.len() * STEP));
-        Reply::pair(id, fields.map_or(Reply::NullArray, Reply::array))
+        fields.filter(|fields| db.draft.spend(fields.len() * STEP))
+    }
+
+    /// An id with its fields, which are null if the entry was deleted.
+    pub(super) fn entry(&self, db: &Db<'_>, id: Id) -> Reply {
+        Reply::pair(id, self.fields(db, id).map_or(Reply::NullArray, Reply::array))
     }
 
     pub(super) fn entries(&self, db: &Db<'_>, ids: impl IntoIterator<Item = Id>) -> Reply {
         Reply::array(ids.into_iter().map(|id| self.entry(db, id)))
+    }
+
+    /// Adds an entry whose id is new.
+    pub(super) fn put(&mut self, db: &mut Db<'_>, id: Id, fields: &[Bytes]) {
+        let mut value = BytesMut::new();
+        batch::put_words(&mut value, fields);
+        db.draft.put(self.key(id), value.freeze());
+        self.object.length += 1;
     }
 
     fn remove(&mut self, db: &mut Db<'_>, id: Id) -> bool {
@@ -182,15 +194,13 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, must_exist, trim) = (args.word()?, args.flag("NOMKSTREAM"), Trim::read(args)?);
     let (must_exist, id, fields) =
         (must_exist | args.flag("NOMKSTREAM"), args.word()?, args.pairs()?);
-    let (mut stream, mut value) = (Stream::open(db, key)?, BytesMut::new());
+    let mut stream = Stream::open(db, key)?;
     (stream.last, stream.added) =
         (stream.next_id(id, db.moment.time.to_wall(db.now))?, stream.added.saturating_add(1));
     if must_exist && db.find(key).is_none() {
         return Ok(Reply::Null);
     }
-    batch::put_words(&mut value, fields.as_flattened());
-    db.draft.put(stream.key(stream.last), value.freeze());
-    stream.object.length += 1;
+    stream.put(db, stream.last, fields.as_flattened());
     trim.map(|trim| trim.apply(db, &mut stream));
     stream.save(db);
     Ok(stream.last.into())

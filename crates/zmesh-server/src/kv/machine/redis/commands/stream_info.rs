@@ -1,0 +1,144 @@
+//! `XINFO`, which describes a stream, its consumer groups and their consumers.
+//!
+//! Pure.
+
+use super::super::args::Args;
+use super::super::db::Db;
+use super::super::reply::{Answer, Reply};
+use super::command::{Command, read};
+use super::groups::{Group, Pending};
+use super::stream_id::{Id, numbers};
+use super::streams::Stream;
+use crate::kv::command::KeyRange;
+
+pub(super) const COMMANDS: &[Command] = &[read("xinfo", -2, info)];
+
+/// Lag is counted up to this limit, and reported as unknown beyond it.
+const LAG_MAX: usize = 50_000;
+/// The default length of each list in the reply of `XINFO STREAM FULL`.
+const LISTED: usize = 10;
+
+type Field = (&'static str, Reply);
+
+fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let about =
+        args.option(&["STREAM", "GROUPS", "CONSUMERS"]).ok_or_else(|| args.unknown_subcommand())?;
+    let key = args.word()?;
+    let stream = Stream::existing(db, key)?;
+    let names = Group::names(db, &stream);
+    let groups = |db: &mut Db<'_>| -> Answer<Vec<Group>> {
+        names.iter().map(|name| Group::existing(db, key, name)).collect()
+    };
+    let reply = match about {
+        "STREAM" if db.draft.has_clock && args.flag("FULL") => {
+            let count = match args.flag("COUNT").then(|| args.integer()).transpose()? {
+                None | Some(..0) => LISTED,
+                Some(0) => usize::MAX,
+                Some(count) => count.try_into().unwrap_or(usize::MAX),
+            };
+            groups(db).map(|groups| list_stream(db, &stream, &groups, count))?
+        }
+        "STREAM" => describe_stream(db, &stream, names.len()),
+        "GROUPS" => Reply::array(groups(db)?.iter().map(|group| describe_group(db, group))),
+        _ => Group::existing(db, key, args.word()?).map(|group| describe_consumers(db, &group))?,
+    };
+    args.end().map(|()| reply)
+}
+
+fn summary(stream: &Stream, first: Option<Id>) -> impl Iterator<Item = Field> + use<> {
+    [
+        ("length", stream.object.length.into()),
+        // Clients expect these two fields, although there is no radix tree here.
+        ("radix-tree-keys", Reply::Integer(0)),
+        ("radix-tree-nodes", Reply::Integer(0)),
+        ("last-generated-id", stream.last.into()),
+        ("max-deleted-entry-id", stream.last_deleted.into()),
+        ("entries-added", stream.added.into()),
+        ("recorded-first-entry-id", first.unwrap_or_default().into()),
+    ]
+    .into_iter()
+}
+
+fn progress(db: &Db<'_>, group: &Group) -> [Field; 3] {
+    let last = group.last(db).unwrap_or_default();
+    let lag = Some(group.stream.ids(db, &last.later(), false).take(LAG_MAX).count())
+        .filter(|lag| *lag < LAG_MAX);
+    let read =
+        lag.filter(|_| last > Id::MIN).map(|lag| group.stream.added.saturating_sub(lag as u64));
+    [("last-delivered-id", last.into()), ("entries-read", read.into()), ("lag", lag.into())]
+}
+
+fn describe_stream(db: &Db<'_>, stream: &Stream, groups: usize) -> Reply {
+    let [first, last] =
+        [false, true].map(|is_last| stream.ids(db, &KeyRange::all(), is_last).next());
+    Reply::map(summary(stream, first).chain([
+        ("groups", groups.into()),
+        ("first-entry", first.map(|id| stream.entry(db, id)).into()),
+        ("last-entry", last.map(|id| stream.entry(db, id)).into()),
+    ]))
+}
+
+fn describe_group(db: &Db<'_>, group: &Group) -> Reply {
+    let counts = [
+        ("name", (&group.name).into()),
+        ("consumers", group.consumers(db).count().into()),
+        ("pending", group.pending(db, &KeyRange::all()).count().into()),
+    ];
+    Reply::map(counts.into_iter().chain(progress(db, group)))
+}
+
+fn describe_consumers(db: &Db<'_>, group: &Group) -> Reply {
+    let pending = group.pending_by_consumer(db);
+    Reply::array(group.consumers(db).map(|(name, times)| {
+        let [idle, inactive] = numbers(times).map(|time| match time {
+            0 => Reply::Integer(-1),
+            time => db.now.saturating_sub(time).into(),
+        });
+        let pending = pending.get(name).map_or(0, Vec::len).into();
+        Reply::map([
+            ("name", name.into()),
+            ("pending", pending),
+            ("idle", idle),
+            ("inactive", inactive),
+        ])
+    }))
+}
+
+fn list_stream(db: &Db<'_>, stream: &Stream, groups: &[Group], count: usize) -> Reply {
+    let ids = || stream.ids(db, &KeyRange::all(), false);
+    Reply::map(summary(stream, ids().next()).chain([
+        ("entries", stream.entries(db, ids().take(count))),
+        ("groups", Reply::array(groups.iter().map(|group| list_group(db, group, count)))),
+    ]))
+}
+
+fn list_group(db: &Db<'_>, group: &Group, count: usize) -> Reply {
+    let wall = |time: u64| match time {
+        0 => Reply::Integer(-1),
+        time => db.moment.time.to_wall(time).into(),
+    };
+    let row = |it: &Pending, consumer: Option<Reply>| {
+        let cells = [Some(it.id.into()), consumer, Some(wall(it.time)), Some(it.deliveries.into())];
+        Reply::array(cells.into_iter().flatten())
+    };
+    let all: Vec<Pending> = group.pending(db, &KeyRange::all()).collect();
+    let owned = group.pending_by_consumer(db);
+    let consumers = group.consumers(db).map(|(name, times)| {
+        let ([seen, active], ids) =
+            (numbers(times), owned.get(name).map_or(&[][..], Vec::as_slice));
+        let pending = ids.iter().take(count).flat_map(|id| group.pending(db, &id.to(*id)));
+        Reply::map([
+            ("name", name.into()),
+            ("seen-time", wall(seen)),
+            ("active-time", wall(active)),
+            ("pel-count", ids.len().into()),
+            ("pending", Reply::array(pending.map(|it| row(&it, None)))),
+        ])
+    });
+    let pending = all.iter().take(count).map(|it| row(it, Some((&it.consumer).into())));
+    Reply::map([("name", (&group.name).into())].into_iter().chain(progress(db, group)).chain([
+        ("pel-count", all.len().into()),
+        ("pending", Reply::array(pending)),
+        ("consumers", Reply::array(consumers)),
+    ]))
+}
