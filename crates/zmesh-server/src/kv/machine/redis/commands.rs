@@ -5,20 +5,26 @@
 mod bits;
 mod command;
 mod databases;
+mod dump;
 mod expiry;
 mod groups;
 mod hashes;
+mod hyperloglog;
 mod keys;
 mod lists;
 mod locks;
 mod members;
 mod pops;
+mod rdb;
 mod scores;
 mod sets;
+mod sort;
 mod sorted_sets;
 pub mod stream_id;
+mod stream_info;
 mod streams;
 mod strings;
+mod subsequence;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -35,16 +41,21 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
     [
         bits::COMMANDS,
         databases::COMMANDS,
+        dump::COMMANDS,
         expiry::COMMANDS,
         groups::COMMANDS,
         hashes::COMMANDS,
+        hyperloglog::COMMANDS,
         keys::COMMANDS,
         lists::COMMANDS,
         locks::COMMANDS,
         sets::COMMANDS,
+        sort::COMMANDS,
         sorted_sets::COMMANDS,
+        stream_info::COMMANDS,
         streams::COMMANDS,
         strings::COMMANDS,
+        subsequence::COMMANDS,
     ]
     .into_iter()
     .flatten()
