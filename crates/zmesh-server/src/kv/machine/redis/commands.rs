@@ -4,20 +4,27 @@
 
 mod bits;
 mod command;
+mod databases;
+mod dump;
 mod expiry;
 mod groups;
 mod hashes;
+mod hyperloglog;
 mod keys;
 mod lists;
 mod locks;
 mod members;
 mod pops;
+mod rdb;
 mod scores;
 mod sets;
+mod sort;
 mod sorted_sets;
 pub mod stream_id;
+mod stream_info;
 mod streams;
 mod strings;
+mod subsequence;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -27,28 +34,35 @@ use bytes::Bytes;
 use super::args::Args;
 use super::reply::{Answer, Error, shown};
 pub use command::Command;
+pub use databases::database;
 
 /// All commands. Those whose names start with `_` are internal to the Redis port.
 pub fn all() -> impl Iterator<Item = &'static Command> {
     [
         bits::COMMANDS,
+        databases::COMMANDS,
+        dump::COMMANDS,
         expiry::COMMANDS,
         groups::COMMANDS,
         hashes::COMMANDS,
+        hyperloglog::COMMANDS,
         keys::COMMANDS,
         lists::COMMANDS,
         locks::COMMANDS,
         sets::COMMANDS,
+        sort::COMMANDS,
         sorted_sets::COMMANDS,
+        stream_info::COMMANDS,
         streams::COMMANDS,
         strings::COMMANDS,
+        subsequence::COMMANDS,
     ]
     .into_iter()
     .flatten()
 }
 
 /// Looks up a command by name, ignoring case.
-pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
+pub fn named(name: &[u8]) -> Option<&'static Command> {
     static BY_NAME: LazyLock<HashMap<&[u8], &Command>> =
         LazyLock::new(|| all().map(|it| (it.name.as_bytes(), it)).collect());
     let mut lower = [0; 24];
