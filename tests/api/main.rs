@@ -43,4 +43,5 @@ mod tidy;
 mod transports;
 mod whole_keys;
 mod wire;
+mod worker;
 mod zeromq;

@@ -69,3 +69,37 @@ async fn workers_share_a_topic() {
     assert_eq!(get(&served, "/v1/topics/t/groups/g").await.json()["dead"], 1);
     assert_eq!(get(&served, &format!("/v1/topics/t/groups/{}", "g".repeat(300))).await.status, 400);
 }
+
+#[tokio::test]
+async fn dead_letters_are_read_requeued_and_discarded() {
+    const GROUP: &str = "/v1/topics/t/groups/g";
+    let served = serve(None).await;
+    for value in [b"a", b"b", b"c", b"d"] {
+        request(&served, "POST", "/v1/topics/t/records?key=k", &[], value).await;
+    }
+    let fetched = call(&served, "POST", &format!("{GROUP}/deliveries?member=a&limit=4")).await;
+    for record in fetched.json()["records"].as_array().unwrap() {
+        let path = format!("{}?verdict=bury", record["delivery"].as_str().unwrap());
+        call(&served, "POST", &path).await;
+    }
+    let dead = async |method, rest| call(&served, method, &format!("{GROUP}/dead{rest}")).await;
+    let (page, one) = (dead("GET", "?from=1&limit=2").await.json(), dead("GET", "/2").await.json());
+    assert_eq!((&page["next"], &page["records"][1]), (&json!(3), &one));
+    assert_eq!((&one["key"], &one["value"], &one["tries"]), (&json!("k"), &json!("c"), &json!(1)));
+
+    for (method, rest, status) in [
+        ("POST", "/0", 204),
+        ("GET", "/0", 404),
+        ("DELETE", "/0", 404),
+        ("DELETE", "", 400),
+        ("DELETE", "?offsets=1&all", 400),
+        ("POST", "?offsets=1,x", 400),
+    ] {
+        assert_eq!(dead(method, rest).await.status, status, "{method} {rest}");
+    }
+    let outcomes = json!([{ "offset": 0, "outcome": "stale" }, { "offset": 1, "outcome": "done" }]);
+    assert_eq!(dead("DELETE", "?offsets=0,1").await.json()["outcomes"], outcomes);
+    assert_eq!(dead("POST", "?all").await.json()["outcomes"].as_array().unwrap().len(), 2);
+    let status = get(&served, GROUP).await.json();
+    assert_eq!((&status["dead"], &status["lag"]), (&json!(0), &json!(3)));
+}

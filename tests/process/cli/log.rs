@@ -469,6 +469,10 @@ fn consumer_group_runs_a_command_for_each_record() {
     assert_eq!(worked, expected);
     let dead = lines(&served, &["log", "groups", "dead", "jobs", "workers"]);
     assert_eq!(dead, [json!({ "offset": 1, "tries": 2 })]);
+    let inspect = |which| served.run(&["log", "groups", "inspect", "jobs", "workers", which]);
+    let letter = done("offset  1\ntries   2\nkey     k\nheader  a: b\nvalue   burn\n\n");
+    assert_eq!((&inspect("1"), &inspect("--all")), (&letter, &letter));
+    assert!(inspect("0").stderr.contains("record 0 is not a dead letter"));
 
     let print = ["log", "consume", "jobs", "printers", "--count", "2"];
     assert_eq!(served.run(&print), done("wash\nburn\n"));
