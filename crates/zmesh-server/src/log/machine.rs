@@ -35,6 +35,7 @@ use topic::{Location, Topic};
 
 mod clock;
 mod mirrors;
+pub(crate) mod paging;
 pub(crate) mod part;
 pub(crate) mod rewrite;
 mod rounds;
@@ -500,6 +501,9 @@ impl Machine for LogMachine {
             ..TOPIC_ID_LEVEL => Command::decode(command).map(|command| (command, None)),
             level @ TOPIC_ID_LEVEL.. => Command::decode_with_id(command, level),
         };
+        if let Some(paging) = paging::Paging::peek(command, effects.level()) {
+            return self.page(index, &paging).unwrap_or_else(Answer::Refused).encode();
+        }
         let copy = Copy::peek(command).filter(|_| effects.level() >= copy::LEVEL);
         let control = Control::peek(command).filter(|_| effects.level() >= control::LEVEL);
         let changed = match (copy, control) {
@@ -530,6 +534,7 @@ impl Machine for LogMachine {
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
         let answer = match Query::decode_with_headers(query) {
             Ok((query, with_headers)) => self.answer(query, with_headers, past),
+            Err(_) if query == paging::QUERY => return self.due_paging(past),
             Err(invalid) => Err(invalid.into()),
         };
         answer.unwrap_or_else(Answer::Refused).encode()

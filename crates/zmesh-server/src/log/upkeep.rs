@@ -5,6 +5,7 @@
 //! pass.
 
 pub(super) mod cleaner;
+mod pager;
 
 use std::collections::hash_map::RandomState;
 use std::sync::Arc;
@@ -115,6 +116,9 @@ fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
                 return;
             }
             tokio::time::sleep(upkeep.every).await;
+            if let Err(error) = pager::run(&weak).await {
+                tracing::debug!(%error, "index paging failed");
+            }
             // Compact first, because dropped records need no relocation.
             if let Err(error) = compact(&weak, keys_max).await {
                 tracing::debug!(%error, "compaction failed");
@@ -187,6 +191,10 @@ async fn query_replica(
     replica: &WeakReplica,
     query: &Query,
 ) -> Result<Option<Answer>, ReplicaError> {
+    if matches!(query, Query::Spare { .. } | Query::Sweep { .. }) {
+        // A sweep stops at points that are paged out.
+        pager::run(replica).await?;
+    }
     let query = query.encode().expect("names from the state machine are valid");
     Ok(Answer::decode(&upgrade(replica)?.read_stale(query).await?.response).ok())
 }

@@ -10,6 +10,8 @@ use bytes::{BufMut, BytesMut};
 
 /// Minimum bytes between two marks.
 const MARK_BYTES: u64 = 256 * 1024;
+/// [`Extent::thin`] leaves at most about twice this many marks.
+const MARKS_KEPT: usize = 1_024;
 
 /// The total size of all commands, with sampled positions.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -40,6 +42,21 @@ impl Extent {
         let floor = floor.unwrap_or(u64::MAX);
         while self.marks.get(1).is_some_and(|(index, _)| *index <= floor) {
             self.marks.pop_front();
+        }
+    }
+
+    /// Bounds the number of marks, which makes them precise to a thousandth of the log.
+    pub(crate) fn thin(&mut self) {
+        let Some(&(_, first)) = self.marks.front() else { return };
+        if self.marks.len() > 2 * MARKS_KEPT {
+            let (distance, mut next) = ((self.position - first) / MARKS_KEPT as u64, first);
+            self.marks.retain(|(_, position)| {
+                let is_kept = *position >= next;
+                if is_kept {
+                    next = position.saturating_add(distance);
+                }
+                is_kept
+            });
         }
     }
 
@@ -82,6 +99,20 @@ impl Extent {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn thinned_marks_are_bounded_and_never_underestimate() {
+        let mut extent = Extent::default();
+        for index in 0..50_000 {
+            extent.add(index, 1 << 20, Some(0));
+            extent.thin();
+            assert!(extent.marks.len() <= 2 * MARKS_KEPT);
+        }
+        for index in (0..50_000).step_by(777) {
+            let excess = (extent.since(index) >> 20) - (50_000 - index);
+            assert!(excess < 200, "{index}: {excess} MiB");
+        }
+    }
 
     /// The estimate may be slightly high, but must never be low.
     #[test]

@@ -4,19 +4,26 @@
 //! a binary search and a short sequential read. This follows Kafka's index files, but over a log
 //! shared by several topics.
 //!
+//! Most points of a large topic are [paged out](paged) to the log. Each page counts as one point
+//! here, so a search or a retention limit needs no disk.
+//!
 //! Pure. Clones share storage, so snapshotting a large index is cheap, and a later change copies
 //! only one chunk.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+mod paged;
+mod queue;
+
+use bytes::{Buf, BufMut, BytesMut};
 
 use crate::log::batch::Batch;
+use paged::Paged;
+pub(crate) use paged::{PAGE_POINTS, Page};
 
 /// Maximum record bytes per index point, unless a single batch is larger.
 pub(crate) const POINT_BYTES: u32 = 4 * 1024;
 
-/// Points per chunk, the unit of copy-on-write.
-const CHUNK: usize = 256;
+/// The encoded size of a point.
+pub(crate) const ENCODED_BYTES: usize = 40;
 
 /// An index point: a few records of a topic that are close together in the Raft log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -45,18 +52,8 @@ pub(crate) struct Point {
 /// `rest`. A non-empty index therefore always has an unswept point.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Points {
-    swept: Queue,
-    rest: Queue,
-}
-
-/// A chunked queue of points.
-#[derive(Clone, Debug, Default)]
-struct Queue {
-    /// Every chunk but the last holds [`CHUNK`] points.
-    chunks: VecDeque<Arc<Vec<Point>>>,
-    /// The number of points popped from the first chunk.
-    popped: usize,
-    len: usize,
+    swept: Paged,
+    rest: Paged,
 }
 
 /// Extends the checksum `before` with one batch: the CRC32C of its base offset, timestamp, record
@@ -75,6 +72,28 @@ impl Point {
     /// Log index of the point's last entry.
     pub(crate) fn last(&self) -> u64 {
         self.index + u64::from(self.span)
+    }
+
+    /// Appends the fields in their order, in little endian.
+    pub(crate) fn put(&self, out: &mut BytesMut) {
+        for number in [self.offset, self.index, self.timestamp] {
+            out.put_u64_le(number);
+        }
+        for number in [self.stamp, self.bytes, self.span, self.checksum] {
+            out.put_u32_le(number);
+        }
+    }
+
+    pub(crate) fn decode(bytes: &[u8; ENCODED_BYTES]) -> Self {
+        let mut input = &bytes[..];
+        let [offset, index, timestamp] = [(); 3].map(|()| input.get_u64_le());
+        let [stamp, bytes, span, checksum] = [(); 4].map(|()| input.get_u32_le());
+        Self { offset, index, timestamp, stamp, bytes, span, checksum }
+    }
+
+    /// Whether `next` is later in the topic, and not older.
+    pub(crate) fn precedes(&self, next: &Self) -> bool {
+        self.offset < next.offset && self.timestamp <= next.timestamp && self.stamp <= next.stamp
     }
 }
 
@@ -96,7 +115,7 @@ impl Points {
 
     /// Ends the sweep if it is complete, and returns whether it was.
     pub(crate) fn settle(&mut self) -> bool {
-        let is_over = self.rest.len == 0;
+        let is_over = self.rest.len() == 0;
         if is_over {
             self.rest = std::mem::take(&mut self.swept);
         }
@@ -111,13 +130,58 @@ impl Points {
         self.rest.last_mut()
     }
 
+    /// Replaces `points` with their page, which is stored in `entry`. Returns false, and changes
+    /// nothing, if they cannot be paged out.
+    pub(crate) fn page_out(&mut self, points: &[Point], entry: u64) -> bool {
+        self.swept.page_out(points, entry) || self.rest.page_out(points, entry)
+    }
+
+    /// Replaces a page with its `points`. Returns false, and changes nothing, if they are not those
+    /// of the next page to be used.
+    pub(crate) fn page_in(&mut self, points: &[Point]) -> bool {
+        self.swept.page_in(points) || self.rest.page_in(points)
+    }
+
+    /// Declares the restored point at `position` to be a page that is stored in `entry`. Pages must
+    /// be declared in order. Returns false if there can be no such page.
+    pub(crate) fn restore_page(&mut self, position: usize, entry: u64) -> bool {
+        match position.checked_sub(self.swept.len()) {
+            Some(position) => self.rest.restore_page(position, entry),
+            None => self.swept.restore_page(position, entry),
+        }
+    }
+
+    /// The page that the point at `position` stands for, if any.
+    pub(crate) fn page(&self, position: usize) -> Option<&Page> {
+        match position.checked_sub(self.swept.len()) {
+            Some(position) => self.rest.page(position),
+            None => self.swept.page(position),
+        }
+    }
+
+    /// All pages, with their positions.
+    pub(crate) fn pages(&self) -> impl Iterator<Item = (usize, &Page)> {
+        let rest = self.rest.pages().map(|(position, page)| (position + self.swept.len(), page));
+        self.swept.pages().chain(rest)
+    }
+
+    /// The pages that retention or a sweep will reach soon.
+    pub(crate) fn to_page_in(&self) -> impl Iterator<Item = &Page> {
+        self.swept.to_page_in().into_iter().chain(self.rest.to_page_in())
+    }
+
+    /// The points that should be paged out, page by page.
+    pub(crate) fn to_page_out(&self) -> impl Iterator<Item = Vec<Point>> {
+        self.swept.to_page_out().chain(self.rest.to_page_out())
+    }
+
     pub(crate) fn len(&self) -> usize {
-        self.swept.len + self.rest.len
+        self.swept.len() + self.rest.len()
     }
 
     /// The number of swept points, which is also the position of the next point to sweep.
     pub(crate) fn swept(&self) -> usize {
-        self.swept.len
+        self.swept.len()
     }
 
     pub(crate) fn front(&self) -> Option<&Point> {
@@ -130,7 +194,7 @@ impl Points {
 
     /// The point at a zero-based position.
     pub(crate) fn at(&self, position: usize) -> Option<&Point> {
-        match position.checked_sub(self.swept.len) {
+        match position.checked_sub(self.swept.len()) {
             Some(position) => self.rest.at(position),
             None => self.swept.at(position),
         }
@@ -160,56 +224,10 @@ impl Points {
     }
 }
 
-impl Queue {
-    fn push(&mut self, point: Point) {
-        match self.chunks.back_mut() {
-            Some(chunk) if chunk.len() < CHUNK => Arc::make_mut(chunk).push(point),
-            Some(_) | None => self.chunks.push_back(Arc::new(vec![point])),
-        }
-        self.len += 1;
-    }
-
-    fn pop_front(&mut self) -> Option<Point> {
-        let front = *self.at(0)?;
-        (self.popped, self.len) = (self.popped + 1, self.len - 1);
-        if self.len == 0 {
-            *self = Self::default();
-        } else if self.popped == CHUNK {
-            self.chunks.pop_front();
-            self.popped = 0;
-        }
-        Some(front)
-    }
-
-    fn last_mut(&mut self) -> Option<&mut Point> {
-        Arc::make_mut(self.chunks.back_mut()?).last_mut()
-    }
-
-    fn last(&self) -> Option<&Point> {
-        self.chunks.back()?.last()
-    }
-
-    fn at(&self, position: usize) -> Option<&Point> {
-        let position = position + self.popped;
-        self.chunks.get(position / CHUNK)?.get(position % CHUNK)
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &Point> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.popped)
-    }
-}
-
-impl PartialEq for Queue {
-    /// Ignores chunk boundaries.
-    fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for Queue {}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
     use proptest::prelude::*;
 

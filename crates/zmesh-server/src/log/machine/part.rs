@@ -52,6 +52,7 @@ impl Part {
         let next = topic.points.swept();
         topic.points.at(next).is_some_and(|point| {
             self.id == topic.id
+                && topic.points.page(next).is_none()
                 && self.index == point.index
                 && self.batches_of(point, topic.end_of(next)).is_some()
         })

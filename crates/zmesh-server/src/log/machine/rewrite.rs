@@ -58,7 +58,8 @@ impl<'a> Relocation<'a> {
         self.scan.follow();
         for position in topic.points.swept()..topic.points.len() {
             let Some(point) = topic.points.at(position) else { break };
-            if topic.end_of(position) > until {
+            // A page has to be paged in first.
+            if topic.end_of(position) > until || topic.points.page(position).is_some() {
                 break;
             }
             let more = self.out.len() + point.bytes as usize;

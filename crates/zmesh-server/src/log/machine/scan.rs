@@ -4,10 +4,12 @@
 //! read together. A topic may have been renamed, so the name that its appends have in the log is
 //! taken from the first entry of each point.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::paging;
 use super::part::{Part, match_point};
 use super::topic::Topic;
 use crate::log::batch::Batch;
@@ -70,28 +72,54 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
     let mut scan = Scan::new(past);
     // The last point that begins at or before the offset.
     let begin = topic.points.partition(|point| point.offset <= read.from).saturating_sub(1);
-    for point in begin..topic.points.len() {
-        let ended = scan.point(topic, point, |batch| {
-            if is_full || batch.end().is_none_or(|end| end <= read.from) {
-                return;
+    'points: for position in begin..topic.points.len() {
+        let points = points_at(topic, position, past)?;
+        let begin = points.partition_point(|point| point.offset <= read.from).saturating_sub(1);
+        for (place, point) in points.iter().enumerate().skip(begin) {
+            let next = points.get(place + 1).map_or_else(|| topic.end_of(position), |it| it.offset);
+            let ended = scan.point(topic, (point, next), |batch| {
+                if is_full || batch.end().is_none_or(|end| end <= read.from) {
+                    return;
+                }
+                let more = bytes + batch.encoded_bytes();
+                is_full = !page.batches.is_empty() && (more > bytes_max || batch.base >= end);
+                if !is_full {
+                    bytes = more;
+                    page.batches.push(batch);
+                }
+            });
+            match ended {
+                Ok(()) if is_full => break 'points,
+                Ok(()) => {}
+                // A partially read point lacks only trailing batches, so the page has no hole.
+                Err(End::ReadLimit) if !page.batches.is_empty() => break 'points,
+                Err(End::ReadLimit) => return Err(Refusal::Damaged),
+                Err(End::Refused(refusal)) => return Err(refusal),
             }
-            let more = bytes + batch.encoded_bytes();
-            is_full = !page.batches.is_empty() && (more > bytes_max || batch.base >= end);
-            if !is_full {
-                bytes = more;
-                page.batches.push(batch);
-            }
-        });
-        match ended {
-            Ok(()) if is_full => break,
-            Ok(()) => {}
-            // A partially read point lacks only trailing batches, so the page has no hole.
-            Err(End::ReadLimit) if !page.batches.is_empty() => break,
-            Err(End::ReadLimit) => return Err(Refusal::Damaged),
-            Err(End::Refused(refusal)) => return Err(refusal),
         }
     }
     Ok(page)
+}
+
+/// The point at `position`, or the points of the page that it stands for.
+fn points_at<'a>(
+    topic: &'a Topic,
+    position: usize,
+    past: &dyn AppliedLog,
+) -> Result<Cow<'a, [Point]>, Refusal> {
+    if let Some(page) = topic.points.page(position) {
+        let part = past.commands(page.entry, 0).map_err(refusal_of)?;
+        return paging::points_of(page, &part).map(Cow::Owned).ok_or(Refusal::Damaged);
+    }
+    let point = topic.points.at(position).ok_or(Refusal::Damaged)?;
+    Ok(Cow::Borrowed(std::slice::from_ref(point)))
+}
+
+fn refusal_of(error: AppliedLogError) -> Refusal {
+    match error {
+        AppliedLogError::Forgotten { first } => Refusal::Behind { first },
+        AppliedLogError::Unreadable { .. } => Refusal::Damaged,
+    }
 }
 
 /// The offset of the first record whose timestamp is at least `timestamp`. Timestamps may go
@@ -102,19 +130,21 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
 /// [`Refusal`]: this replica cannot read the log.
 pub(crate) fn find(topic: &Topic, timestamp: u64, past: &dyn AppliedLog) -> Result<u64, Refusal> {
     let later = topic.points.partition(|point| point.timestamp < timestamp);
-    let Some(point) = later.checked_sub(1) else { return Ok(topic.first) };
-    let Some(mut latest) = topic.points.at(point).map(|point| point.timestamp) else {
-        return Ok(topic.next);
-    };
-    let mut found = None;
-    let ended = Scan::new(past).point(topic, point, |batch| {
+    let Some(position) = later.checked_sub(1) else { return Ok(topic.first) };
+    let points = points_at(topic, position, past)?;
+    // The first of these points has the timestamp that was just compared.
+    let later = points.partition_point(|point| point.timestamp < timestamp);
+    let point = &points[later.saturating_sub(1)];
+    let end = points.get(later).map_or_else(|| topic.end_of(position), |next| next.offset);
+    let (mut latest, mut found) = (point.timestamp, None);
+    let ended = Scan::new(past).point(topic, (point, end), |batch| {
         latest = latest.max(batch.timestamp);
         if found.is_none() && latest >= timestamp {
             found = Some(batch.base);
         }
     });
     match ended {
-        Ok(()) => Ok(found.unwrap_or_else(|| topic.end_of(point)).max(topic.first)),
+        Ok(()) => Ok(found.unwrap_or(end).max(topic.first)),
         Err(End::ReadLimit) => Err(Refusal::Damaged),
         Err(End::Refused(refusal)) => Err(refusal),
     }
@@ -176,17 +206,15 @@ impl<'a> Scan<'a> {
         Self { past, commands: VecDeque::new(), moved: None, begin: 0, next: 0, fetches: 0 }
     }
 
-    /// Passes each batch of a point to `visit`, in order.
+    /// Passes each batch of a point, which ends at offset `end`, to `visit`, in order.
     fn point(
         &mut self,
         topic: &Topic,
-        point: usize,
+        (place, end): (&Point, u64),
         mut visit: impl FnMut(Batch),
     ) -> Result<(), End> {
         let damaged = End::Refused(Refusal::Damaged);
-        let Some(place) = topic.points.at(point) else { return Err(damaged) };
         let (last, mut base) = (place.last(), place.offset);
-        let end = topic.end_of(point);
         let (mut name, mut bytes) = (None, 0);
         let mut moved = self.moved.take().filter(|(at, _)| *at == place.index);
         if let Some((_, moved)) = &mut moved {
@@ -242,7 +270,8 @@ impl<'a> Scan<'a> {
         point: usize,
         visit: impl FnMut(Batch),
     ) -> Result<bool, Refusal> {
-        match self.point(topic, point, visit) {
+        let place = topic.points.at(point).ok_or(Refusal::Damaged)?;
+        match self.point(topic, (place, topic.end_of(point)), visit) {
             Ok(()) => Ok(true),
             Err(End::ReadLimit) => Ok(false),
             Err(End::Refused(refusal)) => Err(refusal),
@@ -266,12 +295,8 @@ impl<'a> Scan<'a> {
             return Err(End::ReadLimit);
         }
         self.fetches += 1;
-        let part = self.past.commands(self.next, FETCH_BYTES).map_err(|error| {
-            End::Refused(match error {
-                AppliedLogError::Forgotten { first } => Refusal::Behind { first },
-                AppliedLogError::Unreadable { .. } => Refusal::Damaged,
-            })
-        })?;
+        let part = self.past.commands(self.next, FETCH_BYTES);
+        let part = part.map_err(|error| End::Refused(refusal_of(error)))?;
         if part.next <= self.next {
             // An applied entry is missing from the log.
             return Err(End::Refused(Refusal::Damaged));

@@ -61,12 +61,7 @@ pub(crate) fn write(machine: &LogMachine, out: &mut dyn Write) -> io::Result<()>
         out.write_all(&bytes)?;
         for point in topic.points.iter() {
             bytes.clear();
-            for number in [point.offset, point.index, point.timestamp] {
-                bytes.put_u64_le(number);
-            }
-            for number in [point.stamp, point.bytes, point.span, point.checksum] {
-                bytes.put_u32_le(number);
-            }
+            point.put(&mut bytes);
             out.write_all(&bytes)?;
         }
         if version == SECTIONS_VERSION {
@@ -239,20 +234,17 @@ fn read_point(
     before: Option<Point>,
     last: Option<Point>,
 ) -> Result<Point, InvalidSnapshot> {
-    let (offset, index, timestamp) = (input.u64()?, input.u64()?, input.u64()?);
-    let (stamp, bytes, span) = (input.u32()?, input.u32()?, input.u32()?);
-    let checksum = input.u32()?;
+    let point = Point::decode(&input.array()?);
+    let Point { index, bytes, span, .. } = point;
     require(u64::from(span) <= SPAN_ENTRIES && bytes > 0, "a point is too long")?;
     require(index >= topic.id && index.checked_add(u64::from(span)).is_some(), "no such entry")?;
     // Points that were relocated together share an entry.
     let is_in_log_order = before.is_none_or(|before| before.last() <= index);
-    let follows = last.is_none_or(|last| {
-        last.offset < offset && last.timestamp <= timestamp && last.stamp <= stamp
-    });
+    let follows = last.is_none_or(|last| last.precedes(&point));
     require(is_in_log_order && follows, "points are not in order")?;
     let sum = topic.bytes.checked_add(u64::from(bytes));
     topic.bytes = sum.ok_or_else(|| InvalidSnapshot::new("too many bytes"))?;
-    Ok(Point { offset, index, timestamp, stamp, bytes, span, checksum })
+    Ok(point)
 }
 
 fn require(holds: bool, what_is_wrong: &str) -> Result<(), InvalidSnapshot> {

@@ -503,5 +503,6 @@ mod consumers;
 mod controlled;
 mod copied;
 mod model;
+mod paged;
 mod recreated;
 mod relocated;

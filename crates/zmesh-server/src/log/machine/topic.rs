@@ -272,15 +272,38 @@ impl Topic {
     }
 
     /// Starts a compaction round with id `index`. The round ends at `until`, rounded down to the
-    /// start of a point. Returns that end offset, or `None` if no round can start.
+    /// start of a point; within a page, [`Self::page_in`] does that. Returns that end offset, or
+    /// `None` if no round can start.
     pub(crate) fn begin_round(&mut self, index: u64, until: u64) -> Option<u64> {
-        let begun = self.points.partition(|point| point.offset <= until);
-        let until = self.points.at(begun.checked_sub(1)?)?.offset;
+        let until = self.round_down(until)?;
         let may_begin = self.options.compaction.is_some()
             && self.points.swept() == 0
             && until > self.cleaned.max(self.first);
         may_begin.then(|| self.round = Some(Round { id: index, until }))?;
         Some(until)
+    }
+
+    /// The start of the point that holds `offset`; `offset` itself if that point is paged out.
+    fn round_down(&self, offset: u64) -> Option<u64> {
+        let position = self.points.partition(|point| point.offset <= offset).checked_sub(1)?;
+        let start = self.points.at(position)?.offset;
+        Some(if self.points.page(position).is_some() { offset } else { start })
+    }
+
+    /// Replaces a page with its points, and applies the limits that fall within it. Returns false
+    /// if they are not the points of the next page.
+    pub(crate) fn page_in(&mut self, points: &[Point]) -> bool {
+        if !self.points.page_in(points) {
+            return false;
+        }
+        if let Some(round) = self.round {
+            let until = self.round_down(round.until).unwrap_or(round.until);
+            self.round = Some(Round { until, ..round });
+            self.settle_round();
+        }
+        self.trim(self.first);
+        self.trim_to_size();
+        true
     }
 
     /// Replaces points with their surviving records. Returns false if the step does not match the
@@ -312,8 +335,9 @@ impl Topic {
         }
         let source = |(position, (index, checksum)): (usize, &(u64, u32))| {
             let (point, next) = (self.points.at(position)?, self.points.at(position + 1)?);
-            let matches =
-                (point.index, point.checksum) == (*index, *checksum) && next.offset <= until;
+            let matches = (point.index, point.checksum) == (*index, *checksum)
+                && next.offset <= until
+                && self.points.page(position).is_none();
             let newest = (next.timestamp, next.stamp);
             matches.then_some(Source { point: *point, end: next.offset, newest })
         };

@@ -4,6 +4,7 @@
 //! sections  (tag u8 | bytes u64 | body)... | 0        by tag; an empty body is left out
 //! 1 mirror  skip u64 | copied cursors u32 | name... | copied groups u32 | name...    of a topic
 //! 2 clock   time ms u64 | ahead ms u64 | next age step ms u64, or 0                  of the machine
+//! 7 index   pages u64 | (position among the points u64 | log index u64)...           of a topic
 //! ```
 //!
 //! Pure. A section is a row in [`OF_TOPIC`] or [`OF_MACHINE`].
@@ -33,6 +34,8 @@ pub(super) struct Section<T> {
 pub(super) const OF_TOPIC: &[Section<Topic>] = &[
     // Mirrors.
     Section { tag: 1, put: put_mirror, read: read_mirror },
+    // The index points that stand for pages.
+    Section { tag: 7, put: put_pages, read: read_pages },
 ];
 
 /// The sections that follow the last topic, sorted by tag.
@@ -80,6 +83,24 @@ pub(super) fn read<T>(
         (section.read)(&mut Input(&mut body), state)?;
         require(bytes > 0 && body.limit() == 0, "a section has the wrong length")?;
     }
+}
+
+fn put_pages(out: &mut BytesMut, topic: &Topic) {
+    let count @ 1.. = topic.points.pages().count() else { return };
+    out.put_u64_le(count as u64);
+    for (position, page) in topic.points.pages() {
+        out.put_u64_le(position as u64);
+        out.put_u64_le(page.entry);
+    }
+}
+
+fn read_pages(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSnapshot> {
+    let count = input.u64()?;
+    for _ in 0..count {
+        let (position, entry) = (usize::try_from(input.u64()?).unwrap_or(usize::MAX), input.u64()?);
+        require(topic.points.restore_page(position, entry), "invalid index page")?;
+    }
+    require(count > 0, "empty index section")
 }
 
 fn put_mirror(out: &mut BytesMut, topic: &Topic) {

@@ -18,7 +18,7 @@ fn compacted(compaction: Compaction) -> TopicOptions {
 }
 
 /// Compacts as early as possible and drops tombstones immediately.
-const EAGER: Compaction =
+pub(super) const EAGER: Compaction =
     Compaction { after: Duration::ZERO, tombstones_for: Duration::ZERO, dirty_percent: 1 };
 
 fn create(world: &mut World, topic: &str, compaction: Compaction) {
@@ -26,7 +26,7 @@ fn create(world: &mut World, topic: &str, compaction: Compaction) {
 }
 
 /// Every record of a topic: offset, key and value.
-fn all(world: &World, topic: &str, bytes_max: u32) -> Vec<(u64, Bytes, Bytes)> {
+pub(super) fn all(world: &World, topic: &str, bytes_max: u32) -> Vec<(u64, Bytes, Bytes)> {
     let view = world.view(topic);
     let (mut from, mut found) = (view.first, Vec::new());
     while from < view.next {
@@ -42,14 +42,14 @@ fn all(world: &World, topic: &str, bytes_max: u32) -> Vec<(u64, Bytes, Bytes)> {
     found
 }
 
-fn cleaner(world: &World, after: &str, keys_max: usize) -> Option<Cleaner<Hash>> {
+pub(super) fn cleaner(world: &World, after: &str, keys_max: usize) -> Option<Cleaner<Hash>> {
     let answer = world.ask(&Query::Dirty { after: name(after) });
     let Answer::Dirty(dirty) = answer else { panic!("{answer:?}") };
     dirty.map(|dirty| Cleaner::new(dirty, Latest::new(Default::default(), keys_max)))
 }
 
 /// Runs one step. Returns false if the round is over.
-fn step(world: &mut World, cleaner: &mut Cleaner<Hash>) -> Result<bool, RoundError> {
+pub(super) fn step(world: &mut World, cleaner: &mut Cleaner<Hash>) -> Result<bool, RoundError> {
     let (index, answer) = match cleaner.step() {
         Step::Over => return Ok(false),
         Step::Query(query) => (0, world.ask(&query)),

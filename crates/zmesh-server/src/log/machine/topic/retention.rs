@@ -1,6 +1,7 @@
 //! Topic retention by size, count and age, and explicit trimming.
 //!
-//! Pure. Only whole points are dropped, so a topic retains slightly more than required.
+//! Pure. Only whole points are dropped, so a topic retains slightly more than required. A page is
+//! normally paged in before it is the oldest point; otherwise it too is dropped only as a whole.
 
 use super::Topic;
 
