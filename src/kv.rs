@@ -14,6 +14,11 @@
 //!   (compare-and-swap). Returns like `set`.
 //! - [`Kv::txn`]: applies one of two branches atomically, in one revision. Returns like `set`.
 //!   Based on etcd.
+//! - [`Txn::then_append`], [`Txn::then_ack`]: the transaction also appends records and acknowledges
+//!   deliveries, exactly once. Returns like `set`; the records follow a moment later. Based on the
+//!   transactional outbox pattern.
+//! - [`Kv::create_feed`]: appends every change of a key prefix to a topic, in order and exactly
+//!   once. Based on change data capture.
 //! - [`Kv::add`]: exact with any number of concurrent clients. Returns like `set`. Based on Redis.
 //! - [`Kv::get`], [`Kv::list`], [`Kv::count`]: see every previously acknowledged write. Return once
 //!   a quorum has confirmed the leader (ReadIndex).
@@ -49,6 +54,7 @@ pub use zmesh_node::kv::{
     OPERATIONS_MAX, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Query, Response,
     Selection, Settled, State, StepResult, Transaction, Unmet, Usage, VALUE_BYTES_MAX,
 };
+pub use zmesh_node::kv::{Backlog, Committed, CreateFeed, Feed, OutboxTxn, PendingRecord};
 #[cfg(feature = "replica")]
 pub use zmesh_server::kv::{
     KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, script,

@@ -26,7 +26,7 @@ const LAYERS: &[&[&str]] = &[
     &["replica"],
     &["kv", "log", "publish"],
     &["call", "document", "service"],
-    &["status"],
+    &["status", "relay"],
     &["host", "start"],
     &["dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],

@@ -31,7 +31,7 @@ macro_rules! error_codes {
             /// Whether the operation definitely took effect, although not every requested guarantee
             /// was met. It must not be retried.
             pub const fn is_applied(self) -> bool {
-                matches!(self, Self::NotOnAll)
+                matches!(self, Self::NotOnAll | Self::NotRelayed)
             }
 
             /// Every code defined in this version, in numeric order.
@@ -226,6 +226,8 @@ error_codes! {
     WrongType = 82, "WRONG_TYPE", None, false;
     /// A member runs an earlier release that lacks the feature.
     Outdated = 83, "OUTDATED", None, false;
+    /// The transaction is committed, but the offsets of its records are not known.
+    NotRelayed = 88, "NOT_RELAYED", Unknown, false;
 }
 
 impl fmt::Display for ErrorCode {

@@ -2,8 +2,31 @@
 
 /// Declares a module for one deliberate bug. Outside unit tests, its `is_planted` is constant
 /// `false`. This is a macro because `cfg(test)` only applies to the crate under test.
+///
+/// A `shared` bug is for the tests of other crates, and needs the declaring crate's `testing` feature.
 #[macro_export]
 macro_rules! mutant {
+    ($(#[$doc:meta])* shared mod $name:ident) => {
+        $(#[$doc])*
+        pub mod $name {
+            #[cfg(feature = "testing")]
+            thread_local!(static PLANTED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) });
+
+            /// Whether the bug is switched on in this thread.
+            pub(crate) fn is_planted() -> bool {
+                #[cfg(feature = "testing")]
+                return PLANTED.get();
+                #[cfg(not(feature = "testing"))]
+                false
+            }
+
+            /// Switches the bug on or off in this thread.
+            #[cfg(feature = "testing")]
+            pub fn plant(is_on: bool) {
+                PLANTED.set(is_on);
+            }
+        }
+    };
     ($(#[$doc:meta])* $visibility:vis mod $name:ident) => {
         $(#[$doc])*
         $visibility mod $name {

@@ -5,9 +5,11 @@ pub mod command;
 mod error;
 
 pub use client::{
-    Add, Clear, Fence, Get, Guard, InvalidRevision, KeptLease, Kv, List, Pages, Revision, SERVICE,
-    Set, Snapshot, Stale, Txn, Watch, WatchFrom, Written,
+    Add, Clear, Committed, CreateFeed, Fence, Get, Guard, InvalidRevision, KeptLease, Kv, List,
+    OutboxTxn, Pages, PendingRecord, Revision, SERVICE, Set, Snapshot, Stale, Txn, Watch,
+    WatchFrom, Written,
 };
+pub use command::outbox::{Backlog, Feed};
 pub use command::{
     Attributes, Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction,
     Failure, Field, InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits,

@@ -10,6 +10,8 @@ pub mod name;
 pub mod options;
 pub mod placement;
 pub mod record;
+#[doc(hidden)]
+pub mod relayed;
 
 pub use batch::Batch;
 pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
@@ -30,6 +32,10 @@ pub mod groups {
 }
 
 pub use bookmark::{Bookmark, InvalidBookmark};
+#[doc(hidden)]
+pub use client::consumers::claim::{Claim, GroupId, Job};
+#[doc(hidden)]
+pub use client::relayed::decode_reply;
 pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };

@@ -26,6 +26,7 @@ use crate::id::NodeId;
 use crate::kv::{Kv, KvMachine};
 use crate::log::{self, GROUPS_LABEL, GROUPS_MAX, Log};
 use crate::node::{Node, RegisterError};
+use crate::relay::Relay;
 use crate::replica::{Progress, Replica, ReplicaSettings, StopCause, Stopped};
 use crate::service::Service;
 use crate::wal::{self, Disk, OpenMode, RealDisk};
@@ -50,7 +51,8 @@ const RESIGNATION_MAX: Duration = Duration::from_secs(1);
 
 /// The replicas of one node. Clones are cheap and refer to the same replicas.
 ///
-/// Dropping the last clone stops the replicas.
+/// While the node leads the store, it also relays the store's outbox to the log. Dropping the last
+/// clone stops that, and the replicas.
 ///
 /// # Examples
 ///
@@ -74,6 +76,7 @@ pub struct Host {
     /// One replica for each of [`Service::all`], in that order.
     replicas: Vec<Replica>,
     groups: u16,
+    _relay: Arc<Relay>,
 }
 
 /// An error opening a data directory. The directory was not modified.
@@ -232,8 +235,9 @@ impl Host {
                 }
             }
         };
-        let replicas = Service::all(log_groups).map(start).collect::<Result<_, _>>()?;
-        Ok(Self { replicas, groups: log_groups })
+        let replicas: Vec<_> = Service::all(log_groups).map(start).collect::<Result<_, _>>()?;
+        let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));
+        Ok(Self { replicas, groups: log_groups, _relay })
     }
 
     /// Returns the replica of the key-value store.

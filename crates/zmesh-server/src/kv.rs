@@ -5,6 +5,7 @@ pub mod layout;
 mod machine;
 #[doc(hidden)]
 pub mod mirror;
+pub(crate) mod outbox;
 pub mod script;
 pub(crate) mod whole;
 

@@ -7,6 +7,9 @@ pub mod host;
 pub mod kv;
 pub mod log;
 pub mod mirror;
+#[doc(hidden)]
+pub mod mutant;
+mod relay;
 #[cfg(feature = "testing")]
 pub mod testing;
 

@@ -21,6 +21,7 @@ use crate::replica::{AckLevel, Acknowledged, Acks, Applied, Client, ClientError,
 
 mod capacity;
 mod lock;
+mod outbox;
 mod query;
 mod read;
 mod revision;
@@ -31,6 +32,7 @@ mod write;
 use query::Reader;
 
 pub use lock::{Fence, Guard, KeptLease};
+pub use outbox::{Committed, CreateFeed, OutboxTxn, PendingRecord};
 pub use read::{Get, List, Pages, Stale};
 pub use revision::{InvalidRevision, Revision};
 pub use snapshot::Snapshot;

@@ -32,6 +32,8 @@ mod entry;
 #[doc(hidden)]
 pub mod extension;
 mod kind;
+#[doc(hidden)]
+pub mod outbox;
 mod query;
 mod range;
 mod response;
@@ -163,6 +165,12 @@ pub enum InvalidCommand {
     /// The TTL is zero.
     #[error("a TTL must be greater than zero")]
     Ttl,
+    /// The name of a topic or a feed is invalid.
+    #[error("a name must be 1 to 255 ASCII letters, digits, dots, underscores or hyphens")]
+    Name,
+    /// A branch of the transaction has too many topics or deliveries.
+    #[error("a transaction is limited to {max} topics and {max} deliveries", max = outbox::OUTPUTS_MAX)]
+    Outputs,
 }
 
 impl From<Malformed> for InvalidCommand {

@@ -1,6 +1,7 @@
 //! Errors of operations on the key-value store.
 
 use crate::error::{Effect, ErrorCode};
+use crate::log::{self, groups::GroupError};
 use crate::node::HandlerError;
 use crate::replica::ClientError;
 
@@ -35,6 +36,33 @@ pub enum Error {
         /// The name of the lock.
         name: String,
     },
+    /// A topic would refuse the records, or the log is unavailable. No key was changed.
+    #[error(transparent)]
+    Log(#[from] log::Error),
+    /// The consumer group of a delivery was deleted, or could not be identified. Nothing was
+    /// changed.
+    #[error(transparent)]
+    Group(#[from] GroupError),
+    /// The transaction is committed, but its records have not reached a topic in time. They are
+    /// appended as soon as the topic accepts them.
+    #[error(
+        "the transaction is committed, but its records have not reached topic {topic} yet: see \
+         `zmesh kv outbox`"
+    )]
+    NotRelayed {
+        /// The topic.
+        topic: String,
+    },
+    /// The transaction is committed, and its records have left the outbox, but the log does not
+    /// know their offsets.
+    #[error(
+        "the transaction is committed, but the offsets of its records in topic {topic} are \
+         unknown: they were appended long ago, or discarded"
+    )]
+    OffsetsUnknown {
+        /// The topic.
+        topic: String,
+    },
 }
 
 impl Error {
@@ -46,6 +74,9 @@ impl Error {
             Self::Failed(failure) => failure.code(),
             Self::Invalid(_) => ErrorCode::InvalidPayload,
             Self::LockLost { .. } => ErrorCode::LockLost,
+            Self::Log(error) => error.code(),
+            Self::Group(error) => error.code(),
+            Self::NotRelayed { .. } | Self::OffsetsUnknown { .. } => ErrorCode::NotRelayed,
         }
     }
 
@@ -56,6 +87,8 @@ impl Error {
             Self::Conflict { .. } | Self::Failed(_) | Self::Invalid(_) | Self::LockLost { .. } => {
                 Effect::None
             }
+            Self::Group(_) | Self::Log(_) => Effect::None,
+            Self::NotRelayed { .. } | Self::OffsetsUnknown { .. } => Effect::Unknown,
         }
     }
 
@@ -66,6 +99,9 @@ impl Error {
             Self::Conflict { .. } | Self::Failed(_) | Self::Invalid(_) | Self::LockLost { .. } => {
                 self.code().is_retryable()
             }
+            Self::Group(error) => error.is_retryable(),
+            Self::Log(error) => error.is_retryable(),
+            Self::NotRelayed { .. } | Self::OffsetsUnknown { .. } => false,
         }
     }
 }
@@ -91,9 +127,9 @@ impl Failure {
             Self::Behind { .. } => ErrorCode::Behind,
             Self::Compacted { .. } => ErrorCode::Compacted,
             Self::Fenced => ErrorCode::Fenced,
-            Self::LeaseFull | Self::Quota { .. } => ErrorCode::QuotaExceeded,
+            Self::FeedsFull | Self::LeaseFull | Self::Quota { .. } => ErrorCode::QuotaExceeded,
             Self::LeaseUnknown { .. } => ErrorCode::LeaseNotFound,
-            Self::Mirrored => ErrorCode::Refused,
+            Self::FeedExists | Self::Mirrored => ErrorCode::Refused,
             Self::NoCollection { .. } => ErrorCode::NotFound,
             Self::NotNumber => ErrorCode::NotANumber,
             Self::Outdated => ErrorCode::Outdated,

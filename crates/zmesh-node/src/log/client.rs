@@ -23,6 +23,7 @@ mod cursor;
 mod known_topic;
 mod lag;
 mod lookup;
+pub(super) mod relayed;
 mod tail;
 mod topic;
 
@@ -71,6 +72,7 @@ pub struct Log {
     groups: Arc<OnceLock<u16>>,
     /// One client per Raft group, created on first use.
     clients: Arc<Mutex<Vec<Option<Client>>>>,
+    lookups: Arc<relayed::Lookups>,
 }
 
 impl Log {
@@ -85,6 +87,7 @@ impl Log {
             local: Arc::default(),
             groups: Arc::default(),
             clients: Arc::default(),
+            lookups: Arc::default(),
         }
     }
 

@@ -8,6 +8,7 @@
 //! g | id              garbage: a deleted collection whose elements are still to be reclaimed
 //! h | key             the header of a collection, or of a string that expires:
 //!                     kind u8 | expiry u64, 0 none | id u64 | length u64 | head u64
+//! o | ...             the outbox and feeds, see `kv/outbox.rs`
 //! r | id | part       a trim: the elements from this part up to the part in the value, exclusive,
 //!                     are deleted and still to be reclaimed
 //! t | expiry | key    an index of expiry times, which feature level 3 maintains

@@ -16,8 +16,9 @@ use bytes::Bytes;
 
 use super::command::edit::{Edit, Step};
 use super::command::extension::{ExtendedCommand, Pinned};
+use super::command::outbox::{OutboxCommand, OutboxQuery};
 use super::command::{
-    Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response,
+    Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response, Settled,
 };
 use super::layout::{Row, header_row};
 use crate::codec::Malformed;
@@ -26,6 +27,7 @@ use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged,
 mod capacity;
 mod draft;
 mod events;
+mod feeds;
 mod fence;
 mod history;
 mod index;
@@ -36,6 +38,7 @@ mod loading;
 mod merge;
 mod mirrors;
 mod moment;
+mod outbox;
 mod pages;
 mod pins;
 mod purge;
@@ -58,6 +61,7 @@ use index::{Index, is_inner};
 use keyspace::Keyspace;
 use leases::{Leases, Timing};
 use moment::Moment;
+use outbox::Outputs;
 use pins::Pins;
 use queries::Request;
 use redis::batch::{BATCH, Batch};
@@ -227,6 +231,16 @@ impl KvMachine {
         edit: &Edit,
         effects: &Effects,
     ) -> Result<Response, Response> {
+        self.transact_with(revision, edit, None, effects).map(Response::Transaction)
+    }
+
+    fn transact_with(
+        &mut self,
+        revision: u64,
+        edit: &Edit,
+        outputs: Option<Outputs<'_>>,
+        effects: &Effects,
+    ) -> Result<Settled, Response> {
         let moment = Moment::new(self.time, None);
         let is_logical = self.has_clock() && !edit.names_reserved_row();
         let before = if is_logical { self.view(&moment) } else { View::rows(&self.store) };
@@ -234,7 +248,7 @@ impl KvMachine {
         let transactor =
             Transactor::new(Keyspace::new(draft, &moment), before, &self.leases, revision);
         let (drafted, mut settled) =
-            transactor.run(edit, self.has_marks(effects)).inspect_err(|it| {
+            transactor.run(edit, outputs, self.has_marks(effects)).inspect_err(|it| {
                 if let Response::Failed { failure: Failure::Quota { .. }, .. } = it {
                     self.gauge.reject(&self.store);
                 }
@@ -244,7 +258,7 @@ impl KvMachine {
             false => self.commit_rows(revision, drafted.changes, effects),
         }
         settled.revision = self.revision();
-        Ok(Response::Transaction(settled))
+        Ok(settled)
     }
 
     fn end_lease(
@@ -320,8 +334,22 @@ impl KvMachine {
         }
     }
 
-    /// For `leaves_traces`, see [`Store::commit`].
+    /// Commits changes with the records of their feeds. For `leaves_traces`, see [`Store::commit`].
     fn commit(
+        &mut self,
+        revision: u64,
+        changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
+        leaves_traces: bool,
+    ) {
+        if self.index.feeds.is_empty() || !self.has_clock() {
+            return self.commit_unfed(revision, changes, leaves_traces);
+        }
+        let mut changes = Changes::from_iter(changes);
+        self.feed(revision, &mut changes);
+        self.commit_unfed(revision, changes, leaves_traces);
+    }
+
+    fn commit_unfed(
         &mut self,
         revision: u64,
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
@@ -381,6 +409,9 @@ impl Machine for KvMachine {
         } else if ExtendedCommand::is_one(command) && self.has_clock() {
             ExtendedCommand::decode(command)
                 .map_or_else(refused, |it| self.change_extended(revision, it, effects))
+        } else if OutboxCommand::is_one(command) && self.has_clock() {
+            OutboxCommand::decode(command)
+                .map_or_else(refused, |it| self.change_outbox(revision, it, effects))
         } else {
             let change = |it| self.change(revision, it, effects).unwrap_or_else(|it| it).encode();
             Command::decode(command).map_or_else(refused, change)
@@ -411,6 +442,11 @@ impl Machine for KvMachine {
                     found => Some(found.map_or_else(failed, Response::Events).encode()),
                 }
             }
+            Ok(Request::Outbox(OutboxQuery::Backlogs { after }))
+                if !self.has_backlog_after(after) =>
+            {
+                None
+            }
             _ => Some(self.query(bytes, past)),
         }
     }
@@ -423,6 +459,7 @@ impl Machine for KvMachine {
             Ok(Request::Native { query: Query::Events(events), lens, .. }) => {
                 self.store.may_answer(&events, lens, self.revision_offset.revision(since))
             }
+            Ok(Request::Outbox(OutboxQuery::Backlogs { after })) => self.has_backlog_after(after),
             _ => true,
         }
     }
@@ -452,7 +489,9 @@ impl Machine for KvMachine {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
-        command.first() == Some(&BATCH) || ExtendedCommand::is_one(command)
+        command.first() == Some(&BATCH)
+            || ExtendedCommand::is_one(command)
+            || OutboxCommand::starts_ttl(command)
     }
 
     fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {

@@ -13,6 +13,7 @@
 
 mod group;
 mod machine;
+mod relayed;
 mod snapshot;
 
 pub use machine::{AlarmChange, GroupAlarm, Groups};

@@ -24,11 +24,12 @@ use super::copy::{self, Copy};
 use super::index::ages::Ages;
 use super::index::extent::Extent;
 use super::options::TopicOptions;
-use super::record;
+use super::relayed::{LEVEL as RELAY_LEVEL, RelayCommand, RelayQuery, Reply};
 use crate::log::batch::Batch;
 use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
 use part::Part;
+use relayed::Relayed;
 use rewrite::Relocation;
 use timers::Timers;
 use topic::{Location, Topic};
@@ -36,6 +37,7 @@ use topic::{Location, Topic};
 mod clock;
 mod mirrors;
 pub(crate) mod part;
+mod relayed;
 pub(crate) mod rewrite;
 mod rounds;
 pub(crate) mod scan;
@@ -63,6 +65,7 @@ pub struct LogMachine {
     /// Log time, which is 0 until the first stamp.
     time: Logged,
     timers: Timers,
+    relayed: Relayed,
     /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(super) clock: u32,
     /// Tracks the total size of all commands.
@@ -164,19 +167,7 @@ impl LogMachine {
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),
         };
-        let limit = u64::from(options.record_bytes_max);
-        let mut largest = 0;
-        let mut all_have_keys = true;
-        record::walk(&records, count, level, |found| {
-            largest = largest.max(found.bytes() as u64);
-            all_have_keys &= found.record.key.is_some();
-        })?;
-        if largest > limit {
-            return Err(Refusal::TooLarge { limit });
-        }
-        if options.compaction.is_some() && !all_have_keys {
-            return Err(Refusal::KeyMissing);
-        }
+        options.admit(&records, count, level)?;
         // In practice, a topic never exhausts its offsets.
         let Some(end) = next.checked_add(u64::from(count)) else { return Err(Refusal::Records) };
         if expected.is_some_and(|expected| expected != next) {
@@ -496,6 +487,13 @@ type Changed = Result<Answer, Refusal>;
 
 impl Machine for LogMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
+        if let Some(relayed) =
+            RelayCommand::peek(command).filter(|_| effects.level() >= RELAY_LEVEL)
+        {
+            let reply = self.apply_relayed(index, relayed, effects);
+            self.extent.add(index, command.len(), self.log_floor());
+            return reply;
+        }
         let decoded = match effects.level() {
             ..TOPIC_ID_LEVEL => Command::decode(command).map(|command| (command, None)),
             level @ TOPIC_ID_LEVEL.. => Command::decode_with_id(command, level),
@@ -528,6 +526,9 @@ impl Machine for LogMachine {
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
+        if let Some(query) = RelayQuery::peek(query) {
+            return self.answer_relayed(&query).encode();
+        }
         let answer = match Query::decode_with_headers(query) {
             Ok((query, with_headers)) => self.answer(query, with_headers, past),
             Err(invalid) => Err(invalid.into()),
@@ -543,7 +544,10 @@ impl Machine for LogMachine {
         match Query::decode_with_headers(query) {
             Ok((Query::Read(read), _)) => !self.is_ahead(&read),
             Ok((Query::Group { topic, query }, _)) => !self.is_early(&topic, &query),
-            Ok(_) | Err(_) => true,
+            Ok(_) => true,
+            Err(_) => {
+                RelayQuery::peek(query).is_none_or(|it| self.answer_relayed(&it) != Reply::Pending)
+            }
         }
     }
 

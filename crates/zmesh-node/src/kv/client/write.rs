@@ -89,8 +89,8 @@ pub struct Add {
 #[derive(Clone, Debug)]
 #[must_use = "nothing is written unless it is awaited"]
 pub struct Txn {
-    kv: Kv,
-    edit: Edit,
+    pub(super) kv: Kv,
+    pub(super) edit: Edit,
 }
 
 macro_rules! conditions {
@@ -354,7 +354,7 @@ async fn transact(kv: &Kv, edit: Edit) -> Result<(crate::id::NodeId, Written, Se
 
 /// Finds a fencing token or lease id in the transaction. Either is valid only in the cluster that
 /// issued it.
-fn issued_number(edit: &Edit) -> Option<u64> {
+pub(super) fn issued_number(edit: &Edit) -> Option<u64> {
     let token = |condition: &Condition| {
         if let Condition::Held { token, .. } = condition { Some(*token) } else { None }
     };

@@ -249,6 +249,12 @@ pub enum Failure {
         /// The type of the key.
         kind: Kind,
     },
+    /// A feed with this name exists, and has another prefix or topic.
+    #[error("a feed with this name has another prefix or topic: delete it first")]
+    FeedExists,
+    /// The store has reached its limit of feeds.
+    #[error("a store is limited to {} feeds", super::outbox::FEEDS_MAX)]
+    FeedsFull,
 }
 
 /// The bytes are not a valid response.
@@ -491,6 +497,8 @@ impl Failure {
             Self::NoCollection { step } => (9, step),
             Self::Outdated => (10, 0),
             Self::WrongType { kind } => (11, kind as u64),
+            Self::FeedExists => (12, 0),
+            Self::FeedsFull => (13, 0),
         }
     }
 
@@ -506,6 +514,8 @@ impl Failure {
             (8, 0) => Self::ResultsTooLarge,
             (9, step) => Self::NoCollection { step },
             (10, 0) => Self::Outdated,
+            (12, 0) => Self::FeedExists,
+            (13, 0) => Self::FeedsFull,
             (11, kind) => {
                 Self::WrongType { kind: Kind::from_number(kind.try_into().unwrap_or(u8::MAX))? }
             }
@@ -514,8 +524,10 @@ impl Failure {
     }
 }
 
-pub(super) const REASONS: [InvalidCommand; 7] = [
+pub(super) const REASONS: [InvalidCommand; 9] = [
     InvalidCommand::Key,
+    InvalidCommand::Name,
+    InvalidCommand::Outputs,
     InvalidCommand::Reserved,
     InvalidCommand::Ttl,
     InvalidCommand::TooMany,
@@ -533,6 +545,8 @@ const fn reason_number(reason: InvalidCommand) -> u8 {
         InvalidCommand::TooMany => 5,
         InvalidCommand::Reserved => 6,
         InvalidCommand::Ttl => 7,
+        InvalidCommand::Name => 8,
+        InvalidCommand::Outputs => 9,
     }
 }
 

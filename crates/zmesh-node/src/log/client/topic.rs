@@ -46,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub struct Topic {
     pub(super) log: Log,
     name: String,
-    must_exist: bool,
+    pub(super) must_exist: bool,
     pub(super) client: Arc<OnceCell<Client>>,
     batcher: Arc<Batcher>,
     pub(super) known_topic: KnownTopic,

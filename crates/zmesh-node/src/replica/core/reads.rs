@@ -198,11 +198,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let since = std::mem::replace(&mut self.pending_seen, self.applied);
         // Many clients send the same query, so identical ones are evaluated once.
         let mut answers = BTreeMap::new();
-        for operation in std::mem::take(&mut self.pending) {
-            if !self.machine.may_answer(&operation.bytes, since) {
-                self.pending.push(operation);
-                continue;
-            }
+        // The relay always has a query here, which must not cost an allocation per turn.
+        let due = self.pending.extract_if(.., |it| self.machine.may_answer(&it.bytes, since));
+        for operation in Vec::from_iter(due) {
             let known = answers.entry(operation.bytes.clone());
             let poll = || self.evaluate_blocking(&operation.bytes).map(|it| it.response);
             match known.or_insert_with(poll).clone() {

@@ -183,9 +183,10 @@ impl<'a> Draft<'a> {
         self.measured.1
     }
 
-    /// By how many bytes the changes since `mark` grow the store. Rows that mark garbage do not
-    /// count, so that a deletion always fits.
+    /// By how many bytes the changes since `mark` grow the store, with the records of feeds. Rows
+    /// that mark garbage and the records of deletions do not count, so that a deletion always fits.
     pub(super) fn growth_since(&self, mark: usize) -> i128 {
+        let pays_feeds = self.has_clock && matches!(self.access, Access::Native | Access::Redis);
         let mut seen = BTreeSet::new();
         let first =
             self.undo[mark..].iter().filter(|it| !is_garbage(&it.row) && seen.insert(&it.row));
@@ -194,7 +195,9 @@ impl<'a> Draft<'a> {
                 Some(before) => size(row, before.as_ref()),
                 None => self.store.get(row).map_or(0, Version::cost),
             };
-            let after = size(row, self.changes.get(row).and_then(Option::as_ref));
+            let new = self.changes.get(row).and_then(Option::as_ref);
+            let fed = new.filter(|_| pays_feeds).map(|it| self.index.feeds.cost(row, &it.value));
+            let after = size(row, new) + fed.unwrap_or(0);
             i128::from(after) - i128::from(before)
         });
         growth.sum()

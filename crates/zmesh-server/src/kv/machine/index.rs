@@ -5,8 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use super::feeds::Feeds;
 use super::key::Key;
 use super::moment::Moment;
+use super::outbox::Backlogs;
 use super::store::Store;
 use super::timers::{Timer, Timers};
 use super::version::Version;
@@ -14,6 +16,7 @@ use crate::kv::command::{Eviction, KeyRange, Kind, RESERVED, is_internal};
 use crate::kv::layout::{
     DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, Row, TRIMS, split_key,
 };
+use crate::kv::outbox::OUTBOX;
 
 /// Counts and orders of the rows with the reserved prefix.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -30,6 +33,8 @@ pub(super) struct Index {
     pub(super) foreign_keys: usize,
     pub(super) databases: [Tally; DATABASE_COUNT as usize],
     pub(super) timers: Timers,
+    pub(super) backlogs: Backlogs,
+    pub(super) feeds: Feeds,
     /// If eviction is on, the keys that have an expiry, by the revision of their header.
     pub(super) evictable: Option<BTreeSet<(u64, Key)>>,
 }
@@ -66,6 +71,10 @@ impl Index {
             return;
         }
         let after = Some(after).filter(|after| !after.is_clear());
+        if name.starts_with(OUTBOX) {
+            self.backlogs.replaced(name, before, after);
+            self.feeds.replaced(name, after);
+        }
         let count = |count: &mut usize, counts: &dyn Fn(&Version) -> bool| {
             *count += usize::from(after.is_some_and(counts));
             *count -= usize::from(before.is_some_and(counts));

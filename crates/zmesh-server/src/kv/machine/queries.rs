@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::super::command::extension::ExtendedQuery;
+use super::super::command::outbox::OutboxQuery;
 use super::super::command::{
     Annotated, Annotation, Failure, InvalidCommand, LogTime, PAGE_LIMIT_MAX, Query, Response,
     State, Usage,
@@ -26,6 +27,7 @@ pub(super) enum Request {
         lens: Lens,
         as_of: u64,
     },
+    Outbox(OutboxQuery),
     Usage,
 }
 
@@ -33,6 +35,9 @@ impl Request {
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         if let Some((as_of, query)) = Annotated::split_query(bytes) {
             return Ok(Self::Native { query: Query::decode(&query)?, lens: Lens::Keys, as_of });
+        }
+        if let Some(query) = OutboxQuery::decode(bytes) {
+            return Ok(Self::Outbox(query));
         }
         let (query, lens) = match ExtendedQuery::decode(bytes) {
             Some(ExtendedQuery::RowEvents(events)) => (Query::Events(events), Lens::RowsOfKeys),
@@ -57,6 +62,7 @@ impl KvMachine {
                     Lens::Rows | Lens::RowsOfKeys => response.encode(),
                 }
             }
+            Ok(Request::Outbox(query)) => self.answer_outbox(&query).encode(),
             Ok(Request::Usage) => self.usage(moment).encode(),
             Err(reason) => Response::Refused(reason).encode(),
         }

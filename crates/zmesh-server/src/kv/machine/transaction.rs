@@ -16,6 +16,7 @@ use super::capacity::Priority;
 use super::draft::{Drafted, Purge};
 use super::keyspace::{Keyspace, Object};
 use super::leases::Leases;
+use super::outbox::{Outputs, Stamp};
 use super::view::{Found, View};
 use super::{fence, mirrors, purge};
 use crate::kv::layout::{Row, header_row};
@@ -63,6 +64,7 @@ impl<'a> Transactor<'a> {
     pub(super) fn run(
         mut self,
         edit: &Edit,
+        outputs: Option<Outputs<'_>>,
         has_marks: bool,
     ) -> Result<(Drafted, Settled), Response> {
         let unmet = check(self.before, &edit.conditions)?;
@@ -71,9 +73,11 @@ impl<'a> Transactor<'a> {
         for (number, step) in steps.iter().enumerate() {
             results.push(self.step(number, step).map_err(|failure| failed(number, failure))?);
         }
-        let store = self.before.store;
+        let (store, stamp) = (self.before.store, Stamp::new(self.revision, self.keys.moment.time));
+        let of_outputs = outputs.map(|it| it.write(&mut self.keys.draft, stamp, unmet.is_none()));
+        let priority = steps.iter().map(priority).chain(of_outputs).min().unwrap_or_default();
         let fits = match self.is_logical() {
-            true => self.keys.make_fit(0, steps.iter().map(priority).min().unwrap_or_default()),
+            true => self.keys.make_fit(0, priority),
             false => self.keys.draft.fits_quota(),
         };
         if !fits {

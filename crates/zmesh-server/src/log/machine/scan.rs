@@ -18,6 +18,7 @@ use crate::log::command::refusal::Refusal;
 use crate::log::compaction::Moved;
 use crate::log::index::points::Point;
 use crate::log::record::HEADERS_LEVEL;
+use crate::log::relayed::RelayedAppend;
 use crate::replica::{AppliedLog, AppliedLogError};
 
 /// Bytes per log read.
@@ -200,7 +201,8 @@ impl<'a> Scan<'a> {
             {
                 let Some((index, command)) = self.commands.pop_front() else { break };
                 self.begin = index + 1;
-                let append = Append::peek(&command);
+                let relayed = || RelayedAppend::peek(&command).filter(|_| index == place.index);
+                let append = Append::peek(&command).or_else(|| Some(relayed()?.append));
                 if index == place.index {
                     name = append.as_ref().map(|first| first.topic.clone());
                 }

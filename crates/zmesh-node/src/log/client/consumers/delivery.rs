@@ -6,10 +6,13 @@
 //!
 //! Invariant: every delivery is settled exactly once, either explicitly or on drop.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
+use super::claim::{Claim, Claimed};
 use super::error::GroupError;
 use super::group::Group;
 use crate::error::Effect;
@@ -37,6 +40,7 @@ pub struct Delivery {
     pub tries: u32,
     headers: Headers,
     ticket: Ticket,
+    group: Arc<Group>,
 }
 
 /// The right to settle a delivery.
@@ -53,6 +57,8 @@ pub(crate) struct Ticket {
     expires: Time,
     /// Makes a drain wait, once the application has received the record.
     counted: Option<Counted>,
+    /// Set by a store transaction that has acknowledged the record.
+    is_processed: OnceLock<Arc<AtomicBool>>,
 }
 
 /// The sending end of the settlement queue. The queue needs no limit, because the number of
@@ -70,9 +76,15 @@ pub(crate) struct SettleRequest {
 }
 
 impl Delivery {
-    pub(crate) fn new(stored: Stored, headers: Headers, tries: u32, ticket: Ticket) -> Self {
+    pub(crate) fn new(
+        stored: Stored,
+        headers: Headers,
+        tries: u32,
+        ticket: Ticket,
+        group: Arc<Group>,
+    ) -> Self {
         let Stored { offset, timestamp, record } = stored;
-        Self { record, offset, timestamp, tries, headers, ticket }
+        Self { record, offset, timestamp, tries, headers, ticket, group }
     }
 
     /// The headers of the record.
@@ -138,6 +150,15 @@ impl Delivery {
         self.ticket.extend().await
     }
 
+    /// The delivery, for a store transaction that acknowledges it.
+    #[doc(hidden)]
+    pub fn claim(&self) -> Claim {
+        let is_processed = Arc::clone(self.ticket.is_processed.get_or_init(Arc::default));
+        let record =
+            Claimed::Delivered { offset: self.offset, timestamp: self.timestamp, is_processed };
+        Claim { group: Arc::clone(&self.group), member: self.ticket.member, record }
+    }
+
     /// Returns the record to the consumer group without counting an attempt, for a binding that
     /// has not passed it to its application.
     #[doc(hidden)]
@@ -180,6 +201,7 @@ impl Ticket {
             member,
             expires,
             counted: None,
+            is_processed: OnceLock::new(),
         }
     }
 
@@ -188,14 +210,25 @@ impl Ticket {
         self.on_drop = Verdict::Ack;
     }
 
+    /// Whether a store transaction has acknowledged the record. No other verdict applies then.
+    fn is_processed(&self) -> bool {
+        self.is_processed.get().is_some_and(|it| it.load(Ordering::Relaxed))
+    }
+
     /// Queues the verdict on the first poll, then waits for the response.
     async fn settle(mut self, verdict: Verdict) -> Result<(), GroupError> {
+        if self.is_processed() {
+            return Ok(());
+        }
         let settler = self.settler.take().ok_or(GroupError::Left)?;
         let counted = self.counted.take();
         self.submit(&settler, verdict, counted).await
     }
 
     async fn extend(&self) -> Result<(), GroupError> {
+        if self.is_processed() {
+            return Ok(());
+        }
         let settler = self.settler.as_ref().ok_or(GroupError::Left)?;
         self.submit(settler, Verdict::Extend, None).await
     }
@@ -218,7 +251,8 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if let Some(settler) = self.settler.take() {
-            let (settlement, member, verdict) = (self.settlement, self.member, self.on_drop);
+            let verdict = if self.is_processed() { Verdict::Ack } else { self.on_drop };
+            let (settlement, member) = (self.settlement, self.member);
             // If the queue is closed, the record is freed when the consumer leaves or times out.
             let _counted = self.counted.take();
             let _ignored =

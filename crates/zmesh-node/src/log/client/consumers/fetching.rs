@@ -43,6 +43,7 @@ pub(super) fn start(
     let alive = keep_alive(group.clone(), Arc::clone(&consumer), options);
     let alive = node.spawn(node.internal(alive)).abort_handle();
     let settled = node.spawn(node.internal(send_settlements(group.clone(), requests)));
+    let group = Arc::new(group);
     Task { group, name, options, prefetch, consumer, settler, settled, alive, out }.run()
 }
 
@@ -64,7 +65,7 @@ async fn keep_alive(group: Group, consumer: Arc<Consumer>, options: GroupOptions
 
 /// The task that fetches records until it is stopped, and then leaves the consumer group.
 struct Task {
-    group: Group,
+    group: Arc<Group>,
     name: String,
     options: GroupOptions,
     prefetch: u32,
@@ -198,7 +199,13 @@ impl Task {
                 if fetched.front().is_some_and(is_next)
                     && let Some((delivered, ticket)) = fetched.pop_front()
                 {
-                    let delivery = Delivery::new(stored, headers, delivered.tries, ticket);
+                    let delivery = Delivery::new(
+                        stored,
+                        headers,
+                        delivered.tries,
+                        ticket,
+                        Arc::clone(&self.group),
+                    );
                     // If the consumer was dropped, this releases the record.
                     self.buffer(Ok(delivery)).await;
                 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::claim::{Claim, Claimed};
 use super::consumer::join;
 use super::error::GroupError;
 use super::group::{Group, invalid};
@@ -159,6 +160,16 @@ impl fmt::Display for Receipt {
 }
 
 impl Receipt {
+    /// The delivery, for a store transaction that acknowledges it.
+    #[doc(hidden)]
+    pub fn claim(self, group: &Group) -> Claim {
+        Claim {
+            group: group.clone().into(),
+            member: self.member,
+            record: Claimed::Receipt(self.record),
+        }
+    }
+
     #[doc(hidden)]
     pub fn parse(text: &str) -> Option<Self> {
         let (member, rest) = text.split_once('.')?;

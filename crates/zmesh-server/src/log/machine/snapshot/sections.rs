@@ -4,6 +4,7 @@
 //! sections  (tag u8 | bytes u64 | body)... | 0        by tag; an empty body is left out
 //! 1 mirror  skip u64 | copied cursors u32 | name... | copied groups u32 | name...    of a topic
 //! 2 clock   time ms u64 | ahead ms u64 | next age step ms u64, or 0                  of the machine
+//! 5 outbox  see `relayed.rs`                                                         of the machine
 //! ```
 //!
 //! Pure. A section is a row in [`OF_TOPIC`] or [`OF_MACHINE`].
@@ -15,6 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Input, require};
 use crate::log::machine::LogMachine;
+use crate::log::machine::relayed::Relayed;
 use crate::log::machine::timers::Timer;
 use crate::log::machine::topic::{Copied, Topic};
 use crate::log::name::put_name;
@@ -39,6 +41,8 @@ pub(super) const OF_TOPIC: &[Section<Topic>] = &[
 pub(super) const OF_MACHINE: &[Section<LogMachine>] = &[
     // The replicated clock.
     Section { tag: 2, put: put_clock, read: read_clock },
+    // What was relayed from the outbox.
+    Section { tag: 5, put: |out, machine| machine.relayed.write(out), read: read_relayed },
 ];
 
 /// Whether `state` has nothing to store in any section.
@@ -106,6 +110,14 @@ fn read_mirror(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSn
     topic.copied = Copied { cursors, groups };
     require(topic.skip.is_some() || topic.copied != Copied::default(), "empty mirror section")?;
     require(exist, "a copied cursor or consumer group does not exist")
+}
+
+fn read_relayed(input: &mut Input<'_>, machine: &mut LogMachine) -> Result<(), InvalidSnapshot> {
+    let mut section = Vec::new();
+    input.0.read_to_end(&mut section)?;
+    let relayed = Relayed::read(&section.into());
+    machine.relayed = relayed.map_err(|_| InvalidSnapshot::new("invalid outbox section"))?;
+    Ok(())
 }
 
 fn put_clock(out: &mut BytesMut, machine: &LogMachine) {

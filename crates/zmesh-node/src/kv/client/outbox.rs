@@ -1,0 +1,250 @@
+//! Shell: The outbox: feeds, and what waits in the store for the log.
+
+mod transaction;
+
+use bytes::Bytes;
+
+use super::{Kv, Task, unexpected_answer};
+use crate::id::NodeId;
+use crate::kv::command::outbox::{Backlog, Feed, Lane, OutboxCommand, OutboxQuery, OutboxResponse};
+use crate::kv::command::{InvalidCommand, Response};
+use crate::kv::error::Error;
+use crate::log::relayed::revision_of;
+use crate::log::{self, Record, Refusal, Topic, TopicOptions, WithHeaders, is_name};
+use crate::protocol::headers::Headers;
+use crate::replica::{Acks, Applied};
+
+pub use transaction::{Committed, OutboxTxn};
+
+/// A record that waits in the outbox.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct PendingRecord {
+    /// The revision of the transaction or change.
+    pub revision: u64,
+    /// The record.
+    pub record: Record,
+    /// The headers of the record.
+    pub headers: Headers,
+}
+
+/// The creation of a feed, from [`Kv::create_feed`]. Await it to run it.
+///
+/// # Errors
+///
+/// - [`Failure::FeedExists`](super::super::Failure::FeedExists): a feed with this name has another
+///   prefix or topic.
+/// - [`Error::Log`]: the topic is a mirror, or the log is unavailable. No feed was created.
+/// - Otherwise as [`Set`](super::Set).
+#[derive(Clone, Debug)]
+#[must_use = "nothing is written unless it is awaited"]
+pub struct CreateFeed {
+    kv: Kv,
+    name: String,
+    prefix: Bytes,
+    topic: Topic,
+    has_current_keys: bool,
+}
+
+impl Kv {
+    /// Creates a feed: from then on, every change of a key with `prefix` is appended to `topic`,
+    /// exactly once and in order. Succeeds if the feed exists with the same prefix and topic.
+    ///
+    /// A missing topic is created, unless the handle is for an [existing](Topic::existing) one. If
+    /// it is deleted later, the changes wait in the outbox until it is recreated.
+    ///
+    /// A record has the key and its new value; an empty value is a deletion. Its headers are
+    /// `zmesh-revision`, and `zmesh-change` with `set`, `delete`, `expire` or `initial`. A value
+    /// that is empty, too large for the topic or a Redis collection is replaced by a description,
+    /// and the record has the headers `zmesh-type` and `zmesh-length`.
+    pub fn create_feed(
+        &self,
+        name: impl Into<String>,
+        prefix: impl Into<Bytes>,
+        topic: &Topic,
+    ) -> CreateFeed {
+        let (kv, topic) = (self.clone(), topic.clone());
+        CreateFeed { kv, name: name.into(), prefix: prefix.into(), topic, has_current_keys: false }
+    }
+
+    /// Deletes a feed, and returns whether it existed. Earlier changes still reach the topic.
+    ///
+    /// # Errors
+    ///
+    /// As [`Set`](super::Set).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn delete_feed(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.remove(&OutboxCommand::DeleteFeed { name: name.to_owned().into() }).await? > 0)
+    }
+
+    /// Lists the feeds, sorted by name.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; a read has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn feeds(&self) -> Result<Vec<Feed>, Error> {
+        match self.query_outbox(&OutboxQuery::Feeds).await? {
+            Some((_, OutboxResponse::Feeds(feeds))) => Ok(feeds),
+            Some((node, _)) => Err(unexpected_answer(node)),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Lists the topics for which records or acknowledgements wait in the outbox, sorted by name.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; a read has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn outbox(&self) -> Result<Vec<Backlog>, Error> {
+        match self.query_outbox(&OutboxQuery::Backlogs { after: 0 }).await? {
+            Some((_, OutboxResponse::Backlogs { backlogs, .. })) => Ok(backlogs),
+            Some((node, _)) => Err(unexpected_answer(node)),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns the oldest records that wait for a topic: up to about 1 MiB.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; a read has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn pending_records(&self, topic: &str) -> Result<Vec<PendingRecord>, Error> {
+        if !is_name(topic.as_bytes()) {
+            return Err(InvalidCommand::Name.into());
+        }
+        let lane = Lane::records(topic.to_owned().into());
+        let entries = match self.query_outbox(&OutboxQuery::Entries { lane, after: 0 }).await? {
+            Some((_, OutboxResponse::Entries { entries, .. })) => entries,
+            Some((node, _)) => return Err(unexpected_answer(node)),
+            None => Vec::new(),
+        };
+        let records = entries.iter().flat_map(|(sequence, entry)| {
+            let records = entry.parcel().and_then(|parcel| parcel.decode_records().ok());
+            records.into_iter().flatten().map(|WithHeaders { record, headers }| PendingRecord {
+                revision: revision_of(*sequence),
+                record,
+                headers,
+            })
+        });
+        Ok(records.collect())
+    }
+
+    /// Discards the records that wait for a topic, up to and including those of `revision`, and
+    /// returns their number. This is for records that the topic refuses: one that it accepts may be
+    /// appended all the same.
+    ///
+    /// # Errors
+    ///
+    /// As [`Set`](super::Set). Some of the records may have been discarded; repeating is safe.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, some of the records may have been discarded.
+    pub async fn discard_pending(&self, topic: &str, revision: u64) -> Result<u64, Error> {
+        // Records that are committed from now on must not keep the loop going.
+        let revision = revision.min(self.state().await?.revision);
+        let command = OutboxCommand::Discard { topic: topic.to_owned().into(), revision };
+        let mut discarded = 0;
+        while let count @ 1.. = self.remove(&command).await? {
+            discarded += count;
+        }
+        Ok(discarded)
+    }
+
+    /// Submits a command of the outbox, and waits until it is applied.
+    #[doc(hidden)]
+    pub async fn change_outbox(
+        &self,
+        command: &OutboxCommand,
+    ) -> Result<(NodeId, OutboxResponse), Error> {
+        let command = command.encode()?;
+        self.require_level().await?;
+        let acks = if let Acks::All { .. } = self.acks { self.acks } else { Acks::Quorum };
+        decode(self.client.clone().with_acks(acks).command(command).await?)
+    }
+
+    async fn remove(&self, command: &OutboxCommand) -> Result<u64, Error> {
+        match self.change_outbox(command).await? {
+            (_, OutboxResponse::Removed(count)) => Ok(count),
+            (node, _) => Err(unexpected_answer(node)),
+        }
+    }
+
+    /// Returns `None` if the leader runs a release that has no outbox.
+    async fn query_outbox(
+        &self,
+        query: &OutboxQuery,
+    ) -> Result<Option<(NodeId, OutboxResponse)>, Error> {
+        match decode(self.client.query(query.encode()).await?) {
+            Err(Error::Invalid(InvalidCommand::Unknown)) => Ok(None),
+            response => response.map(Some),
+        }
+    }
+}
+
+impl CreateFeed {
+    /// Also appends the keys that exist now, as `initial` changes. They are copied in the
+    /// background, between other changes; a key that changes first is not copied.
+    pub fn with_current_keys(self) -> Self {
+        Self { has_current_keys: true, ..self }
+    }
+
+    async fn run(self) -> Result<(), Error> {
+        let Self { kv, name, prefix, topic, has_current_keys } = self;
+        let mut feed = Feed::new(name, topic.name().to_owned(), prefix, 0);
+        feed.copying = has_current_keys.then(|| feed.prefix.clone());
+        let source = kv.client.node().unique_id();
+        // Validate before the topic is created.
+        OutboxCommand::CreateFeed { source, feed: feed.clone() }.encode()?;
+        kv.require_level().await?;
+        feed.record_bytes_max = prepare(&topic).await?.record_bytes_max;
+        kv.change_outbox(&OutboxCommand::CreateFeed { source, feed }).await.map(drop)
+    }
+}
+
+impl IntoFuture for CreateFeed {
+    type Output = Result<(), Error>;
+    type IntoFuture = Task<()>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+/// Returns the options of a feed's topic, after creating it if necessary.
+async fn prepare(topic: &Topic) -> Result<TopicOptions, log::Error> {
+    let intake = topic.intake(0).await?;
+    let options = intake.options(topic.must_exist())?;
+    match intake.view {
+        Some(_) => Ok(options),
+        None => match topic.create(options).await {
+            Err(log::Error::Refused(Refusal::TopicExists)) => Ok(topic.view().await?.options),
+            created => Ok(created?.options),
+        },
+    }
+}
+
+fn decode((node, applied): (NodeId, Applied)) -> Result<(NodeId, OutboxResponse), Error> {
+    if let Ok(response) = OutboxResponse::decode(&applied.response) {
+        return Ok((node, response));
+    }
+    if let Ok(response) = Response::decode(&applied.response) {
+        response.accepted()?;
+    }
+    Err(unexpected_answer(node))
+}

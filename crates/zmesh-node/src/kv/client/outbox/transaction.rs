@@ -1,0 +1,294 @@
+//! Shell: Transactions that also append records and acknowledge deliveries.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::kv::client::write::issued_number;
+use crate::kv::client::{Fence, Task, Txn, unexpected_answer};
+use crate::kv::command::outbox::{OutboxCommand, OutboxResponse, Output};
+use crate::kv::command::{Condition, InvalidCommand, Operation, StepResult, Unmet};
+use crate::kv::error::Error;
+use crate::log::groups::Delivery;
+use crate::log::relayed::{Parcel, Reply};
+use crate::log::{self, Claim, Topic, WithHeaders, is_name};
+
+/// A transaction that also appends records or acknowledges deliveries, created by
+/// [`Txn::then_append`] or [`Txn::then_ack`]. Await it to commit it.
+///
+/// The keys change, the records are appended and the deliveries are acknowledged once and all
+/// together, or not at all. The store and the log are separate Raft groups, so the records become
+/// visible a moment after the keys; [`Committed::offsets`] waits for that. In each topic, they are
+/// consecutive and in the order of the transactions' revisions.
+///
+/// # Errors
+///
+/// - [`Error::Log`]: the cluster has no log, or a topic is known to refuse a record. Nothing was
+///   changed.
+/// - [`Error::Group`]: the consumer group of a delivery was deleted, or could not be identified.
+///   Nothing was changed.
+/// - Otherwise as [`Txn`]. If the outcome is unknown and the transaction acknowledges a delivery,
+///   repeating it is safe.
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the transaction may or may not be committed.
+///
+/// # Examples
+///
+/// ```
+/// # use zmesh::{kv::Kv, log::{Topic, groups::Delivery}};
+/// # async fn example(kv: Kv, receipts: Topic, job: Delivery) -> Result<(), zmesh::kv::Error> {
+/// use zmesh::{kv::Operation, log::Record};
+///
+/// let committed = kv
+///     .txn()
+///     .then(Operation::add("balance/ada", 5))
+///     .then_append(&receipts, Record::with_key("ada", "+5"))
+///     .then_ack(&job)
+///     .await?;
+/// if !committed.was_processed {
+///     println!("the receipt is at {:?}", committed.offsets().await?);
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing is written unless it is awaited"]
+pub struct OutboxTxn {
+    txn: Txn,
+    /// `then` and `otherwise`.
+    branches: [Branch; 2],
+}
+
+/// The result of an [`OutboxTxn`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Committed {
+    /// The store's latest revision. If the transaction changed, appended or acknowledged anything,
+    /// this is the revision of the transaction.
+    pub revision: u64,
+    /// Whether one of the deliveries had already been processed. Then neither branch ran. That
+    /// delivery counts as acknowledged, and any others remain to be settled.
+    pub was_processed: bool,
+    /// The first condition that failed, if any. In that case the `otherwise` branch ran.
+    pub unmet: Option<Unmet>,
+    /// The result of each operation on keys, in order.
+    pub results: Vec<StepResult>,
+    source: u64,
+    /// Each topic with the number of its records.
+    appended: Vec<(Topic, u64)>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Branch {
+    appends: Vec<(Topic, Vec<WithHeaders>)>,
+    claims: Vec<Claim>,
+}
+
+impl Txn {
+    /// Appends a record to `topic` if all conditions hold. A missing topic is created, unless the
+    /// handle is for an [existing](Topic::existing) one: then the record waits for it.
+    pub fn then_append(self, topic: &Topic, record: impl Into<WithHeaders>) -> OutboxTxn {
+        OutboxTxn::from(self).then_append(topic, record)
+    }
+
+    /// Acknowledges a delivery if all conditions hold. The whole transaction is skipped if the
+    /// record [was processed](Committed::was_processed) before, by any consumer.
+    ///
+    /// Once it is acknowledged, the delivery can simply be dropped. Otherwise it is still valid,
+    /// for another transaction or to be settled.
+    pub fn then_ack(self, delivery: &Delivery) -> OutboxTxn {
+        OutboxTxn::from(self).then_ack(delivery)
+    }
+
+    /// Like [`then_append`](Self::then_append), if any condition fails.
+    pub fn otherwise_append(self, topic: &Topic, record: impl Into<WithHeaders>) -> OutboxTxn {
+        OutboxTxn::from(self).otherwise_append(topic, record)
+    }
+
+    /// Like [`then_ack`](Self::then_ack), if any condition fails.
+    pub fn otherwise_ack(self, delivery: &Delivery) -> OutboxTxn {
+        OutboxTxn::from(self).otherwise_ack(delivery)
+    }
+}
+
+impl From<Txn> for OutboxTxn {
+    fn from(txn: Txn) -> Self {
+        Self { txn, branches: Default::default() }
+    }
+}
+
+impl OutboxTxn {
+    /// See [`Txn::when`].
+    pub fn when(self, condition: Condition) -> Self {
+        Self { txn: self.txn.when(condition), ..self }
+    }
+
+    /// See [`Txn::fenced_by`].
+    pub fn fenced_by(self, fence: &Fence) -> Self {
+        Self { txn: self.txn.fenced_by(fence), ..self }
+    }
+
+    /// See [`Txn::then`].
+    pub fn then(self, operation: Operation) -> Self {
+        Self { txn: self.txn.then(operation), ..self }
+    }
+
+    /// See [`Txn::then_expire`].
+    pub fn then_expire(self, key: impl Into<Bytes>, ttl: Option<Duration>) -> Self {
+        Self { txn: self.txn.then_expire(key, ttl), ..self }
+    }
+
+    /// See [`Txn::then_append`].
+    pub fn then_append(mut self, topic: &Topic, record: impl Into<WithHeaders>) -> Self {
+        self.branches[0].append(topic, record.into());
+        self
+    }
+
+    /// See [`Txn::then_ack`].
+    pub fn then_ack(self, delivery: &Delivery) -> Self {
+        self.then_claim(delivery.claim())
+    }
+
+    /// Like [`then_ack`](Self::then_ack), for a delivery that the caller does not own.
+    #[doc(hidden)]
+    pub fn then_claim(mut self, claim: Claim) -> Self {
+        self.branches[0].claims.push(claim);
+        self
+    }
+
+    /// See [`Txn::otherwise`].
+    pub fn otherwise(self, operation: Operation) -> Self {
+        Self { txn: self.txn.otherwise(operation), ..self }
+    }
+
+    /// See [`Txn::otherwise_expire`].
+    pub fn otherwise_expire(self, key: impl Into<Bytes>, ttl: Option<Duration>) -> Self {
+        Self { txn: self.txn.otherwise_expire(key, ttl), ..self }
+    }
+
+    /// See [`Txn::otherwise_append`].
+    pub fn otherwise_append(mut self, topic: &Topic, record: impl Into<WithHeaders>) -> Self {
+        self.branches[1].append(topic, record.into());
+        self
+    }
+
+    /// See [`Txn::otherwise_ack`].
+    pub fn otherwise_ack(self, delivery: &Delivery) -> Self {
+        self.otherwise_claim(delivery.claim())
+    }
+
+    /// Like [`then_claim`](Self::then_claim), if any condition fails.
+    #[doc(hidden)]
+    pub fn otherwise_claim(mut self, claim: Claim) -> Self {
+        self.branches[1].claims.push(claim);
+        self
+    }
+
+    async fn run(self) -> Result<Committed, Error> {
+        let Self { txn: Txn { kv, edit }, branches: [then, otherwise] } = self;
+        let kv = issued_number(&edit).map_or_else(|| kv.clone(), |number| kv.of_number(number));
+        kv.require_level().await?;
+        let outputs = [then.output().await?, otherwise.output().await?];
+        let source = kv.client.node().unique_id();
+        match kv.change_outbox(&OutboxCommand::Transact { source, edit, outputs }).await? {
+            (_, OutboxResponse::Committed { source, settled }) => {
+                let branch = if settled.unmet.is_none() { then } else { otherwise };
+                branch.claims.iter().for_each(Claim::mark_processed);
+                let appended = branch.appends.into_iter();
+                Ok(Committed {
+                    revision: settled.revision,
+                    was_processed: false,
+                    unmet: settled.unmet,
+                    results: settled.results,
+                    source,
+                    appended: appended.map(|(topic, all)| (topic, all.len() as u64)).collect(),
+                })
+            }
+            (_, OutboxResponse::Processed { revision, positions }) => {
+                let claims = (0..).zip(then.claims.iter().chain(&otherwise.claims));
+                let processed = claims.filter(|(position, _)| positions.contains(position));
+                processed.for_each(|(_, claim)| claim.mark_processed());
+                let (results, appended) = (Vec::new(), Vec::new());
+                Ok(Committed {
+                    revision,
+                    was_processed: true,
+                    unmet: None,
+                    results,
+                    source: 0,
+                    appended,
+                })
+            }
+            (node, _) => Err(unexpected_answer(node)),
+        }
+    }
+}
+
+impl IntoFuture for OutboxTxn {
+    type Output = Result<Committed, Error>;
+    type IntoFuture = Task<Committed>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl Branch {
+    fn append(&mut self, topic: &Topic, record: WithHeaders) {
+        match self.appends.iter_mut().find(|(known, _)| known.name() == topic.name()) {
+            Some((_, records)) => records.push(record),
+            None => self.appends.push((topic.clone(), vec![record])),
+        }
+    }
+
+    /// Encodes the records and identifies the deliveries, checking both with the log.
+    async fn output(&self) -> Result<Output, Error> {
+        let mut output = Output::default();
+        for (topic, records) in &self.appends {
+            if !is_name(topic.name().as_bytes()) {
+                return Err(InvalidCommand::Name.into());
+            }
+            let parcel = Parcel::new(topic.name_bytes(), topic.must_exist(), records);
+            let parcel = parcel.map_err(log::Error::from)?;
+            topic.check_parcel(&parcel).await?;
+            output.parcels.push(parcel);
+        }
+        for claim in &self.claims {
+            output.jobs.push(claim.job().await?);
+        }
+        Ok(output)
+    }
+}
+
+impl Committed {
+    /// Waits until the records are in their topics, for up to the timeout of each topic's handle.
+    /// Returns each topic's name with the offsets of its records, in the order of the first appends.
+    ///
+    /// # Errors
+    ///
+    /// The transaction stays committed.
+    ///
+    /// - [`Error::NotRelayed`]: the records of a topic still wait in the outbox, or the log did not
+    ///   answer. Call this again, or see [`Kv::outbox`](crate::kv::Kv::outbox) for the reason.
+    /// - [`Error::OffsetsUnknown`]: the records were discarded, or 65,536 later transactions have
+    ///   reached their Raft group.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn offsets(&self) -> Result<Vec<(String, Range<u64>)>, Error> {
+        let mut offsets = Vec::with_capacity(self.appended.len());
+        for (handle, count) in &self.appended {
+            let topic = handle.name().to_owned();
+            match handle.relayed_offset(self.source, self.revision).await {
+                Ok(Reply::Number(first)) => offsets.push((topic, first..first + count)),
+                Ok(Reply::Unknown) => return Err(Error::OffsetsUnknown { topic }),
+                Ok(Reply::Intake(_) | Reply::Pending | Reply::Settled(_)) | Err(_) => {
+                    return Err(Error::NotRelayed { topic });
+                }
+            }
+        }
+        Ok(offsets)
+    }
+}

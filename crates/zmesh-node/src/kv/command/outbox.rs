@@ -1,0 +1,317 @@
+//! The commands of the outbox: transactions that also append and acknowledge, feeds, and the
+//! relay's progress.
+//!
+//! ```text
+//! command  17 | source u64 | edit | output of `then` | output of `otherwise`      TRANSACT
+//!          18 | 0 | source u64 | feed                                             CREATE a feed
+//!          18 | 1 | name                                                          DELETE a feed
+//!          18 | 2 | topic                                                         COPY current keys
+//!          19 | 0 | lane | through u128 | count u32 | (group | settled offsets)...  CONFIRM
+//!          19 | 1 | lane | reason                                                 BLOCK
+//!          20 | 0 | topic | revision u64                                          DISCARD
+//!          20 | 1 | source u64 | dump u64 | number u64 | parcel                   RESTORE
+//! output   count u32 | parcel... | count u32 | job...
+//! parcel   topic | must exist u8 | records u32 | bytes u32 | record...
+//! job      group | offset u64 | timestamp u64
+//! group    topic | name | id u64 | cluster, 16 bytes
+//! lane     topic | 0 records, 1 acknowledgements
+//! feed     name | topic | prefix | record bytes max u32 | is copying u8 | next key if so
+//! ```
+//!
+//! `source` is a random number, which becomes the store's id in the log if it has none yet. Names
+//! have a length of one byte, and `reason` is encoded like a key. Pure.
+
+mod query;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use uuid::Uuid;
+
+use super::edit::Edit;
+use super::{InvalidCommand, KEY_BYTES_MAX};
+use crate::codec::{Malformed, Reader, Writer};
+use crate::log::is_name;
+use crate::log::relayed::{Parcel, SettledOffsets, name};
+pub use crate::log::{GroupId, Job};
+pub use query::{Backlog, Entry, Item, OutboxQuery, OutboxResponse};
+
+/// Maximum topics per branch of a transaction, and maximum deliveries.
+pub const OUTPUTS_MAX: usize = 1_024;
+/// Maximum feeds per store.
+pub const FEEDS_MAX: usize = 256;
+/// Maximum bytes of the reason why a lane is blocked.
+pub const REASON_BYTES_MAX: usize = 512;
+
+const TRANSACT: u8 = 17;
+const FEED: u8 = 18;
+const PROGRESS: u8 = 19;
+const REPAIR: u8 = 20;
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum OutboxCommand {
+    Transact {
+        source: u64,
+        edit: Edit,
+        outputs: [Output; 2],
+    },
+    CreateFeed {
+        source: u64,
+        feed: Feed,
+    },
+    DeleteFeed {
+        name: Bytes,
+    },
+    /// Adds the next current keys of the topic's feeds to the outbox.
+    CopyKeys {
+        topic: Bytes,
+    },
+    /// Removes the entries that the log has accepted.
+    Confirm {
+        lane: Lane,
+        through: u128,
+        settled: Vec<(GroupId, SettledOffsets)>,
+    },
+    /// Records why the log does not accept the lane's first entry.
+    Block {
+        lane: Lane,
+        reason: String,
+    },
+    /// Removes some of a topic's records up to a revision.
+    Discard {
+        topic: Bytes,
+        revision: u64,
+    },
+    /// Adds the parcel with this number in a dump, unless it was added before.
+    Restore {
+        source: u64,
+        dump: u64,
+        number: u64,
+        parcel: Parcel,
+    },
+}
+
+/// What one branch of a transaction adds to the outbox.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Output {
+    pub parcels: Vec<Parcel>,
+    pub jobs: Vec<Job>,
+}
+
+/// One queue of the outbox. Lanes do not wait for each other.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Lane {
+    pub topic: Bytes,
+    /// Whether it holds acknowledgements instead of records.
+    pub is_acks: bool,
+}
+
+/// A feed, which appends every change of the keys with a prefix to a topic.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Feed {
+    /// The name of the feed.
+    pub name: String,
+    /// The topic.
+    pub topic: String,
+    /// The prefix of the keys.
+    pub prefix: Bytes,
+    /// The topic's record limit when the feed was created. A value that would exceed it is
+    /// described instead of copied.
+    pub record_bytes_max: u32,
+    /// While the feed still copies the keys that existed at its creation, the next of them.
+    pub copying: Option<Bytes>,
+}
+
+impl OutboxCommand {
+    /// Whether the bytes start like one of these commands.
+    pub fn is_one(bytes: &[u8]) -> bool {
+        matches!(bytes.first(), Some(TRANSACT..=REPAIR))
+    }
+
+    /// Whether the bytes start like a transaction, which may start a TTL.
+    pub fn starts_ttl(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&TRANSACT)
+    }
+
+    pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
+        self.check()?;
+        let mut out = BytesMut::new();
+        match self {
+            Self::Transact { source, edit, outputs } => {
+                out.put_u8(TRANSACT);
+                out.put_u64_le(*source);
+                edit.write(&mut out);
+                for Output { parcels, jobs } in outputs {
+                    out.put_list(parcels, |out, parcel| parcel.write(out));
+                    out.put_list(jobs, put_job);
+                }
+            }
+            Self::CreateFeed { source, feed } => {
+                out.put_slice(&[FEED, 0]);
+                out.put_u64_le(*source);
+                feed.write(&mut out);
+            }
+            Self::DeleteFeed { name } => {
+                out.put_slice(&[FEED, 1]);
+                out.put_name(name);
+            }
+            Self::CopyKeys { topic } => {
+                out.put_slice(&[FEED, 2]);
+                out.put_name(topic);
+            }
+            Self::Confirm { lane, through, settled } => {
+                out.put_slice(&[PROGRESS, 0]);
+                lane.write(&mut out);
+                out.put_u128_le(*through);
+                out.put_list(settled, |out, (group, offsets)| {
+                    put_group(out, group);
+                    offsets.write(out);
+                });
+            }
+            Self::Block { lane, reason } => {
+                out.put_slice(&[PROGRESS, 1]);
+                lane.write(&mut out);
+                out.put_key(reason.as_bytes());
+            }
+            Self::Discard { topic, revision } => {
+                out.put_slice(&[REPAIR, 0]);
+                out.put_name(topic);
+                out.put_u64_le(*revision);
+            }
+            Self::Restore { source, dump, number, parcel } => {
+                out.put_slice(&[REPAIR, 1]);
+                [source, dump, number].into_iter().for_each(|number| out.put_u64_le(*number));
+                parcel.write(&mut out);
+            }
+        }
+        Ok(out.freeze())
+    }
+
+    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
+        let input = &mut bytes.clone();
+        let kind = input.u8()?;
+        let command = match (kind, if kind == TRANSACT { 0 } else { input.u8()? }) {
+            (TRANSACT, _) => {
+                let (source, edit) = (input.u64()?, Edit::read(input)?);
+                let mut output = || -> Result<Output, Malformed> {
+                    Ok(Output { parcels: input.list(Parcel::read)?, jobs: input.list(read_job)? })
+                };
+                Self::Transact { source, edit, outputs: [output()?, output()?] }
+            }
+            (FEED, 0) => Self::CreateFeed { source: input.u64()?, feed: Feed::read(input)? },
+            (FEED, 1) => Self::DeleteFeed { name: name(input)? },
+            (FEED, 2) => Self::CopyKeys { topic: name(input)? },
+            (PROGRESS, 0) => Self::Confirm {
+                lane: Lane::read(input)?,
+                through: input.try_get_u128_le().map_err(Malformed::from)?,
+                settled: input.list(|it| Ok((read_group(it)?, SettledOffsets::read(it)?)))?,
+            },
+            (PROGRESS, 1) => Self::Block { lane: Lane::read(input)?, reason: read_reason(input)? },
+            (REPAIR, 0) => Self::Discard { topic: name(input)?, revision: input.u64()? },
+            (REPAIR, 1) => Self::Restore {
+                source: input.u64()?,
+                dump: input.u64()?,
+                number: input.u64()?,
+                parcel: Parcel::read(input)?,
+            },
+            _ => return Err(InvalidCommand::Unknown),
+        };
+        input.end()?;
+        command.check().map(|()| command)
+    }
+
+    fn check(&self) -> Result<(), InvalidCommand> {
+        let named = |name: &[u8]| if is_name(name) { Ok(()) } else { Err(InvalidCommand::Name) };
+        match self {
+            Self::Transact { edit, outputs, .. } => {
+                if outputs.iter().any(|it| it.parcels.len().max(it.jobs.len()) > OUTPUTS_MAX) {
+                    return Err(InvalidCommand::Outputs);
+                }
+                outputs.iter().flat_map(|it| &it.parcels).try_for_each(|it| named(&it.topic))?;
+                edit.check()
+            }
+            Self::CreateFeed { feed, .. } => {
+                let mut keys = feed.copying.iter().chain([&feed.prefix]);
+                if keys.any(|key| key.len() > KEY_BYTES_MAX) {
+                    return Err(InvalidCommand::Key);
+                }
+                named(feed.name.as_bytes()).and(named(feed.topic.as_bytes()))
+            }
+            Self::Block { reason, .. } if reason.len() > REASON_BYTES_MAX => {
+                Err(InvalidCommand::Value)
+            }
+            Self::Block { lane, .. } | Self::Confirm { lane, .. } => named(&lane.topic),
+            Self::CopyKeys { topic: name }
+            | Self::DeleteFeed { name }
+            | Self::Discard { topic: name, .. }
+            | Self::Restore { parcel: Parcel { topic: name, .. }, .. } => named(name),
+        }
+    }
+}
+
+impl Lane {
+    pub fn records(topic: Bytes) -> Self {
+        Self { topic, is_acks: false }
+    }
+
+    pub fn write(&self, out: &mut BytesMut) {
+        out.put_name(&self.topic);
+        out.put_u8(u8::from(self.is_acks));
+    }
+
+    pub fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self { topic: name(input)?, is_acks: input.flag()? })
+    }
+}
+
+impl Feed {
+    /// Creates a feed that copies no keys.
+    #[doc(hidden)]
+    pub fn new(name: String, topic: String, prefix: Bytes, record_bytes_max: u32) -> Self {
+        Self { name, topic, prefix, record_bytes_max, copying: None }
+    }
+
+    #[doc(hidden)]
+    pub fn write(&self, out: &mut BytesMut) {
+        out.put_name(self.name.as_bytes());
+        out.put_name(self.topic.as_bytes());
+        out.put_key(&self.prefix);
+        out.put_u32_le(self.record_bytes_max);
+        out.put_u8(u8::from(self.copying.is_some()));
+        self.copying.iter().for_each(|key| out.put_key(key));
+    }
+
+    #[doc(hidden)]
+    pub fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+        let feed = Self::new(input.text()?, input.text()?, input.key()?, input.u32()?);
+        let copying = input.flag()?.then(|| input.key()).transpose()?;
+        let is_valid = is_name(feed.name.as_bytes()) && is_name(feed.topic.as_bytes());
+        is_valid.then_some(Self { copying, ..feed }).ok_or(Malformed)
+    }
+}
+
+/// Writes a consumer group, with its cluster last.
+pub fn put_group(out: &mut BytesMut, group: &GroupId) {
+    out.put_name(&group.topic);
+    out.put_name(group.name.as_bytes());
+    out.put_u64_le(group.id);
+    out.put_slice(group.cluster.as_bytes());
+}
+
+fn read_group(input: &mut Bytes) -> Result<GroupId, Malformed> {
+    let (topic, name, id) = (name(input)?, input.text()?, input.u64()?);
+    Ok(GroupId { topic, name, id, cluster: Uuid::from_u128(input.try_get_u128()?) })
+}
+
+fn put_job(out: &mut BytesMut, job: &Job) {
+    put_group(out, &job.group);
+    out.put_u64_le(job.offset);
+    out.put_u64_le(job.timestamp);
+}
+
+fn read_job(input: &mut Bytes) -> Result<Job, Malformed> {
+    Ok(Job { group: read_group(input)?, offset: input.u64()?, timestamp: input.u64()? })
+}
+
+fn read_reason(input: &mut Bytes) -> Result<String, Malformed> {
+    String::from_utf8(input.key()?.into()).map_err(|_| Malformed)
+}

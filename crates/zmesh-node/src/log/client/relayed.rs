@@ -1,0 +1,121 @@
+//! Shell: What a store transaction asks the log: whether a topic accepts its records, which
+//! consumer group a delivery belongs to, and where the records were appended.
+//!
+//! The first two are cached, so a busy worker needs one round trip per transaction.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use uuid::Uuid;
+
+use super::{Topic, decode_answer, unexpected_answer};
+use crate::id::NodeId;
+use crate::log::Error;
+use crate::log::relayed::{Intake, Parcel, RelayQuery, Reply};
+use crate::replica::Applied;
+use crate::time::Time;
+
+/// How long a topic's options are trusted to accept records.
+const INTAKE_TTL: Duration = Duration::from_secs(5);
+/// How long a transaction waits for those options. The outbox exists to commit without the log.
+const INTAKE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of entries at which a cache is emptied.
+const CACHED_MAX: usize = 1_024;
+
+/// The answers that all handles of one `Log` share.
+#[derive(Debug, Default)]
+pub(super) struct Lookups {
+    /// By topic, with the time of the query. `None` if the log did not answer.
+    intakes: Mutex<BTreeMap<String, (Time, Option<Intake>)>>,
+    /// By cluster, topic, consumer group and consumer id.
+    group_ids: Mutex<BTreeMap<(Uuid, String, String, u64), u64>>,
+}
+
+impl Topic {
+    /// Whether the handle is for an [existing](Self::existing) topic.
+    pub(crate) fn must_exist(&self) -> bool {
+        self.must_exist
+    }
+
+    /// Fails if the cluster has no log, or if the topic is known to refuse the records. A missing
+    /// topic is not a refusal: the records create it or wait for it.
+    pub(crate) async fn check_parcel(&self, parcel: &Parcel) -> Result<(), Error> {
+        let check = |intake: Option<Intake>| match intake {
+            Some(Intake { view: None, .. }) if parcel.must_exist => Ok(()),
+            Some(intake) => intake.check(parcel),
+            None => Ok(()),
+        };
+        let (intakes, now) = (&self.log.lookups.intakes, self.clock().now());
+        let cached = intakes.lock().get(self.name()).copied();
+        if cached.is_some_and(|(at, it)| now.saturating_since(at) < INTAKE_TTL && check(it).is_ok())
+        {
+            return Ok(());
+        }
+        self.log.group_count().await?;
+        let intake = tokio::time::timeout(INTAKE_TIMEOUT, self.intake(0)).await;
+        let intake = intake.ok().and_then(Result::ok);
+        remember(intakes, self.name().to_owned(), (self.clock().now(), intake));
+        Ok(check(intake)?)
+    }
+
+    /// What the topic accepts, and what it has received from the store `source`.
+    #[doc(hidden)]
+    pub async fn intake(&self, source: u64) -> Result<Intake, Error> {
+        let query = RelayQuery::Inspect { topic: self.name_bytes(), source }.encode()?;
+        match decode_reply(self.client().await?.query(query).await?)? {
+            (_, Reply::Intake(intake)) => Ok(intake),
+            (node, _) => Err(unexpected_answer(node)),
+        }
+    }
+
+    /// Waits for the offset of a transaction's first record, up to the handle's timeout.
+    pub(crate) async fn relayed_offset(&self, source: u64, revision: u64) -> Result<Reply, Error> {
+        let query = RelayQuery::Offset { topic: self.name_bytes(), source, revision }.encode()?;
+        Ok(decode_reply(self.client().await?.wait(query).await?)?.1)
+    }
+
+    /// The cluster and id of the consumer group that the consumer `member` joined, unless it has
+    /// been deleted.
+    pub(super) async fn group_id(
+        &self,
+        group: &str,
+        member: u64,
+    ) -> Result<Option<(Uuid, u64)>, Error> {
+        let client = self.client().await?.pinned().await?;
+        let cluster = client.cluster().unwrap_or_default();
+        let ids = &self.log.lookups.group_ids;
+        let key = (cluster, self.name().to_owned(), group.to_owned(), member);
+        let cached = ids.lock().get(&key).copied();
+        if let Some(id) = cached {
+            return Ok(Some((cluster, id)));
+        }
+        let query = RelayQuery::GroupId { topic: self.name_bytes(), group: group.to_owned() };
+        match decode_reply(client.query(query.encode()?).await?)? {
+            // Both ids are log indexes, and a consumer joins after its consumer group is created.
+            (_, Reply::Number(id)) if id <= member => {
+                remember(ids, key, id);
+                Ok(Some((cluster, id)))
+            }
+            (_, Reply::Number(_) | Reply::Unknown) => Ok(None),
+            (node, _) => Err(unexpected_answer(node)),
+        }
+    }
+}
+
+fn remember<K: Ord, V>(cache: &Mutex<BTreeMap<K, V>>, key: K, value: V) {
+    let mut cache = cache.lock();
+    if cache.len() >= CACHED_MAX {
+        cache.clear();
+    }
+    cache.insert(key, value);
+}
+
+/// Decodes the response to a command or query of the relay, turning a refusal into an error.
+#[doc(hidden)]
+pub fn decode_reply((node, applied): (NodeId, Applied)) -> Result<(NodeId, Reply), Error> {
+    match Reply::decode(&applied.response) {
+        Ok(reply) => Ok((node, reply)),
+        Err(_) => Err(unexpected_answer(decode_answer((node, applied))?.0)),
+    }
+}

@@ -1,0 +1,259 @@
+//! Feeds: every change of the keys with a prefix becomes a record in the [outbox](super::outbox).
+//!
+//! The records are derived from the rows that a command commits, so no kind of change can bypass
+//! them. They are never refused: a write has paid for its record when it was checked against the
+//! limit, and deletions are bounded by the number of keys.
+//!
+//! Pure. Invariant: a change and its record are in the same revision.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Bytes, BytesMut};
+
+use super::KvMachine;
+use super::draft::{Changes, Draft};
+use super::outbox::Stamp;
+use super::store::NewValue;
+use super::version::{Version, cost};
+use super::view::View;
+use crate::kv::command::outbox::{FEEDS_MAX, Feed, Item, Lane, OUTPUTS_MAX};
+use crate::kv::command::{Failure, KeyRange, Kind};
+use crate::kv::layout::{Header, Row, header_row};
+use crate::kv::mirror::is_of_system;
+use crate::kv::outbox::{FEEDS, entry_of, entry_rows};
+use crate::log::relayed::{Parcel, sequence};
+use crate::log::{RECORD_BYTES_MAX, Record, WithHeaders};
+use crate::protocol::headers::Headers;
+
+/// The first ordinal of a feed's records within a revision. Those of the transaction come first.
+const FIRST_ORDINAL: u64 = OUTPUTS_MAX as u64;
+/// About what an entry adds to the key and value of its record, besides twice the topic's name.
+const ENTRY_BYTES: usize = 100;
+/// The keys and bytes after which one step of the initial copy ends.
+const COPIED_KEYS: usize = 1_024;
+const COPIED_BYTES: usize = 1 << 20;
+
+/// The feeds by row, derived from their rows.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Feeds(BTreeMap<Bytes, Running>);
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct Running {
+    feed: Feed,
+    /// The revision of the feed's creation.
+    created: u64,
+}
+
+/// What happened to a key.
+#[derive(Clone, Copy, Debug)]
+struct Change<'a> {
+    key: &'a [u8],
+    revision: u64,
+    kind: &'static str,
+    /// `None` if the key was deleted.
+    content: Option<Content<'a>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Content<'a> {
+    String(&'a [u8]),
+    Collection(Header),
+}
+
+impl Feeds {
+    /// Updates the feeds when a row is written or deleted.
+    pub(super) fn replaced(&mut self, name: &[u8], after: Option<&Version>) {
+        if !name.starts_with(FEEDS) {
+            return;
+        }
+        self.0.remove(name);
+        if let Some(row) = after
+            && let Ok(feed) = Feed::read(&mut Bytes::copy_from_slice(row.value()))
+        {
+            self.0.insert(Bytes::copy_from_slice(name), Running { feed, created: row.created });
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn list(&self) -> Vec<Feed> {
+        self.0.values().map(|running| running.feed.clone()).collect()
+    }
+
+    /// A feed that still copies keys to this topic, with the revision of its creation.
+    pub(super) fn copying(&self, topic: &[u8]) -> Option<(&Feed, u64)> {
+        let mut all = self.0.values().filter(|it| it.feed.copying.is_some());
+        all.find(|it| it.feed.topic.as_bytes() == topic).map(|it| (&it.feed, it.created))
+    }
+
+    /// The topics of the feeds that were created after a revision, and still copy keys.
+    pub(super) fn copying_after(&self, revision: u64) -> impl Iterator<Item = &[u8]> {
+        let new = self.0.values().filter(move |it| it.created > revision);
+        new.filter(|it| it.feed.copying.is_some()).map(|it| it.feed.topic.as_bytes())
+    }
+
+    /// About how many bytes the records take if this row is written.
+    pub(super) fn cost(&self, row: &[u8], value: &[u8]) -> u64 {
+        let Some(key) = Row::of(row).key() else { return 0 };
+        let bytes = |feed: &Feed| cost(key.len() + 2 * feed.topic.len() + ENTRY_BYTES, value.len());
+        self.of(key).map(bytes).sum()
+    }
+
+    /// The feeds that a key belongs to. Locks and the notes of mirrors belong to none.
+    fn of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Feed> {
+        let feeds = self.0.values().map(|running| &running.feed);
+        feeds.filter(|feed| key.starts_with(&feed.prefix) && !is_of_system(key))
+    }
+}
+
+impl Draft<'_> {
+    /// Returns 0, the number of feeds removed.
+    pub(super) fn create_feed(&mut self, source: u64, feed: &Feed) -> Result<u64, Failure> {
+        let feeds = &self.index.feeds.0;
+        match feeds.get(&row(feed.name.as_bytes())).map(|running| &running.feed) {
+            Some(known) if (&known.prefix, &known.topic) == (&feed.prefix, &feed.topic) => {}
+            Some(_) => return Err(Failure::FeedExists),
+            None if feeds.len() >= FEEDS_MAX => return Err(Failure::FeedsFull),
+            None => {
+                self.adopt_source(source);
+                self.put_feed(feed);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Returns the number of feeds removed.
+    pub(super) fn delete_feed(&mut self, name: &[u8]) -> u64 {
+        u64::from(self.remove(row(name)))
+    }
+
+    /// Runs one step of the initial copy. It needs no free space, because the relay asks for it only
+    /// when the topic's lane is empty.
+    pub(super) fn copy_keys(&mut self, view: View<'_>, stamp: Stamp, topic: &[u8]) {
+        let index = self.index;
+        let Some((feed, created)) = index.feeds.copying(topic) else { return };
+        let mut rest = KeyRange::prefix(feed.prefix.clone());
+        rest.start = rest.start.max(feed.copying.clone().unwrap_or_default());
+        let (mut feed, mut bytes) = (feed.clone(), 0);
+        feed.copying = None;
+        for (number, (key, found)) in view.range(&rest, false).enumerate() {
+            if number >= COPIED_KEYS || bytes >= COPIED_BYTES {
+                feed.copying = Some(Bytes::copy_from_slice(key));
+                break;
+            }
+            // A later change has its own record.
+            let Some(found) = found.filter(|it| it.row.revision < created && !is_of_system(key))
+            else {
+                continue;
+            };
+            let content = found.value().map_or(Content::Collection(found.header), Content::String);
+            let revision = found.row.revision;
+            let change = Change { key, revision, kind: "initial", content: Some(content) };
+            bytes += key.len() + found.row.value().len();
+            if let Some(item) = change.item(&feed) {
+                self.enqueue(stamp, FIRST_ORDINAL + number as u64, item);
+            }
+        }
+        self.put_feed(&feed);
+    }
+
+    fn put_feed(&mut self, feed: &Feed) {
+        let mut value = BytesMut::new();
+        feed.write(&mut value);
+        self.put(row(feed.name.as_bytes()), value.freeze());
+    }
+}
+
+impl KvMachine {
+    /// Adds the entries for the keys that `changes` are about to change.
+    pub(super) fn feed(&self, revision: u64, changes: &mut Changes) {
+        let (feeds, stamp) = (&self.index.feeds, Stamp::new(revision, self.time));
+        let keys = changes.keys().filter_map(|row| Row::of(row).key());
+        let keys = BTreeSet::from_iter(keys.filter(|key| feeds.of(key).next().is_some()));
+        let (mut ordinals, mut entries) = (BTreeMap::new(), Vec::new());
+        for change in keys.into_iter().filter_map(|key| self.change_of(revision, key, changes)) {
+            for feed in feeds.of(change.key) {
+                let first = || self.next_ordinal(feed, revision);
+                let ordinal = ordinals.entry(&feed.topic).or_insert_with(first);
+                entries.extend(change.item(feed).map(|item| stamp.entry(*ordinal, item)));
+                *ordinal += 1;
+            }
+        }
+        let new = |value| Some(NewValue { value, lease: 0, is_new: true });
+        changes.extend(entries.into_iter().map(|(row, value)| (row, new(value))));
+    }
+
+    /// A purge commits one revision in several parts, so the lane may have entries of it already.
+    fn next_ordinal(&self, feed: &Feed, revision: u64) -> u64 {
+        let (lane, start) = (Lane::records(feed.topic.clone().into()), sequence(revision, 0));
+        let last = self.store.range(&entry_rows(&lane, start)).next_back();
+        let last = last.and_then(|row| u64::try_from(entry_of(row.key())?.1 - start).ok());
+        last.map_or(0, |last| last.saturating_add(1)).clamp(FIRST_ORDINAL, u64::MAX / 2)
+    }
+
+    /// What `changes` do to a key. A change of its expiry alone is none, unless it is a collection.
+    fn change_of<'a>(
+        &'a self,
+        revision: u64,
+        key: &'a [u8],
+        changes: &'a Changes,
+    ) -> Option<Change<'a>> {
+        let stored = |row: &[u8]| self.store.get(row).map(Version::value);
+        let after = |row: &[u8]| match changes.get(row) {
+            Some(new) => new.as_ref().map(|new| &new.value[..]),
+            None => stored(row),
+        };
+        let [former, header] = [stored(&header_row(key)), after(&header_row(key))]
+            .map(|value| Header::decode(value?).ok());
+        let was_collection = former.is_some_and(|former| former.is_collection());
+        let (kind, content) = match (header.filter(Header::is_collection), after(key)) {
+            (Some(header), _) => ("set", Some(Content::Collection(header))),
+            (None, Some(value)) if changes.contains_key(key) || was_collection => {
+                ("set", Some(Content::String(value)))
+            }
+            (None, None) if was_collection || stored(key).is_some() => {
+                let expiry = former.and_then(|former| former.expiry);
+                let has_expired = expiry.is_some_and(|expiry| self.time.is_past(expiry));
+                (if has_expired { "expire" } else { "delete" }, None)
+            }
+            (None, _) => return None,
+        };
+        Some(Change { key, revision, kind, content })
+    }
+}
+
+impl Change<'_> {
+    /// The entry for a feed. Only a collection without a name, from an earlier release, has none.
+    fn item(&self, feed: &Feed) -> Option<Item> {
+        let revision = self.revision.to_string();
+        let pairs = [("zmesh-change", self.kind), ("zmesh-revision", revision.as_str())];
+        let headers = Headers::from_pairs(pairs).ok()?;
+        let mut record =
+            Record::with_key(Bytes::copy_from_slice(self.key), "").with_headers(headers);
+        let limit = (feed.record_bytes_max as usize).min(RECORD_BYTES_MAX);
+        match self.content {
+            None => {}
+            // An empty value would be a tombstone.
+            Some(Content::String(value))
+                if !value.is_empty() && record.bytes() + value.len() <= limit =>
+            {
+                record.record.value = Bytes::copy_from_slice(value);
+            }
+            Some(Content::String(value)) => describe(&mut record, Kind::String, value.len())?,
+            Some(Content::Collection(header)) => describe(&mut record, header.kind, header.length)?,
+        }
+        Parcel::new(feed.topic.clone().into(), true, &[record]).ok().map(Item::Change)
+    }
+}
+
+fn describe(record: &mut WithHeaders, kind: Kind, length: usize) -> Option<()> {
+    record.record.value = kind.describe(length as u64);
+    record.headers.insert("zmesh-length", &length.to_string()).ok()?;
+    record.headers.insert("zmesh-type", kind.name()).ok()
+}
+
+fn row(name: &[u8]) -> Bytes {
+    [FEEDS, name].concat().into()
+}

@@ -1,0 +1,90 @@
+//! The size of each lane of the outbox, derived from its rows.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::kv::command::outbox::{Backlog, Entry, Lane};
+use crate::kv::machine::KvMachine;
+use crate::kv::machine::version::Version;
+use crate::kv::outbox::{entry_of, entry_rows, number};
+
+/// The lanes that have entries.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(in crate::kv::machine) struct Backlogs(BTreeMap<Lane, Size>);
+
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+struct Size {
+    /// Records or acknowledgements.
+    count: u64,
+    bytes: u64,
+    /// The revision of the last entry. Entries are removed from the front, so it never decreases.
+    revision: u64,
+}
+
+impl Backlogs {
+    /// Updates the sizes when a row is written or deleted.
+    pub(in crate::kv::machine) fn replaced(
+        &mut self,
+        name: &[u8],
+        before: Option<&Version>,
+        after: Option<&Version>,
+    ) {
+        let Some((lane, _)) = entry_of(name) else { return };
+        let size = self.0.entry(lane.clone()).or_default();
+        if let Some(row) = before {
+            size.count -= Entry::count(row.value());
+            size.bytes -= row.cost();
+        }
+        if let Some(row) = after {
+            size.count += Entry::count(row.value());
+            size.bytes += row.cost();
+            size.revision = size.revision.max(row.revision);
+        }
+        if size.bytes == 0 {
+            self.0.remove(&lane);
+        }
+    }
+
+    pub(super) fn has(&self, lane: &Lane) -> bool {
+        self.0.contains_key(lane)
+    }
+}
+
+impl KvMachine {
+    /// Whether any topic got work after a revision. This runs for every batch of commands.
+    pub(in crate::kv::machine) fn has_backlog_after(&self, revision: u64) -> bool {
+        self.topics_after(revision).next().is_some()
+    }
+
+    /// The backlogs of the topics that got work after a revision, sorted by name.
+    pub(super) fn backlogs(&self, after: u64) -> Vec<Backlog> {
+        let mut topics = Vec::from_iter(self.topics_after(after));
+        topics.sort_unstable();
+        topics.dedup();
+        topics.into_iter().map(|topic| self.backlog(topic)).collect()
+    }
+
+    fn topics_after(&self, revision: u64) -> impl Iterator<Item = &[u8]> {
+        let lanes = self.index.backlogs.0.iter().filter(move |(_, size)| size.revision > revision);
+        lanes.map(|(lane, _)| &lane.topic[..]).chain(self.index.feeds.copying_after(revision))
+    }
+
+    fn backlog(&self, topic: &[u8]) -> Backlog {
+        let lanes =
+            [false, true].map(|is_acks| Lane { topic: Bytes::copy_from_slice(topic), is_acks });
+        let [records, acks] =
+            lanes.each_ref().map(|it| self.index.backlogs.0.get(it).copied().unwrap_or_default());
+        let firsts = lanes.iter().filter_map(|lane| self.store.range(&entry_rows(lane, 0)).next());
+        let mut backlog = Backlog::default();
+        backlog.topic = String::from_utf8_lossy(topic).into_owned();
+        (backlog.records, backlog.acks) = (records.count, acks.count);
+        backlog.bytes = records.bytes + acks.bytes;
+        backlog.oldest_ms = firsts.map(|row| number(row.value().get(..8))).min().unwrap_or(0);
+        backlog.is_copying = self.index.feeds.copying(topic).is_some();
+        backlog.blocked = lanes.iter().find_map(|lane| self.blocked(lane));
+        backlog
+    }
+}

@@ -1,0 +1,67 @@
+//! The rows in which the outbox is stored. The state machine and dumps share this layout.
+//!
+//! All are under `\xffredis/o`, so they are no keys, but count against the store's limit:
+//!
+//! ```text
+//! b | lane                  why the log refuses the lane's first entry, as text
+//! d | dump u64              the number of the last parcel that was restored from this dump
+//! f | name                  a feed
+//! p | group | start u64     processed offsets: end u64 | the highest timestamp among them u64
+//! q | lane | sequence u128  an entry
+//! s                         the store's id in the log, u64
+//! ```
+//!
+//! Numbers in row names that must sort are big endian. Fields are encoded as in
+//! [commands](super::command::outbox). Like all rows, these may be corrupt.
+//!
+//! Pure.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::command::KeyRange;
+use super::command::outbox::{Entry, Lane};
+
+pub(crate) const OUTBOX: &[u8] = b"\xffredis/o";
+pub(crate) const BLOCKED: &[u8] = b"\xffredis/ob";
+pub(crate) const RESTORED: &[u8] = b"\xffredis/od";
+pub(crate) const FEEDS: &[u8] = b"\xffredis/of";
+pub(crate) const PROCESSED: &[u8] = b"\xffredis/op";
+pub(crate) const QUEUES: &[u8] = b"\xffredis/oq";
+pub(crate) const SOURCE: &[u8] = b"\xffredis/os";
+
+/// The row of a lane under `prefix`.
+pub(crate) fn lane_row(prefix: &[u8], lane: &Lane) -> BytesMut {
+    let mut row = BytesMut::from(prefix);
+    lane.write(&mut row);
+    row
+}
+
+pub(crate) fn entry_row(lane: &Lane, sequence: u128) -> Bytes {
+    let mut row = lane_row(QUEUES, lane);
+    row.put_u128(sequence);
+    row.freeze()
+}
+
+/// The rows of a lane's entries after a sequence number.
+pub(crate) fn entry_rows(lane: &Lane, after: u128) -> KeyRange {
+    KeyRange::between(entry_row(lane, after.saturating_add(1)), entry_row(lane, u128::MAX))
+}
+
+/// The lane and sequence number of an entry's row.
+pub(crate) fn entry_of(row: &[u8]) -> Option<(Lane, u128)> {
+    let (lane, sequence) = row.strip_prefix(QUEUES)?.split_last_chunk()?;
+    let mut input = Bytes::copy_from_slice(lane);
+    let lane = Lane::read(&mut input).ok().filter(|_| input.is_empty())?;
+    Some((lane, u128::from_be_bytes(*sequence)))
+}
+
+pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
+    let mut value = BytesMut::new();
+    entry.write(&mut value);
+    value.freeze()
+}
+
+/// The number that a row holds, or 0.
+pub(crate) fn number(value: Option<&[u8]>) -> u64 {
+    value.and_then(|value| value.try_into().ok()).map_or(0, u64::from_le_bytes)
+}

@@ -1,0 +1,75 @@
+//! Acknowledgement by offset, for records that a store transaction has processed.
+//!
+//! Pure.
+
+use std::ops::Range;
+
+use super::group::State;
+use super::{BATCH_MAX, GroupCommand, Groups, Settlement, Verdict};
+
+impl Groups {
+    /// The id of a consumer group.
+    pub(in crate::log) fn id(&self, name: &str) -> Option<u64> {
+        self.groups.get(name).map(|group| group.id)
+    }
+
+    /// The commands that acknowledge the last delivery of each record, whoever received it.
+    pub(in crate::log) fn acknowledgements(
+        &self,
+        name: &str,
+        offsets: &[u64],
+    ) -> Vec<GroupCommand> {
+        let last = |&offset: &u64| {
+            Some(Settlement { offset, delivery: self.groups.get(name)?.last_delivery(offset)? })
+        };
+        let settle = |deliveries: &[Settlement]| GroupCommand::Settle {
+            group: name.to_owned(),
+            // No consumer has this id.
+            member: u64::MAX,
+            verdict: Verdict::Ack,
+            deliveries: deliveries.to_vec(),
+        };
+        Vec::from_iter(offsets.iter().filter_map(last)).chunks(BATCH_MAX).map(settle).collect()
+    }
+
+    /// The longest ranges around these offsets in which no record can be delivered again. A dead
+    /// letter can, so it ends a range.
+    pub(in crate::log) fn settled_around(&self, name: &str, offsets: &[u64]) -> Vec<Range<u64>> {
+        let Some(group) = self.groups.get(name) else { return Vec::new() };
+        let around = |&offset: &u64| {
+            let start = group.unsettled(0..offset).max().map_or(0, |before| before + 1);
+            let end = group.unsettled(offset..u64::MAX).fold(group.next, u64::min);
+            (offset < end).then_some(start..end)
+        };
+        let mut ranges = Vec::from_iter(offsets.iter().filter_map(around));
+        ranges.sort_by_key(|range| range.start);
+        ranges.dedup();
+        ranges
+    }
+}
+
+impl State {
+    fn last_delivery(&self, offset: u64) -> Option<u64> {
+        let tried = (self.in_flight.get(&offset).map(|it| &it.tried))
+            .or_else(|| self.delayed.get(&offset).map(|it| &it.tried))
+            .or_else(|| self.available.get(&offset))
+            .or_else(|| self.dead.get(&offset));
+        tried.map(|tried| tried.delivery)
+    }
+
+    /// Some offsets in the range that may still be delivered, including the lowest and the highest.
+    fn unsettled(&self, range: Range<u64>) -> impl Iterator<Item = u64> {
+        fn ends<'a, T: 'a>(
+            mut records: impl DoubleEndedIterator<Item = (&'a u64, &'a T)>,
+        ) -> [Option<u64>; 2] {
+            [records.next(), records.next_back()].map(|record| record.map(|it| *it.0))
+        }
+        let ends = [
+            ends(self.in_flight.range(range.clone())),
+            ends(self.available.range(range.clone())),
+            ends(self.delayed.range(range.clone())),
+            ends(self.dead.range(range)),
+        ];
+        ends.into_iter().flatten().flatten()
+    }
+}

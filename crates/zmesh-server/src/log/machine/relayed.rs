@@ -1,0 +1,219 @@
+//! What the log accepts from a store's outbox: appends, exactly once, and acknowledgements.
+//!
+//! A relay always sends the oldest entries that the outbox has for a topic, and removes them only
+//! after the log has confirmed them. So an append is new exactly if its first sequence number is
+//! above the topic's mark. Marks belong to names, and outlive the deletion of a topic.
+//!
+//! ```text
+//! section  marks u32 | (topic | sources u8 | (source u64 | through u128)...)...
+//!          | appends u32 | (topic | source u64 | count u32 | (revision u64 | offset u64)...)...
+//! ```
+//!
+//! Pure. Invariant: a relayed append is the first entry of its index point, so a read never has to
+//! decide whether one was applied.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::{LogMachine, TOPICS_MAX};
+use crate::codec::{Malformed, Reader, Writer};
+use crate::log::command::Command;
+use crate::log::command::answer::Answer;
+use crate::log::command::refusal::Refusal;
+use crate::log::relayed::{
+    Intake, RelayCommand, RelayQuery, RelayedAppend, Reply, SettledOffsets, name, sequence,
+};
+use crate::mutant::log_appends_duplicates;
+use crate::replica::Effects;
+
+/// Maximum sources per topic. There is a second one only after the store was replaced.
+const SOURCES_MAX: usize = 4;
+/// The number of marks at which those of deleted topics are dropped.
+const MARKS_MAX: usize = 2 * TOPICS_MAX;
+/// The number of recent transactions whose offsets are known.
+const TRANSACTIONS_MAX: usize = 65_536;
+
+/// What the Raft group has received from outboxes.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Relayed {
+    /// By topic, each source with its last sequence number; the most recent source is last.
+    marks: BTreeMap<Bytes, Vec<(u64, u128)>>,
+    /// Oldest first.
+    recent: VecDeque<Arc<Placed>>,
+    /// The number of transactions in `recent`.
+    transactions: usize,
+}
+
+/// The transactions of one append.
+#[derive(Debug, Eq, PartialEq)]
+struct Placed {
+    topic: Bytes,
+    source: u64,
+    /// The revision of each transaction with the offset of its first record, sorted.
+    offsets: Vec<(u64, u64)>,
+}
+
+impl LogMachine {
+    pub(super) fn apply_relayed(
+        &mut self,
+        index: u64,
+        command: RelayCommand,
+        effects: &mut Effects,
+    ) -> Bytes {
+        let reply = match command {
+            RelayCommand::Append(append) => self.append_relayed(index, append, effects),
+            RelayCommand::Ack { topic, group, id, offsets } => {
+                self.acknowledge(index, &topic, (&group, id), &offsets, effects).map(Reply::Settled)
+            }
+        };
+        reply.map_or_else(|refusal| Answer::Refused(refusal).encode(), |reply| reply.encode())
+    }
+
+    pub(super) fn answer_relayed(&self, query: &RelayQuery) -> Reply {
+        match query {
+            RelayQuery::Inspect { topic, source } => Reply::Intake(self.intake(topic, *source)),
+            RelayQuery::Offset { topic, source, revision } => {
+                self.relayed.offset(topic, *source, *revision)
+            }
+            RelayQuery::GroupId { topic, group } => {
+                let id = self.topics.get(topic).and_then(|topic| topic.groups.id(group));
+                id.map_or(Reply::Unknown, Reply::Number)
+            }
+        }
+    }
+
+    fn intake(&self, name: &Bytes, source: u64) -> Intake {
+        let is_mirror = self.topics.get(name).is_some_and(|topic| topic.is_mirror());
+        Intake { through: self.relayed.through(name, source), is_mirror, view: self.topic(name) }
+    }
+
+    fn append_relayed(
+        &mut self,
+        index: u64,
+        RelayedAppend { source, first, last, transactions, append }: RelayedAppend,
+        effects: &mut Effects,
+    ) -> Result<Reply, Refusal> {
+        // A copy, because the slice would keep the whole frame in memory.
+        let topic = Bytes::copy_from_slice(&append.topic);
+        if first > self.relayed.through(&topic, source) || log_appends_duplicates::is_planted() {
+            self.skip_append(&append);
+            if let Answer::Appended { first, .. } =
+                self.change(index, Command::Append(append), effects)?
+            {
+                let place = |(revision, skip): (u64, u64)| (revision, first.saturating_add(skip));
+                let offsets = transactions.into_iter().map(place).collect();
+                self.relayed.mark(&topic, source, last);
+                self.relayed.place(Placed { topic: topic.clone(), source, offsets });
+            }
+            if self.relayed.marks.len() > MARKS_MAX {
+                self.relayed.marks.retain(|name, _| self.topics.contains_key(name));
+            }
+        }
+        Ok(Reply::Intake(self.intake(&topic, source)))
+    }
+
+    /// Acknowledges records in the consumer group with this name and id, if it still exists.
+    fn acknowledge(
+        &mut self,
+        index: u64,
+        name: &Bytes,
+        (group, id): (&str, u64),
+        offsets: &[u64],
+        effects: &mut Effects,
+    ) -> Result<SettledOffsets, Refusal> {
+        let Some(topic) = self.topics.get(name).filter(|it| it.groups.id(group) == Some(id)) else {
+            return Ok(SettledOffsets::default());
+        };
+        for command in topic.groups.acknowledgements(group, offsets) {
+            self.group(index, name, &command.encode(), effects)?;
+        }
+        let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
+        let ranges = topic.groups.settled_around(group, offsets);
+        Ok(SettledOffsets { timestamp: topic.timestamp, ranges })
+    }
+}
+
+impl Relayed {
+    fn through(&self, topic: &Bytes, source: u64) -> u128 {
+        let mark = self.marks.get(topic).into_iter().flatten().find(|mark| mark.0 == source);
+        mark.map_or(0, |mark| mark.1)
+    }
+
+    fn offset(&self, topic: &Bytes, source: u64, revision: u64) -> Reply {
+        let find = |placed: &Arc<Placed>| {
+            let offsets =
+                (placed.source == source && placed.topic == topic).then_some(&placed.offsets)?;
+            let at = offsets.binary_search_by_key(&revision, |it| it.0).ok()?;
+            Some(Reply::Number(offsets[at].1))
+        };
+        // A transaction's records precede the feed's records of the same revision.
+        match self.through(topic, source) < sequence(revision, 0) {
+            true => Reply::Pending,
+            false => self.recent.iter().rev().find_map(find).unwrap_or(Reply::Unknown),
+        }
+    }
+
+    fn mark(&mut self, topic: &Bytes, source: u64, through: u128) {
+        let marks = self.marks.entry(topic.clone()).or_default();
+        marks.retain(|mark| mark.0 != source);
+        marks.push((source, through));
+        marks.drain(..marks.len().saturating_sub(SOURCES_MAX));
+    }
+
+    fn place(&mut self, placed: Placed) {
+        if placed.offsets.is_empty() {
+            return;
+        }
+        self.transactions += placed.offsets.len();
+        self.recent.push_back(Arc::new(placed));
+        while self.transactions > TRANSACTIONS_MAX
+            && let Some(oldest) = self.recent.pop_front()
+        {
+            self.transactions -= oldest.offsets.len();
+        }
+    }
+
+    /// Writes the snapshot section, or nothing if nothing was ever relayed.
+    pub(super) fn write(&self, out: &mut BytesMut) {
+        if self.marks.is_empty() {
+            return;
+        }
+        out.put_list(&Vec::from_iter(&self.marks), |out, (topic, marks)| {
+            out.put_name(topic);
+            out.put_u8(u8::try_from(marks.len()).expect("sources are bounded"));
+            for (source, through) in *marks {
+                out.put_u64_le(*source);
+                out.put_u128_le(*through);
+            }
+        });
+        out.put_list(&Vec::from_iter(&self.recent), |out, placed| {
+            out.put_name(&placed.topic);
+            out.put_u64_le(placed.source);
+            out.put_list(&placed.offsets, |out, (revision, offset)| {
+                out.put_u64_le(*revision);
+                out.put_u64_le(*offset);
+            });
+        });
+    }
+
+    /// Reads the output of [`write`](Self::write), and nothing else.
+    pub(super) fn read(section: &Bytes) -> Result<Self, Malformed> {
+        let (input, mut relayed) = (&mut section.clone(), Self::default());
+        for _ in 0..input.u32()? {
+            let topic = Bytes::copy_from_slice(&name(input)?);
+            for _ in 0..input.u8()? {
+                relayed.mark(&topic, input.u64()?, input.try_get_u128_le()?);
+            }
+        }
+        for _ in 0..input.u32()? {
+            let (topic, source) = (Bytes::copy_from_slice(&name(input)?), input.u64()?);
+            let offsets = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
+            relayed.place(Placed { topic, source, offsets });
+        }
+        let mut canonical = BytesMut::new();
+        relayed.write(&mut canonical);
+        (canonical == section).then_some(relayed).ok_or(Malformed)
+    }
+}

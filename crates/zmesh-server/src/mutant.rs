@@ -1,0 +1,17 @@
+//! Deliberate bugs in the outbox, which tests of whole clusters switch on to prove that they detect
+//! them. Without the `testing` feature, they do not exist.
+
+zmesh_base::mutant! {
+    /// The log appends whatever a relay sends, even if it has appended it before.
+    shared mod log_appends_duplicates
+}
+
+zmesh_base::mutant! {
+    /// The store forgets that a record was processed once its acknowledgement is relayed.
+    shared mod store_forgets_processed
+}
+
+zmesh_base::mutant! {
+    /// The relay removes records from the outbox even if the log has not confirmed the append.
+    shared mod relay_trims_unconfirmed
+}

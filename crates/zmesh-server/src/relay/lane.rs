@@ -1,0 +1,223 @@
+//! Shell: Relays one lane of the outbox until it is empty.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::{Ends, TIMEOUT};
+use crate::error::Effect;
+use crate::id::NodeId;
+use crate::kv::command::outbox::{
+    Entry, GroupId, Item, Lane, OutboxCommand, OutboxQuery, OutboxResponse, REASON_BYTES_MAX,
+};
+use crate::log::relayed::{
+    Intake, LEVEL, RelayCommand, RelayQuery, RelayedAppend, Reply, revision_of,
+};
+use crate::log::{self, Append, decode_reply, group_of, unexpected_answer};
+use crate::mutant::relay_trims_unconfirmed;
+use crate::replica::{Applied, Client, ClientError, ReplicaError};
+
+/// The first and the longest delay before a failed step is repeated.
+const DELAY_MIN: Duration = Duration::from_millis(20);
+const DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// Why a step failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Log(#[from] log::Error),
+    #[error("the cluster has no log")]
+    NoLog,
+    #[error("the members of the log have not agreed on feature level {LEVEL}")]
+    Outdated,
+    #[error(transparent)]
+    Store(#[from] ReplicaError),
+}
+
+struct Sender {
+    ends: Ends,
+    lane: Lane,
+    /// Whether the log refused the last append. The next is then checked first, so that refused
+    /// records do not fill the Raft log.
+    was_refused: bool,
+    /// The reason that the store has for the lane, or nothing.
+    reason: String,
+}
+
+/// Relays a lane until it is empty, however long that takes, and returns it.
+pub(super) async fn drain(ends: Ends, lane: Lane) -> Lane {
+    let mut sender = Sender { ends, lane, was_refused: false, reason: String::new() };
+    let mut delay = DELAY_MIN;
+    loop {
+        match sender.step().await {
+            Ok(false) => return sender.lane,
+            Ok(true) => delay = DELAY_MIN,
+            Err(failure) => {
+                // A first failure may be a leader change, or be caused by a later record.
+                if delay > DELAY_MIN {
+                    sender.report(&failure).await;
+                }
+                tokio::time::sleep(delay).await;
+                delay = (delay * 2).min(DELAY_MAX);
+            }
+        }
+    }
+}
+
+impl Sender {
+    /// Relays the first entries. Returns false if there is nothing to do.
+    async fn step(&mut self) -> Result<bool, Failure> {
+        let query = OutboxQuery::Entries { lane: self.lane.clone(), after: 0 };
+        let found =
+            OutboxResponse::decode(&self.ends.store.read_stale(query.encode()).await?.response);
+        let Ok(OutboxResponse::Entries { source, is_copying, reason, entries }) = found else {
+            return Ok(false);
+        };
+        self.reason = reason;
+        let command = match entries.last().map(|(sequence, _)| *sequence) {
+            None if is_copying => OutboxCommand::CopyKeys { topic: self.lane.topic.clone() },
+            None => return Ok(false),
+            Some(through) if self.lane.is_acks => self.acknowledge(entries, through).await?,
+            Some(last) => {
+                let through = match self.append(source, &entries).await {
+                    Err(_) if relay_trims_unconfirmed::is_planted() => last,
+                    through => through?,
+                };
+                OutboxCommand::Confirm { lane: self.lane.clone(), through, settled: Vec::new() }
+            }
+        };
+        self.propose(&command).await.map(|()| true)
+    }
+
+    /// Appends some of the entries, and returns the last sequence number that the topic has.
+    async fn append(
+        &mut self,
+        source: u64,
+        mut entries: &[(u128, Entry)],
+    ) -> Result<u128, Failure> {
+        let client = self.client()?;
+        if self.was_refused {
+            let query = RelayQuery::Inspect { topic: self.lane.topic.clone(), source };
+            let query = query.encode().map_err(log::Error::from)?;
+            let intake = intake(client.query(query).await)?;
+            if entries.first().is_some_and(|(first, _)| *first <= intake.through) {
+                return Ok(intake.through);
+            }
+            entries = accepted(&intake, entries).map_err(log::Error::from)?;
+        }
+        let timestamp = self.ends.node.wall().unix_ms();
+        let command = RelayCommand::Append(batch(&self.lane, source, timestamp, entries));
+        let appended = intake(client.command(command.encode().map_err(log::Error::from)?).await);
+        self.was_refused = matches!(appended, Err(log::Error::Refused(_)));
+        Ok(appended?.through)
+    }
+
+    /// Acknowledges the jobs, and returns the confirmation with what their consumer groups report.
+    async fn acknowledge(
+        &self,
+        entries: Vec<(u128, Entry)>,
+        through: u128,
+    ) -> Result<OutboxCommand, Failure> {
+        let (client, mut settled) = (self.client()?, Vec::new());
+        let mut groups = BTreeMap::<GroupId, Vec<u64>>::new();
+        for (_, entry) in entries {
+            // After a recovery, an offset may belong to another record. If it does not, the record
+            // is redelivered, found to be processed, and acknowledged then.
+            if let Item::Ack(job) = entry.item
+                && client.cluster() == Some(job.group.cluster)
+            {
+                groups.entry(job.group).or_default().push(job.offset);
+            }
+        }
+        for (group, offsets) in groups {
+            let (topic, name) = (group.topic.clone(), group.name.clone());
+            let command = RelayCommand::Ack { topic, group: name, id: group.id, offsets };
+            let answer = client.command(command.encode().map_err(log::Error::from)?).await;
+            match decode_reply(answer.map_err(log::Error::from)?)? {
+                (_, Reply::Settled(offsets)) => settled.push((group, offsets)),
+                (node, _) => return Err(unexpected_answer(node).into()),
+            }
+        }
+        Ok(OutboxCommand::Confirm { lane: self.lane.clone(), through, settled })
+    }
+
+    /// Stores the reason why the lane is blocked, where every member can report it.
+    async fn report(&self, failure: &Failure) {
+        let mut reason = match failure {
+            Failure::Store(_) => return,
+            // The text of these varies with every attempt.
+            Failure::Log(log::Error::Client(error))
+                if error.is_retryable() || error.effect() == Effect::Unknown =>
+            {
+                "the topic's Raft group is unavailable".to_owned()
+            }
+            Failure::Log(_) | Failure::NoLog | Failure::Outdated => failure.to_string(),
+        };
+        while reason.len() > REASON_BYTES_MAX {
+            reason.pop();
+        }
+        if reason != self.reason {
+            let topic = self.lane.topic.escape_ascii();
+            tracing::warn!(%topic, reason, "the outbox cannot deliver: see `zmesh kv outbox`");
+            // The next failure repeats this.
+            drop(self.propose(&OutboxCommand::Block { lane: self.lane.clone(), reason }).await);
+        }
+    }
+
+    /// The client of the topic's Raft group, once that is ready for the relay's commands.
+    fn client(&self) -> Result<Client, Failure> {
+        let groups = u16::try_from(self.ends.log.len()).ok().filter(|groups| *groups > 0);
+        let group =
+            group_of(&String::from_utf8_lossy(&self.lane.topic), groups.ok_or(Failure::NoLog)?);
+        let client = &self.ends.log[usize::from(group)];
+        let is_ready = client.cluster().is_some() && client.agreed_level() >= LEVEL;
+        is_ready.then(|| client.clone()).ok_or(Failure::Outdated)
+    }
+
+    async fn propose(&self, command: &OutboxCommand) -> Result<(), Failure> {
+        let command = command.encode().expect("names from the state machine are valid");
+        Ok(self.ends.store.propose(command, TIMEOUT).await.map(drop)?)
+    }
+}
+
+fn intake(answer: Result<(NodeId, Applied), ClientError>) -> Result<Intake, log::Error> {
+    match decode_reply(answer?)? {
+        (_, Reply::Intake(intake)) => Ok(intake),
+        (node, _) => Err(unexpected_answer(node)),
+    }
+}
+
+/// The entries before the first that the topic would refuse, or why it refuses the very first.
+fn accepted<'a>(
+    intake: &Intake,
+    entries: &'a [(u128, Entry)],
+) -> Result<&'a [(u128, Entry)], log::Refusal> {
+    let refusal = |(number, (_, entry)): (usize, &(u128, Entry))| {
+        Some((number, intake.check(entry.parcel()?).err()?))
+    };
+    match entries.iter().enumerate().find_map(refusal) {
+        Some((0, refusal)) => Err(refusal),
+        Some((number, _)) => Ok(&entries[..number]),
+        None => Ok(entries),
+    }
+}
+
+/// Joins entries into one append.
+fn batch(lane: &Lane, source: u64, timestamp: u64, entries: &[(u128, Entry)]) -> RelayedAppend {
+    let (mut records, mut count, mut transactions) = (BytesMut::new(), 0, Vec::new());
+    for (sequence, entry) in entries {
+        if let Item::Records(_) = entry.item {
+            transactions.push((revision_of(*sequence), u64::from(count)));
+        }
+        if let Some(parcel) = entry.parcel() {
+            records.extend_from_slice(&parcel.records);
+            count += parcel.count;
+        }
+    }
+    let [first, last] = [entries.first(), entries.last()].map(|it| it.map_or(0, |it| it.0));
+    let must_exist = entries.first().and_then(|it| it.1.parcel()).is_some_and(|it| it.must_exist);
+    let (topic, records) = (lane.topic.clone(), Bytes::from(records));
+    let append = Append { topic, expected: None, must_exist, timestamp, count, records };
+    RelayedAppend { source, first, last, transactions, append }
+}
