@@ -117,6 +117,7 @@ impl Pool {
             if self.limits.jobs == 0 && self.handlers.is_empty() && self.acks.is_empty() {
                 return ended.unwrap_or(Ok(()));
             }
+            let demand = self.demand();
             let release = self.waiting.front().map(|(until, _)| self.clock.instant(*until));
             let overdue = async move {
                 tokio::time::sleep_until(release?).await;
@@ -134,7 +135,7 @@ impl Pool {
                 Some(handled) = self.handlers.join_next_with_id() => self.finish(handled),
                 Some(_) = self.acks.join_next() => while self.acks.try_join_next().is_some() {},
                 // Also without demand: what an earlier demand fetched must not expire unseen.
-                received = member.receive(self.demand(), BATCH_MAX), if ended.is_none() => {
+                received = member.receive(demand, BATCH_MAX), if ended.is_none() => {
                     ended = self.accept(received);
                 }
                 Some(()) = overdue => {}
