@@ -17,6 +17,7 @@
 //! - Everything before the tail position in the metadata is synced.
 //! - After a failed write or sync nothing more is written, unless the cause was a full disk.
 
+mod checkpoint;
 mod chunks;
 mod disk;
 mod error;
@@ -30,6 +31,7 @@ mod read_only;
 mod record;
 mod recovery;
 mod replay;
+mod rescan;
 mod scrub;
 mod sealed;
 mod segment;
@@ -571,6 +573,9 @@ impl Wal {
         self.sync()?;
         self.finish_segment()?;
         let segment = self.create_segment(self.table.last(), bytes)?;
+        if segment.name.sequence.is_multiple_of(checkpoint::INTERVAL) {
+            checkpoint::write(&*self.disk, &segment, &self.table);
+        }
         self.activate(segment);
         self.finish_segment()
     }

@@ -412,6 +412,26 @@ proptest! {
     }
 }
 
+/// Long logs have a checkpoint, which crashes tear, and which replaced and compacted entries outlive.
+#[test]
+fn synced_entries_survive_histories_with_checkpoints() {
+    for seed in 0..scale(4, 60) {
+        let (mut history, mut rng) = (History::start(), fastrand::Rng::with_seed(seed));
+        for _ in 0..120 {
+            let step = match rng.u8(..12) {
+                0 => Step::Crash { keep: Keep::Torn, seed },
+                1 => Step::Restart,
+                2 => Step::Compact { below: rng.u64(200..600) },
+                3 => Step::DamageIndex { seed: rng.u64(..) },
+                4 => Step::Append { back: rng.u64(..60), count: 15 },
+                _ => Step::Append { back: 0, count: 15 },
+            };
+            history.step(&step).unwrap();
+            history.check();
+        }
+    }
+}
+
 /// Runs steps that may fail. A failure crashes the process, and also the machine if `crash` is
 /// `Some`.
 fn run_steps(history: &mut History, steps: &[Step], crash: Option<(Keep, u64)>) {

@@ -19,37 +19,88 @@ fn assert_refused_at(wal_dir: &WalDir, segment: &Path, at: u64) {
     }
 }
 
-/// The reads of a start depend on the number of segments, but not on their size.
+/// Opens the WAL, and returns how often that opened and read a file.
+fn cost_of_start(wal_dir: &WalDir) -> [u64; 2] {
+    let memory = wal_dir.memory.as_ref().unwrap();
+    let counts = || [Operation::Open, Operation::Read].map(|operation| memory.count(operation));
+    let before = counts();
+    drop(wal_dir.open().unwrap());
+    [0, 1].map(|at| counts()[at] - before[at])
+}
+
+/// Both logs have two segments after their checkpoint.
 #[test]
-fn start_does_not_read_the_records_of_sealed_segments() {
-    let reads = |segment_bytes: u64| {
+fn start_costs_the_same_with_ten_times_the_segments() {
+    let [small, large] = [18, 178].map(|segments| {
         let wal_dir = WalDir::memory();
-        let options = Options { segment_bytes, ..options() };
-        let open =
-            |options| Wal::open(Arc::clone(&wal_dir.disk), &wal_dir.dir, options, identity());
-        let (mut wal, _) = open(options).unwrap();
-        let data = Bytes::from(vec![7; usize::try_from(segment_bytes / 2).unwrap()]);
-        for index in 1..=5 {
-            wal.append(&[Entry { data: data.clone(), ..entry(index, 1) }]).unwrap();
-        }
+        let all = wal_dir.filled(segments * 20);
+        let cost = cost_of_start(&wal_dir);
+        assert_eq!(contents(&wal_dir.open().unwrap().0), all);
+        cost
+    });
+    assert_eq!(small, large);
+}
+
+#[test]
+fn checkpoint_with_any_damaged_byte_is_rebuilt() {
+    let wal_dir = WalDir::memory();
+    let all = wal_dir.filled(330);
+    let checkpoint = wal_dir.path("checkpoint");
+    let (cost, intact) = (cost_of_start(&wal_dir), wal_dir.read(&checkpoint));
+    for at in 0..intact.len() {
+        let mut damaged = intact.clone();
+        damaged[at] ^= 1;
+        wal_dir.write(&checkpoint, &damaged);
+        assert_eq!(contents(&wal_dir.open().unwrap().0), all, "byte {at}");
+        assert!(cost_of_start(&wal_dir) <= cost, "byte {at}");
+    }
+}
+
+/// A released build compacts, replaces and appends entries without updating the checkpoint.
+#[test]
+fn old_checkpoint_gives_the_same_log() {
+    let wal_dir = WalDir::memory();
+    wal_dir.filled(330);
+    let checkpoint = wal_dir.path("checkpoint");
+    let old = wal_dir.read(&checkpoint);
+    for (term, compacted) in [(2, 100), (3, 310)] {
+        let (mut wal, _) = wal_dir.open().unwrap();
+        wal.compact(compacted).unwrap();
+        entries(compacted + 9..=700, term).chunks(15).for_each(|batch| wal.append(batch).unwrap());
+        let all = contents(&wal);
         drop(wal);
-        // The active segment has the same size in both directories.
-        let (mut wal, _) = open(Options { segment_bytes: 1, ..options }).unwrap();
-        wal.append(&[Entry { data: vec![7; 1 << 20].into(), ..entry(6, 1) }]).unwrap();
-        drop(wal);
-        let memory = wal_dir.memory.as_ref().unwrap();
-        let before = memory.count(Operation::Read);
-        assert_eq!(open(options).unwrap().1.last_index, 6);
-        memory.count(Operation::Read) - before
-    };
-    assert_eq!(reads(1 << 10), reads(1 << 20));
+        wal_dir.write(&checkpoint, &old);
+        assert_eq!(contents(&wal_dir.open().unwrap().0), all);
+    }
+}
+
+#[test]
+fn missing_segment_before_the_checkpoint_is_refused() {
+    let wal_dir = WalDir::memory();
+    wal_dir.filled(330);
+    wal_dir.disk.remove(&wal_dir.segments()[3]).unwrap();
+    assert!(matches!(wal_dir.open(), Err(WalError::MissingSegment { .. })));
+}
+
+/// The damaged segment is gone, so there is nothing to refuse, and the later starts are quick.
+#[test]
+fn damage_that_was_compacted_is_forgotten() {
+    let wal_dir = WalDir::memory();
+    let all = wal_dir.filled(330);
+    damage_fifth_record(&wal_dir, &wal_dir.segments()[0]);
+    let (mut wal, _) = wal_dir.open().unwrap();
+    assert!(wal.entries(5, 6, 0).unwrap_err().is_damage());
+    wal.compact(20).unwrap();
+    drop(wal);
+    assert_eq!(contents(&wal_dir.open().unwrap().0), all[20..]);
+    assert!(!wal_dir.image().contains_key(&wal_dir.path("rescan")));
 }
 
 /// A released directory has no index files.
 #[test]
 fn start_writes_missing_indexes() {
     for wal_dir in WalDir::both() {
-        let all = wal_dir.filled(250);
+        let all = wal_dir.filled(330);
         let (image, indexes) = (wal_dir.image(), wal_dir.indexes());
         assert_eq!(indexes.len(), wal_dir.segments().len() - 1);
         indexes.iter().for_each(|index| wal_dir.disk.remove(index).unwrap());
@@ -191,13 +242,13 @@ fn reads_return_exactly_the_entries_that_fit() {
 #[test]
 fn damage_found_by_a_read_refuses_the_next_start() {
     for wal_dir in WalDir::both() {
-        let all = wal_dir.filled(250);
+        let all = wal_dir.filled(330);
         let segment = wal_dir.segments().remove(0);
         let offset = damage_fifth_record(&wal_dir, &segment);
         assert!(!verify(&wal_dir.disk, &wal_dir.dir).unwrap().is_sound());
         let (wal, _) = wal_dir.open().unwrap();
         assert!(wal.entries(5, 6, 0).unwrap_err().is_damage());
-        assert_eq!(wal.entries(6, 251, u64::MAX).unwrap(), all[5..]);
+        assert_eq!(wal.entries(6, 331, u64::MAX).unwrap(), all[5..]);
         assert_eq!(wal.entries(1, 5, u64::MAX).unwrap(), all[..4]);
         drop(wal);
         assert_refused_at(&wal_dir, &segment, offset);

@@ -119,7 +119,7 @@ mod tests {
                 wal.append(&[Entry { term: 1, index, kind: EntryKind::Normal, data }]).unwrap();
             }
             drop(wal);
-            let path = crate::wal::recovery::segment_files(&*disk, dir).unwrap().remove(0);
+            let path = crate::wal::recovery::segment_files(&disk.list(dir).unwrap()).remove(0);
             if let Some((at, bit)) = flipped {
                 let file = disk.open(&path, OpenMode::Existing).unwrap();
                 let start = usize::try_from(START).unwrap();

@@ -10,7 +10,7 @@
 //! block   index u64 | offset u32 | bytes u32
 //! ```
 //!
-//! A start reads only up to `crc`; the blocks are read with the first entry that needs them.
+//! A start reads at most up to `crc`; the blocks are read with the first entry that needs them.
 //!
 //! The file is derived data, so it is never synced, and whatever is wrong with it only costs a scan
 //! of its segment. Its checksums start from the segment's seed, which binds it to one segment of
@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut};
 
 use super::Point;
-use super::disk::{Disk, OpenMode};
+use super::disk::{Disk, DiskFile, OpenMode};
 use super::outline::{Block, Outline, Summary};
 use super::segment::{Segment, offset_of};
 
@@ -42,7 +42,7 @@ const END_BYTES: u32 = 32;
 
 /// The location and checksum of the blocks in an index file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Body {
+struct Body {
     offset: usize,
     bytes: usize,
     crc: u32,
@@ -59,25 +59,41 @@ pub fn is_index(path: &Path) -> bool {
     path.extension() == Some(OsStr::new(EXTENSION))
 }
 
-/// Writes the index file of a segment. Returns `None`, and leaves no file, if that fails.
-pub(super) fn write(disk: &dyn Disk, segment: &Segment, outline: &Outline) -> Option<Body> {
+/// Writes the index file of a segment. Returns false, and leaves no file, if that fails.
+pub(super) fn write(disk: &dyn Disk, segment: &Segment, outline: &Outline) -> bool {
     let path = path_of(&segment.path);
-    let written = encode(segment, outline).and_then(|(bytes, body)| {
-        disk.open(&path, OpenMode::CreateEmpty)?.write_at(&bytes, 0)?;
-        Ok(body)
-    });
+    let written = encode(segment, outline)
+        .and_then(|bytes| disk.open(&path, OpenMode::CreateEmpty)?.write_at(&bytes, 0));
     if let Err(error) = &written
         && error.kind() != ErrorKind::ReadOnlyFilesystem
     {
         tracing::warn!(file = %path.display(), %error, "cannot write an index; keeping it in memory");
         remove(disk, &path);
     }
-    written.ok()
+    written.is_ok()
 }
 
 /// Reads the summary of a segment; `None` if its index file is missing, damaged or stale.
-pub(super) fn read_summary(disk: &dyn Disk, segment: &Segment) -> Option<(Summary, Body)> {
+pub(super) fn read_summary(disk: &dyn Disk, segment: &Segment) -> Option<Summary> {
     let file = disk.open(&path_of(&segment.path), OpenMode::Reading).ok()?;
+    read_head(&*file, segment).map(|(summary, _)| summary)
+}
+
+/// Reads the outline of a segment; `None` if its index file is missing, damaged or stale.
+pub(super) fn read(disk: &dyn Disk, segment: &Segment) -> Option<Outline> {
+    let file = disk.open(&path_of(&segment.path), OpenMode::Reading).ok()?;
+    let (summary, body) = read_head(&*file, segment)?;
+    Some(Outline { summary, blocks: read_blocks(&*file, segment, body)? })
+}
+
+/// Deletes a file of derived data. If that fails, the next start deletes or rejects it.
+pub(super) fn remove(disk: &dyn Disk, path: &Path) {
+    if let Err(error) = disk.remove(path) {
+        tracing::debug!(file = %path.display(), %error, "cannot delete a file");
+    }
+}
+
+fn read_head(file: &dyn DiskFile, segment: &Segment) -> Option<(Summary, Body)> {
     let mut bytes = vec![0; HEAD_BYTES];
     file.read_at(&mut bytes, 0).ok()?;
     let mut head = bytes.strip_prefix(&MAGIC)?;
@@ -100,9 +116,7 @@ pub(super) fn read_summary(disk: &dyn Disk, segment: &Segment) -> Option<(Summar
     (end_crc(segment, end).ok()? == sum).then_some((Summary { runs, last, end }, body))
 }
 
-/// Reads the blocks of a segment; `None` if they are missing or damaged.
-pub(super) fn read_blocks(disk: &dyn Disk, segment: &Segment, body: Body) -> Option<Vec<Block>> {
-    let file = disk.open(&path_of(&segment.path), OpenMode::Reading).ok()?;
+fn read_blocks(file: &dyn DiskFile, segment: &Segment, body: Body) -> Option<Vec<Block>> {
     let mut bytes = vec![0; body.bytes];
     file.read_at(&mut bytes, body.offset as u64).ok()?;
     let block = |mut row: &[u8]| Block {
@@ -114,36 +128,7 @@ pub(super) fn read_blocks(disk: &dyn Disk, segment: &Segment, body: Body) -> Opt
     is_intact.then(|| bytes.chunks_exact(ROW_BYTES).map(block).collect())
 }
 
-/// Whether the index file of a segment holds exactly `outline`; `None` if there is no such file.
-pub(super) fn matches(disk: &dyn Disk, segment: &Segment, outline: &Outline) -> Option<bool> {
-    disk.open(&path_of(&segment.path), OpenMode::Reading).ok()?;
-    Some(read_summary(disk, segment).is_some_and(|(summary, body)| {
-        summary == outline.summary
-            && read_blocks(disk, segment, body).is_some_and(|blocks| blocks == outline.blocks)
-    }))
-}
-
-/// Makes the next start read a damaged segment, and so refuse it. The blocks stay readable, so that
-/// the running WAL can still find the intact entries.
-pub(super) fn revoke(disk: &dyn Disk, segment: &Path) {
-    let path = path_of(segment);
-    let revoked = disk.open(&path, OpenMode::Existing).and_then(|file| {
-        file.write_at(&[0; MAGIC.len()], 0)?;
-        file.sync_data()
-    });
-    if let Err(error) = revoked {
-        tracing::debug!(file = %path.display(), %error, "cannot revoke an index");
-    }
-}
-
-/// Deletes an index file. If that fails, the next start deletes or rejects it.
-pub(super) fn remove(disk: &dyn Disk, path: &Path) {
-    if let Err(error) = disk.remove(path) {
-        tracing::debug!(file = %path.display(), %error, "cannot delete an index");
-    }
-}
-
-fn encode(segment: &Segment, outline: &Outline) -> io::Result<(Vec<u8>, Body)> {
+fn encode(segment: &Segment, outline: &Outline) -> io::Result<Vec<u8>> {
     let Outline { summary: Summary { runs, last, end }, blocks } = outline;
     let mut rows = Vec::with_capacity(blocks.len() * ROW_BYTES);
     for block in blocks {
@@ -163,9 +148,8 @@ fn encode(segment: &Segment, outline: &Outline) -> io::Result<(Vec<u8>, Body)> {
         bytes.put_u64_le(point.term);
     }
     bytes.put_u32_le(crc32c::crc32c_append(segment.seed, &bytes));
-    let body = Body { offset: bytes.len(), bytes: rows.len(), crc };
     bytes.extend_from_slice(&rows);
-    Ok((bytes, body))
+    Ok(bytes)
 }
 
 /// The checksum of the segment's bytes around the offset `end`.

@@ -14,7 +14,7 @@ use super::segment::START;
 pub(super) const BLOCK_BYTES: u32 = 16 << 10;
 
 /// The index of the records that were written to a segment so far.
-#[derive(Debug)]
+#[derive(Debug, Eq, PartialEq)]
 pub(super) struct Outline {
     pub(super) summary: Summary,
     pub(super) blocks: Vec<Block>,

@@ -8,9 +8,9 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::error::WalError;
-use super::index;
 use super::outline::{BLOCK_BYTES, Block};
 use super::record::{self, Content, Damage, encoded_bytes};
+use super::rescan;
 use super::segment::{Segment, offset_of};
 use super::{Entry, Wal};
 
@@ -38,7 +38,7 @@ impl Wal {
     ///
     /// - [`WalError::Compacted`], [`WalError::OutOfRange`]: there are no such entries.
     /// - [`WalError::Corrupt`], [`WalError::Io`]: the disk does not return what was written. After
-    ///   corruption, the next [open](Self::open) reads the whole segment, and refuses it.
+    ///   corruption, the next [open](Self::open) reads every record, and so fails too.
     pub fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<Entry>, WalError> {
         if low < self.first_index() {
             return Err(WalError::Compacted { index: low, first: self.first_index() });
@@ -81,10 +81,10 @@ impl Wal {
         if sequence == self.active.name.sequence {
             return self.read_blocks(&self.active, &self.outline.blocks, end, reading);
         }
-        let open = self.sealed.open(&*self.disk, &self.metadata.contents().identity, sequence)?;
-        let read = self.read_blocks(&open.segment, &open.blocks, end, reading);
+        let open = self.sealed.open(&*self.disk, &self.metadata.contents().identity, sequence);
+        let read = open.and_then(|it| self.read_blocks(&it.segment, &it.blocks, end, reading));
         if read.as_ref().is_err_and(WalError::is_damage) {
-            index::revoke(&*self.disk, &open.segment.path);
+            rescan::require(&*self.disk, &self.dir);
         }
         read
     }

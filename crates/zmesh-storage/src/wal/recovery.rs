@@ -1,16 +1,17 @@
 //! Opens a WAL: finds its files, verifies them and locates the end of the log.
 //!
-//! Except for index files and the files of a new WAL, nothing is written until the
+//! Except for derived data and the files of a new WAL, nothing is written until the
 //! [replay](super::replay) has succeeded. Recovery then zeroes a torn tail, deletes the leftovers
 //! of an interrupted rotation or compaction, and syncs the rest.
 //!
 //! After a killed process or a failed sync, some bytes may exist only in the page cache. They are
 //! treated as new writes: rewritten and synced before they are reported to the caller.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::checkpoint;
 use super::disk::{Disk, OpenMode};
 use super::error::{WalError, is_full};
 use super::index;
@@ -18,7 +19,8 @@ use super::lock::DirectoryLock;
 use super::metadata::{Contents, Metadata, Tail};
 use super::read_only::ReadOnlyDisk;
 use super::record::{Step, Walk};
-use super::replay::{Replay, replay};
+use super::replay::{Replay, Trust, replay};
+use super::rescan;
 use super::sealed::Sealed;
 use super::segment::{self, Listed, Name, START, Segment, offset_of};
 use super::window::Window;
@@ -43,23 +45,25 @@ pub(super) fn open(
 ) -> Result<(Wal, Recovered), WalError> {
     disk.create_dir(dir).map_err(WalError::io("create", dir))?;
     let lock = DirectoryLock::take(&*disk, dir)?;
-    let files = segment_files(&*disk, dir)?;
+    let all = list(&*disk, dir)?;
+    let files = segment_files(&all);
     let (mut metadata, created) = load_or_create(&*disk, dir, identity, &files)?;
+    let trust = trust(&*disk, dir, &all, metadata.contents());
     let Survey { mut segments, leftovers } = match created {
         true => Survey::default(),
-        false => survey(&*disk, dir, &files, metadata.contents())?,
+        false => survey(&*disk, dir, &files, metadata.contents(), trust.first_opened())?,
     };
     if created {
         segments.push(first_segment(&*disk, dir, &options, &mut metadata)?);
     }
-    let (replay, sealed, active) = replay(&*disk, &segments, metadata.contents())?;
+    let (replay, sealed, active) = replay(&*disk, &segments, metadata.contents(), trust)?;
     metadata.make_durable()?;
     rewrite(&active, metadata.contents().tail.offset, replay.offset)?;
     let torn_bytes = cut(&active, &replay)?;
     let has_space = fill_holes(&active)?;
     active.file.sync_data().map_err(WalError::io("sync", &active.path))?;
     delete(&*disk, dir, &leftovers)?;
-    delete_unused_indexes(&*disk, dir, &sealed)?;
+    delete_unused(&*disk, dir, &all, &sealed);
     // This also repairs a slot that a torn write left invalid.
     let tail = Tail { sequence: active.name.sequence, offset: replay.offset };
     metadata.store(Contents { tail, ..metadata.contents().clone() })?;
@@ -83,9 +87,10 @@ pub(super) fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<W
     let lock = DirectoryLock::take(&*disk, dir)?;
     let metadata = Metadata::load(&*disk, dir)?.filter(|it| it.contents().is_finished());
     let Some(metadata) = metadata else { return Ok(None) };
-    let files = segment_files(&*disk, dir)?;
-    let segments = survey(&*disk, dir, &files, metadata.contents())?.segments;
-    let (replay, sealed, active) = replay(&*disk, &segments, metadata.contents())?;
+    let all = list(&*disk, dir)?;
+    let (files, trust) = (segment_files(&all), trust(&*disk, dir, &all, metadata.contents()));
+    let segments = survey(&*disk, dir, &files, metadata.contents(), trust.first_opened())?.segments;
+    let (replay, sealed, active) = replay(&*disk, &segments, metadata.contents(), trust)?;
     Ok(Some(assemble((disk, dir, lock), Options::default(), metadata, (sealed, active), replay)))
 }
 
@@ -119,11 +124,22 @@ fn assemble(
     }
 }
 
-/// The files in `dir` that have the segment extension.
-pub(super) fn segment_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, WalError> {
-    let mut files = disk.list(dir).map_err(WalError::io("list", dir))?;
-    files.retain(|path| Name::is_segment(path));
-    Ok(files)
+/// The files in `dir`, sorted.
+pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, WalError> {
+    disk.list(dir).map_err(WalError::io("list", dir))
+}
+
+/// The files that have the segment extension.
+pub(super) fn segment_files(files: &[PathBuf]) -> Vec<PathBuf> {
+    files.iter().filter(|path| Name::is_segment(path)).cloned().collect()
+}
+
+/// The derived data in a directory with these `files` that spares the replay some work.
+fn trust(disk: &dyn Disk, dir: &Path, files: &[PathBuf], contents: &Contents) -> Trust {
+    if files.binary_search(&rescan::path(dir)).is_ok() {
+        return Trust::Nothing;
+    }
+    checkpoint::read(disk, dir, files, contents).map_or(Trust::Indexes, Trust::Checkpoint)
 }
 
 /// Returns the metadata and whether the WAL is new.
@@ -138,7 +154,7 @@ fn load_or_create(
         // because after a failed directory sync the OS may wrongly consider their directory entries
         // durable.
         Some(unfinished) if !unfinished.contents().is_finished() => {
-            let leftovers = survey(disk, dir, files, unfinished.contents())?.leftovers;
+            let leftovers = survey(disk, dir, files, unfinished.contents(), 0)?.leftovers;
             delete(disk, dir, &leftovers)?;
             Ok((Metadata::create(disk, dir, identity)?, true))
         }
@@ -166,14 +182,23 @@ pub(super) struct Survey {
     pub(super) leftovers: Vec<PathBuf>,
 }
 
+/// Classifies segment files by their headers. Those in use below the sequence number `first_opened`
+/// are known by their names.
 pub(super) fn survey(
     disk: &dyn Disk,
     dir: &Path,
     files: &[PathBuf],
     contents: &Contents,
+    first_opened: u32,
 ) -> Result<Survey, WalError> {
     let mut survey = Survey::default();
     for path in files {
+        if let Some(Name { sequence, .. }) = Name::of(path)
+            && (contents.first_sequence..first_opened).contains(&sequence)
+        {
+            survey.segments.push(Listed { path: path.clone(), sequence });
+            continue;
+        }
         let segment = match Segment::open(disk, path, &contents.identity) {
             Ok(segment) => segment,
             Err(WalError::MisnamedSegment { found, .. }) if files.contains(&dir.join(&found)) => {
@@ -349,15 +374,15 @@ fn delete(disk: &dyn Disk, dir: &Path, leftovers: &[PathBuf]) -> Result<(), WalE
     disk.sync_dir(dir).map_err(WalError::io("sync", dir))
 }
 
-/// Deletes the index files that belong to no sealed segment.
-fn delete_unused_indexes(disk: &dyn Disk, dir: &Path, sealed: &Sealed) -> Result<(), WalError> {
-    let used: BTreeSet<PathBuf> = sealed.paths().map(|path| index::path_of(path)).collect();
-    for path in disk.list(dir).map_err(WalError::io("list", dir))? {
-        if index::is_index(&path) && !used.contains(&path) {
-            index::remove(disk, &path);
+/// Deletes the index files that belong to no sealed segment, and the [`rescan`] marker.
+fn delete_unused(disk: &dyn Disk, dir: &Path, files: &[PathBuf], sealed: &Sealed) {
+    let used: HashSet<_> = sealed.paths().map(|path| path.file_stem()).collect();
+    let marker = rescan::path(dir);
+    for path in files {
+        if *path == marker || (index::is_index(path) && !used.contains(&path.file_stem())) {
+            index::remove(disk, path);
         }
     }
-    Ok(())
 }
 
 /// Reserves space that an operator can free manually. A full disk is not an error.

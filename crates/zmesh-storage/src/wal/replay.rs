@@ -1,11 +1,13 @@
 //! Rebuilds the table of a WAL from its segments, and locates the end of the log.
 //!
 //! The active segment is always read. A sealed segment is read only if it has no valid index file,
-//! which is then written; otherwise the summary in that file stands for its records.
+//! which is then written; otherwise the summary in that file stands for its records. The segments
+//! before a [checkpoint] are not even opened.
 //!
 //! Pure, except that it reads the disk and writes index files.
 
 use super::Point;
+use super::checkpoint::{self, Checkpoint};
 use super::chunks::Chunks;
 use super::disk::Disk;
 use super::error::WalError;
@@ -32,26 +34,45 @@ pub(super) struct Replay {
     pub(super) torn: u32,
 }
 
+/// The derived data that a replay relies on.
+#[derive(Debug)]
+pub(super) enum Trust {
+    /// The checkpoint, and the index files after it.
+    Checkpoint(Checkpoint),
+    Indexes,
+    /// Every record is read.
+    Nothing,
+}
+
 /// Replays all segments. Returns the result, the sealed segments and the active one.
 pub(super) fn replay(
     disk: &dyn Disk,
     segments: &[Listed],
     contents: &Contents,
+    trust: Trust,
 ) -> Result<(Replay, Sealed, Segment), WalError> {
+    let count = segments.partition_point(|listed| listed.sequence < trust.first_opened());
+    let (skipped, segments) = segments.split_at(count);
+    let mut sealed = Sealed::default();
+    skipped.iter().for_each(|listed| sealed.push_indexed(listed));
     let (oldest, later) = segments.split_first().expect("a segment was found or created");
     let mut segment = Segment::open(disk, &oldest.path, &contents.identity)?;
-    let (mut replay, mut sealed) = (Replay::after(segment.before), Sealed::default());
+    let mut replay = Replay::after(segment.before);
+    let uses_indexes = !matches!(trust, Trust::Nothing);
+    if let Trust::Checkpoint(checkpoint) = trust {
+        replay.table = checkpoint.table;
+    }
     let (mut read_bytes, mut report_at) = (0, 0);
-    for (done, next) in later.iter().enumerate() {
+    for (done, (listed, next)) in segments.iter().zip(later).enumerate() {
         let next = Segment::open(disk, &next.path, &contents.identity)?;
-        let indexed = index::read_summary(disk, &segment);
-        if let Some((summary, body)) = indexed.filter(|(it, _)| it.last == next.before) {
+        let summary = uses_indexes.then(|| index::read_summary(disk, &segment)).flatten();
+        if let Some(summary) = summary.filter(|summary| summary.last == next.before) {
             replay.summary(&segment, &summary)?;
-            sealed.push_indexed(&segment, summary.end, body);
+            sealed.push_indexed(listed);
         } else {
             if read_bytes >= report_at {
                 let (file, total) = (segment.path.display(), later.len());
-                tracing::info!(%file, done, total, "reading segments that have no index");
+                tracing::info!(%file, done, total, "indexing WAL segments");
                 report_at = read_bytes + PROGRESS_BYTES;
             }
             read_bytes += u64::from(segment.allocated);
@@ -62,10 +83,23 @@ pub(super) fn replay(
         }
         segment = next;
     }
+    if later.len() >= checkpoint::INTERVAL as usize {
+        checkpoint::write(disk, &segment, &replay.table);
+    }
     replay.segment(&segment, contents)?;
     replay.check_end(&segment, contents)?;
     replay.table.compact(contents.compaction);
     Ok((replay, sealed, segment))
+}
+
+impl Trust {
+    /// The segments below this sequence number are not opened.
+    pub(super) const fn first_opened(&self) -> u32 {
+        match self {
+            Self::Checkpoint(checkpoint) => checkpoint.sequence,
+            Self::Indexes | Self::Nothing => 0,
+        }
+    }
 }
 
 impl Replay {

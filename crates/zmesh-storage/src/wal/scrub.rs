@@ -3,7 +3,7 @@
 //! Rarely read data can be corrupted silently. Sealed segments are immutable, so they can be read
 //! concurrently with the writer through a separate handle.
 //!
-//! Damage [revokes](index::revoke) the segment's index file, so that a restart does not forget it.
+//! Damage is [recorded](rescan), so that a restart does not forget it.
 //!
 //! Pure, except for disk access.
 
@@ -11,12 +11,12 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::disk::Disk;
+use super::disk::{Disk, parent};
 use super::error::WalError;
-use super::index;
 use super::read_only::ReadOnlyDisk;
 use super::record::{self, Content, Damage, HEADER_BYTES};
-use super::segment::{START, Segment, offset_of};
+use super::rescan;
+use super::segment::{Name, START, Segment, offset_of};
 use super::zeros;
 use super::{Identity, Wal};
 
@@ -28,12 +28,21 @@ pub struct SegmentScrub {
     offset: usize,
     /// Whether everything after `offset` has to be zero.
     has_ended: bool,
+    /// The index of the last entry so far, and the one that the segment has to end with, if known.
+    last: u64,
+    last_expected: Option<u64>,
 }
 
 impl Wal {
     /// The paths of the sealed segments, oldest first.
     pub fn sealed(&self) -> Vec<std::path::PathBuf> {
         self.sealed.paths().cloned().collect()
+    }
+
+    /// The path of the segment that follows the sealed ones.
+    #[doc(hidden)]
+    pub fn active_path(&self) -> &Path {
+        &self.active.path
     }
 }
 
@@ -51,11 +60,25 @@ impl SegmentScrub {
         match Segment::open(&ReadOnlyDisk(Arc::clone(disk)), path, identity) {
             Ok(segment) => {
                 let (disk, offset) = (Arc::clone(disk), offset_of(START));
-                Ok(Some(Self { disk, segment, offset, has_ended: false }))
+                let (last, last_expected) = (segment.before.index, None);
+                Ok(Some(Self { disk, segment, offset, has_ended: false, last, last_expected }))
             }
             Err(WalError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
+            Err(error @ WalError::Io { .. }) => Err(error),
+            Err(error) => {
+                rescan::require(&**disk, parent(path));
+                Err(error)
+            }
         }
+    }
+
+    /// Also verifies that the segment ends where the segment at `next` begins, which shows if its
+    /// last records were replaced by zeros.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn followed_by(self, next: &Path) -> Self {
+        let last_expected = Name::of(next).and_then(|name| name.first_index.checked_sub(1));
+        Self { last_expected, ..self }
     }
 
     /// Verifies about `bytes_max` more bytes, or more if a record is larger. Returns the number of
@@ -75,7 +98,8 @@ impl SegmentScrub {
             let read = self.segment.file.read_at(&mut bytes, self.offset as u64);
             read.map_err(WalError::io("read", path))?;
             let walked = self.walk(&bytes, wanted == left);
-            match walked.inspect_err(|_| index::revoke(&*self.disk, &self.segment.path))? {
+            let dir = parent(&self.segment.path);
+            match walked.inspect_err(|_| rescan::require(&*self.disk, dir))? {
                 Walked::To(padded_bytes) => {
                     self.offset += padded_bytes;
                     return Ok(padded_bytes);
@@ -104,13 +128,18 @@ impl SegmentScrub {
                 Ok((record, _)) if record.content == Content::Header => {
                     return Err(self.corrupt(at, "unexpected record"));
                 }
-                Ok((_, padded_bytes)) => at += padded_bytes,
+                Ok((record, padded_bytes)) => (self.last, at) = (record.index, at + padded_bytes),
                 Err(Damage::Cut) if !is_rest => return Ok(self.cut(at, rest)),
                 Err(_) if is_cut => return Ok(self.cut(at, rest)),
                 Err(damage) => return Err(self.corrupt(at, damage)),
             }
         }
-        Ok(Walked::To(at))
+        match self.last_expected.filter(|last| is_rest && *last != self.last) {
+            Some(last) => {
+                Err(self.corrupt(at, format!("the segment should end with entry {last}")))
+            }
+            None => Ok(Walked::To(at)),
+        }
     }
 
     /// Handles a record that extends past the buffer: defers it to the next step or, if it is the

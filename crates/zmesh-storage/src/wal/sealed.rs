@@ -1,6 +1,6 @@
 //! The sealed segments of a WAL, of which only a few are open at a time.
 //!
-//! A sealed segment costs its path and a few numbers in memory. Its file and its blocks are loaded
+//! A sealed segment costs only its path in memory. Its file and its blocks are loaded
 //! when an entry is read, and stay in a small cache.
 //!
 //! Pure, except that it reads the disk and rebuilds index files. Invariant: the segments are
@@ -13,12 +13,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::chunks::Chunks;
-use super::disk::Disk;
+use super::disk::{Disk, parent};
 use super::error::WalError;
-use super::index::{self, Body};
+use super::index;
 use super::outline::{Block, Outline};
 use super::record::encoded_bytes;
-use super::segment::{START, Segment, offset_of, to_u32};
+use super::rescan;
+use super::segment::{Listed, START, Segment, offset_of, to_u32};
 use super::{Identity, Point};
 
 /// Maximum open sealed segments. Each takes a file descriptor, and a thousandth of its size in
@@ -44,31 +45,24 @@ pub(super) struct Open {
 struct Closed {
     path: PathBuf,
     sequence: u32,
-    /// The offset after the last record.
-    end: u32,
-    blocks: Blocks,
-}
-
-/// Where the blocks of a sealed segment are.
-#[derive(Debug)]
-enum Blocks {
-    File(Body),
-    /// The index file could not be written. The next start tries again.
-    Memory(Arc<[Block]>),
+    /// The blocks, if the index file could not be written. The next start tries again.
+    unsaved: Option<Arc<[Block]>>,
 }
 
 impl Sealed {
-    /// Adds a segment that has a valid index file, and whose records end at the offset `end`.
-    pub(super) fn push_indexed(&mut self, segment: &Segment, end: u32, body: Body) {
-        self.push(segment, end, Blocks::File(body));
+    /// Adds a segment that has an index file.
+    pub(super) fn push_indexed(&mut self, listed: &Listed) {
+        let (path, sequence) = (listed.path.clone(), listed.sequence);
+        self.segments.push_back(Closed { path, sequence, unsaved: None });
     }
 
     /// Adds a segment and writes its index file.
     pub(super) fn seal(&mut self, disk: &dyn Disk, segment: Segment, outline: Outline) {
-        let body = index::write(disk, &segment, &outline);
+        let is_saved = index::write(disk, &segment, &outline);
         let blocks: Arc<[Block]> = outline.blocks.into();
-        let place = body.map_or_else(|| Blocks::Memory(Arc::clone(&blocks)), Blocks::File);
-        self.push(&segment, outline.summary.end, place);
+        let unsaved = (!is_saved).then(|| Arc::clone(&blocks));
+        let (path, sequence) = (segment.path.clone(), segment.name.sequence);
+        self.segments.push_back(Closed { path, sequence, unsaved });
         self.remember(Arc::new(Open { segment, blocks }));
     }
 
@@ -107,11 +101,6 @@ impl Sealed {
         Ok(open)
     }
 
-    fn push(&mut self, segment: &Segment, end: u32, blocks: Blocks) {
-        let (path, sequence) = (segment.path.clone(), segment.name.sequence);
-        self.segments.push_back(Closed { path, sequence, end, blocks });
-    }
-
     fn remember(&self, open: Arc<Open>) {
         let mut cache = self.cache.lock();
         if cache.len() == OPEN_MAX {
@@ -124,31 +113,29 @@ impl Sealed {
 impl Closed {
     fn open(&self, disk: &dyn Disk, identity: &Identity) -> Result<Open, WalError> {
         let segment = Segment::open(disk, &self.path, identity)?;
-        let blocks = match &self.blocks {
-            Blocks::File(body) => match index::read_blocks(disk, &segment, *body) {
-                Some(blocks) => blocks.into(),
-                None => self.rebuild(disk, &segment)?.into(),
-            },
-            Blocks::Memory(blocks) => Arc::clone(blocks),
+        let saved = || index::read(disk, &segment).map(|outline| outline.blocks.into());
+        let blocks = match self.unsaved.clone().or_else(saved) {
+            Some(blocks) => blocks,
+            None => rebuild(disk, &segment)?.blocks.into(),
         };
         Ok(Open { segment, blocks })
     }
+}
 
-    /// Reads all records, and writes the index file again. It gets the same bytes as before.
-    fn rebuild(&self, disk: &dyn Disk, segment: &Segment) -> Result<Vec<Block>, WalError> {
-        tracing::warn!(file = %self.path.display(), "rebuilding the unreadable index of a segment");
-        let mut outline = Outline::after(segment.before);
-        let mut chunks = Chunks::new(segment, offset_of(START));
-        while let Some((_, record)) = chunks.record()? {
-            let at = Point { index: record.index, term: record.term };
-            outline.put(at, to_u32(encoded_bytes(record.payload.len())));
-        }
-        if outline.summary.end != self.end {
-            index::revoke(disk, &self.path);
-            let reason = format!("the records should end at byte {}", self.end);
-            return Err(segment.corrupt(chunks.offset(), reason));
-        }
-        index::write(disk, segment, &outline);
-        Ok(outline.blocks)
+/// Reads the records of a segment and writes its index file again. If the segment is damaged too,
+/// the outline ends before the damage.
+fn rebuild(disk: &dyn Disk, segment: &Segment) -> Result<Outline, WalError> {
+    tracing::warn!(file = %segment.path.display(), "rebuilding the index of a segment");
+    let mut outline = Outline::after(segment.before);
+    let mut chunks = Chunks::new(segment, offset_of(START));
+    while let Some((_, record)) = chunks.record()? {
+        let at = Point { index: record.index, term: record.term };
+        outline.put(at, to_u32(encoded_bytes(record.payload.len())));
     }
+    if chunks.ends_in_zeros()? {
+        index::write(disk, segment, &outline);
+    } else {
+        rescan::require(disk, parent(&segment.path));
+    }
+    Ok(outline)
 }

@@ -74,7 +74,8 @@ impl Name {
         matches!((Self::of(a), Self::of(b)), (Some(a), Some(b)) if a.sequence == b.sequence)
     }
 
-    fn of(path: &Path) -> Option<Self> {
+    /// Parses the name of a segment file.
+    pub(super) fn of(path: &Path) -> Option<Self> {
         let (sequence, first) = path.file_stem()?.to_str()?.split_once('-')?;
         let name = Self { sequence: sequence.parse().ok()?, first_index: first.parse().ok()? };
         // Accept only the canonical spelling: `+1-2.wal` also parses.
@@ -91,7 +92,7 @@ pub(super) fn pattern(dir: &Path, sequence: u32) -> PathBuf {
     dir.join(format!("{sequence:010}-*.wal"))
 }
 
-/// A segment whose header is valid. Its file is closed, because a WAL may have thousands.
+/// A segment that is in use. Its file is closed, because a WAL may have thousands.
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) path: PathBuf,

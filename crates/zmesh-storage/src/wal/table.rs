@@ -7,6 +7,8 @@
 
 use std::collections::VecDeque;
 
+use bytes::{Buf, BufMut};
+
 use super::Point;
 
 /// An in-memory index from entry index to term and segment.
@@ -84,14 +86,48 @@ impl Table {
         self.segments.start_at(point.index + 1);
         self.base = point;
     }
+
+    /// Appends `base index u64 | base term u64 | last u64 | terms | segments`, where each list is
+    /// `runs u64 | (first index u64 | value u64)...`, in little endian.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.base.index, self.base.term, self.last] {
+            out.put_u64_le(number);
+        }
+        self.terms.encode(out);
+        self.segments.encode(out);
+    }
+
+    /// The inverse of [`Self::encode`]; `None` if the input is malformed.
+    pub(super) fn decode(mut input: &[u8]) -> Option<Self> {
+        let [index, term, last] = [(); 3].map(|()| input.try_get_u64_le().ok());
+        let (terms, segments) = (Runs::decode(&mut input)?, Runs::decode(&mut input)?);
+        let table =
+            Self { base: Point { index: index?, term: term? }, last: last?, terms, segments };
+        input.is_empty().then_some(table)
+    }
 }
 
-impl<T: Copy + PartialEq> Runs<T> {
+impl<T: Copy + Into<u64> + PartialEq + TryFrom<u64>> Runs<T> {
     /// The value at `index` and the index after its run, in a log that ends with `last`.
     fn find(&self, index: u64, last: u64) -> Option<(T, u64)> {
         let after = self.0.partition_point(|(first, _)| *first <= index);
         let (_, value) = self.0.get(after.checked_sub(1)?).filter(|_| index <= last)?;
         Some((*value, self.0.get(after).map_or(last + 1, |(first, _)| *first)))
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.0.len() as u64);
+        for (first, value) in &self.0 {
+            out.put_u64_le(*first);
+            out.put_u64_le((*value).into());
+        }
+    }
+
+    fn decode(input: &mut &[u8]) -> Option<Self> {
+        let mut number = || input.try_get_u64_le().ok();
+        let count = number()?;
+        let runs = (0..count).map(|_| Some((number()?, T::try_from(number()?).ok()?)));
+        runs.collect::<Option<_>>().map(Self)
     }
 
     /// Sets the value from `index` on.

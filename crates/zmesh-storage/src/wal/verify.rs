@@ -115,7 +115,7 @@ impl LogReport {
 /// [`WalError::Io`]: the directory cannot be read.
 pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReport, WalError> {
     let disk = ReadOnlyDisk(Arc::clone(disk));
-    let files = recovery::segment_files(&disk, dir)?;
+    let files = recovery::segment_files(&recovery::list(&disk, dir)?);
     let mut report = LogReport::default();
     let metadata = match Metadata::load(&disk, dir) {
         Ok(Some(metadata)) => metadata,
@@ -142,7 +142,7 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReport, WalError> {
     report.synced_offset = u64::from(contents.tail.offset);
     report.last = contents.compaction;
     report.metadata(&disk, dir, contents)?;
-    match recovery::survey(&disk, dir, &files, contents) {
+    match recovery::survey(&disk, dir, &files, contents, 0) {
         Ok(survey) => report.log(&disk, &survey, contents)?,
         // It is unknown which files belong to the WAL, but each can be verified individually.
         Err(error) => {
@@ -225,16 +225,19 @@ impl LogReport {
 
     /// Compares the index file of a segment, if it has one, with the records that were just read.
     fn index(&mut self, disk: &dyn Disk, segment: &Segment, replay: &Replay) {
-        let verdict = match index::matches(disk, segment, &replay.outline) {
-            None => return,
-            Some(true) => Verdict::Sound,
-            Some(false) => Verdict::Harmless {
+        let path = index::path_of(&segment.path);
+        if disk.open(&path, super::OpenMode::Reading).is_err() {
+            return;
+        }
+        let verdict = match index::read(disk, segment).as_ref() == Some(&replay.outline) {
+            true => Verdict::Sound,
+            false => Verdict::Harmless {
                 offset: 0,
                 reason: "it does not match its segment, from which it is rebuilt".to_owned(),
             },
         };
         let content = "index of the segment".to_owned();
-        self.push(disk, index::path_of(&segment.path), FileKind::Other, content, verdict);
+        self.push(disk, path, FileKind::Other, content, verdict);
     }
 
     /// Reads the records of a segment and returns whether they are intact.

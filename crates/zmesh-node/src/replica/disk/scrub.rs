@@ -64,6 +64,7 @@ pub(crate) struct Scrubber {
     disk: Arc<dyn Disk>,
     identity: Identity,
     files: SnapshotFiles,
+    /// The last one is the active segment, which is not read.
     segments: VecDeque<PathBuf>,
     snapshots: VecDeque<PathBuf>,
     current: Option<Current>,
@@ -133,9 +134,11 @@ impl Scrubber {
     /// Opens the next file, and returns false if none is left. Files deleted since the pass started
     /// are skipped.
     fn next(&mut self) -> Result<bool, Step> {
-        if let Some(path) = self.segments.pop_front() {
+        if let Some(path) = self.segments.pop_front()
+            && let Some(next) = self.segments.front()
+        {
             let scrub = SegmentScrub::begin(&self.disk, &path, &self.identity).map_err(of_log)?;
-            self.current = scrub.map(|it| Current::Segment(Box::new(it)));
+            self.current = scrub.map(|it| Current::Segment(Box::new(it.followed_by(next))));
             return Ok(true);
         }
         let Some(path) = self.snapshots.pop_front() else { return Ok(false) };

@@ -288,8 +288,11 @@ impl Store {
     /// Starts a scrub pass over all files that are no longer written.
     pub(crate) fn scrubber(&self) -> Scrubber {
         let (disk, identity) = (Arc::clone(&self.disk), self.identity.clone());
-        let sealed = self.wal.lock().sealed();
-        Scrubber::new(disk, identity, self.files.clone(), sealed)
+        let wal = self.wal.lock();
+        let mut segments = wal.sealed();
+        segments.push(wal.active_path().to_path_buf());
+        drop(wal);
+        Scrubber::new(disk, identity, self.files.clone(), segments)
     }
 
     /// Makes the WAL leave this many bytes of disk space free when it grows.

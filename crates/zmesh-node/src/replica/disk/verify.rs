@@ -20,7 +20,8 @@ use crate::wal::{
 };
 
 /// Files that hold no replica state, and are not reported.
-const UNREPORTED: [&str; 6] = ["lock", "reserve", "raft-id", "unsynced", "rejoin", "promise"];
+const UNREPORTED: [&str; 8] =
+    ["lock", "reserve", "raft-id", "unsynced", "rejoin", "promise", "checkpoint", "rescan"];
 /// Temporary files that an interrupted write may have left.
 const TEMP_FILES: [&str; 6] =
     ["snapshot.new", "snapshot.part", "raft-id.new", "rejoin.new", "unsynced.new", "promise.new"];

@@ -110,6 +110,19 @@ fn start_refuses_damage_after_the_snapshot_and_damage_that_a_pass_found() {
     }
 }
 
+/// A start does not open old segments, so only a pass notices this.
+#[test]
+fn segment_whose_last_records_became_zeros_is_found() {
+    let (disk, store) = filled();
+    let files = disk.list(std::path::Path::new(DIR)).unwrap();
+    let file = files.iter().find(|file| file.extension().is_some_and(|it| it == "wal")).unwrap();
+    let mut bytes = disk.contents(file).unwrap();
+    bytes[80 + 232..].fill(0);
+    disk.overwrite(file, bytes);
+    let (_, found) = pass(&store, 1_000);
+    assert!(matches!(&found[..], [Step::Damaged { reason }] if reason.contains("should end")));
+}
+
 /// A member that restarts more often than the interval is still scrubbed.
 #[test]
 fn first_pass_does_not_wait_for_the_interval() {
