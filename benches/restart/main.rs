@@ -9,6 +9,11 @@
 //! is killed again while the same amount is written once more, to measure its catch-up speed and
 //! the effect on concurrent writers.
 //!
+//! `topic`: one process and a topic of 128-byte entries, which are written directly into its WAL.
+//! The directory grows to each size in turn. Measures the time from the start until the member serves
+//! its last record, and its peak memory after reads from all over the topic. The files are in the
+//! page cache as far as they fit.
+//!
 //! `snapshot`: three processes and a store with a million keys. It compares SET latency with and
 //! without a snapshot in progress, in the same run.
 //!
@@ -16,6 +21,7 @@
 //! cargo bench --bench restart                                  a few minutes
 //! cargo bench --bench restart -- log --sizes 1MiB,256MiB,4GiB  other sizes; one part only
 //! cargo bench --bench restart -- log --plot log.svg            as a chart
+//! cargo bench --bench restart -- topic --sizes 2GiB,20GiB      needs 21 GiB in `TMPDIR`
 //! cargo bench --bench restart -- --test                        small sizes, as a smoke test
 //! ```
 //!
@@ -29,6 +35,7 @@
 mod log;
 mod member;
 mod snapshot;
+mod topic;
 
 use std::path::PathBuf;
 
@@ -48,7 +55,7 @@ fn main() {
         None if is_test => vec![MIB],
         None => vec![MIB, 16 * MIB, 256 * MIB, 1_024 * MIB],
     };
-    let parts = ["log", "member", "snapshot"];
+    let parts = ["log", "member", "snapshot", "topic"];
     let is_named = |part: &&str| bench::has_flag(part);
     let one = parts.iter().copied().find(is_named);
     let runs = |part: &str| one.is_none_or(|one| one == part);
@@ -61,6 +68,9 @@ fn main() {
     }
     if runs("member") {
         runtime.block_on(member::run(&sizes));
+    }
+    if runs("topic") {
+        runtime.block_on(topic::run(&sizes, if is_test { 1 } else { 5 }));
     }
     if runs("snapshot") {
         runtime.block_on(snapshot::run(if is_test { 2_000 } else { 1_000_000 }));

@@ -101,7 +101,7 @@ async fn append<F: Future<Output = ()>>(
     }
 }
 
-async fn fetch_status(node: &Node, id: &str) -> Option<Status> {
+pub(super) async fn fetch_status(node: &Node, id: &str) -> Option<Status> {
     let id: NodeId = id.parse().unwrap();
     status::ask(node, &id, Duration::from_secs(1)).await.ok()
 }

@@ -443,6 +443,35 @@ async fn retention_removes_records_by_count_and_by_age() {
     assert_eq!(aged.append(record(5)).await.unwrap().first, 5, "offsets restarted");
 }
 
+/// The leader pages out the index of a large topic. Reads find the same records, also after a
+/// restart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn topic_is_read_through_its_paged_index() {
+    let mut cluster = TestCluster::builder(1).log_groups(1).start().await.unwrap();
+    let topic = log(&cluster).topic("large");
+    let append = async |number: u64| {
+        // Each record fills an index point.
+        let record = Record::new(format!("{number:04096}"));
+        (topic.append(record).await.unwrap().first, number)
+    };
+    let appends = futures_util::stream::iter(0..1_600).map(append).buffer_unordered(32);
+    let appended: Vec<(u64, u64)> = appends.collect().await;
+    let upkeep = Upkeep { every: Duration::from_millis(20), ..Upkeep::default() };
+    zmesh::log::keep(&cluster.log_replicas(0)[0], upkeep);
+    zmesh_testkit::waiting::until("no paging is due", async || {
+        let due = cluster.log_replicas(0)[0].read_stale(vec![23].into()).await.ok()?;
+        due.response.is_empty().then_some(())
+    })
+    .await;
+    cluster.kill(0);
+    cluster.restart(0).await.unwrap();
+    let topic = log(&cluster).topic("large");
+    for (offset, expected) in appended.into_iter().step_by(97) {
+        let page = topic.read(offset, ReadLimits { bytes: 1, records: 1 }).await.unwrap();
+        assert_eq!(number(&page.records[0]), expected);
+    }
+}
+
 /// An idle topic does not pin WAL space that other topics have released: its records are relocated
 /// and stay readable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
