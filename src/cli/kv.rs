@@ -15,6 +15,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 use zmesh::config::Period;
 use zmesh::kv::{self, Error, Fence, Kind, Kv, LEASE_KEYS_MAX, LEASES_MAX, VALUE_BYTES_MAX};
+use zmesh::log::Log;
 use zmesh::protocol::json::Coding;
 use zmesh::replica::ClientError;
 use zmesh::{Clock, Effect, ErrorCode, Time};
@@ -25,7 +26,9 @@ use super::{Connect, Context, interrupted};
 
 mod capacity;
 mod expiry;
+mod feed;
 mod lease;
+mod outbox;
 mod prefix;
 mod print;
 mod read;
@@ -76,6 +79,11 @@ pub(super) enum Command {
     Watch(watch::Args),
     /// Run an atomic transaction, read as JSON from standard input.
     Txn(txn::Args),
+    /// Create, list and delete feeds, which append every change of a key prefix to a topic.
+    #[command(subcommand)]
+    Feed(feed::Command),
+    /// Show or discard the records of transactions and feeds that have not reached their topics.
+    Outbox(outbox::Args),
     /// Grant, renew, revoke and list leases; keys attached to a lease are deleted when it expires.
     #[command(subcommand)]
     Lease(lease::Command),
@@ -121,11 +129,13 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Clear(args) => write::clear(args, context).await,
         Command::Compact(args) => capacity::compact(args, context).await,
         Command::Expire(args) => expiry::expire(args, context).await,
+        Command::Feed(command) => feed::run(command, context).await,
         Command::Get(args) => read::get(args, context).await.map_err(Failure::unread),
         Command::History(args) => read::history(args, context).await.map_err(Failure::unread),
         Command::Lease(command) => lease::run(command, context).await,
         Command::Limits(args) => capacity::limits(args, context).await,
         Command::List(args) => read::list(args, context).await.map_err(Failure::unread),
+        Command::Outbox(args) => outbox::run(args, context).await,
         Command::Persist(args) => expiry::persist(args, context).await,
         Command::Set(args) => write::set(args, context).await,
         Command::State(args) => capacity::state(args, context).await,
@@ -150,6 +160,11 @@ impl Store {
     /// Returns a client whose timeout is the command's remaining time.
     pub(super) fn kv(&self) -> Kv {
         Kv::new(&self.client.node).with_timeout(self.time_left())
+    }
+
+    /// Like [`kv`](Self::kv), for the log.
+    fn log(&self) -> Log {
+        Log::new(&self.client.node).with_timeout(self.time_left())
     }
 
     /// Announces a loss, and fails if the user declines it. See [`Review::confirm`].
@@ -263,6 +278,7 @@ pub(super) fn write_failed(error: &Error, within: Duration) -> Failure {
     let failure = failed(error, error.effect(), within);
     match error.effect() {
         Effect::None => failure.adding("nothing was written"),
+        Effect::Unknown if error.code() == ErrorCode::NotRelayed => failure.next("do not retry"),
         Effect::Unknown => failure.next(CHECK_FIRST),
     }
 }

@@ -126,7 +126,14 @@ fn capacity_remarks(store: &StoreStatus) -> Vec<String> {
     let out_of_leases = (leases >= LEASES_MAX as u64).then(|| {
         format!("the store has its limit of {leases} leases, so locks fail: {WHEN_OUT_OF_LEASES}")
     });
-    full.into_iter().chain(out_of_leases).collect()
+    let blocked = (store.outbox_blocked_topics > 0).then(|| {
+        let (topics, records) = (store.outbox_blocked_topics, store.outbox_records);
+        format!(
+            "the outbox holds {records} records, and {topics} topics are blocked: \
+             see `zmesh kv outbox`"
+        )
+    });
+    full.into_iter().chain(out_of_leases).chain(blocked).collect()
 }
 
 /// Returns a warning if a member's wall clock is too far from the cluster's time.

@@ -168,6 +168,10 @@ pub struct StoreStatus {
     pub expiring: u64,
     /// The number of leases.
     pub leases: u64,
+    /// The number of records that wait in the outbox.
+    pub outbox_records: u64,
+    /// The number of topics that do not accept what waits for them in the outbox.
+    pub outbox_blocked_topics: u64,
 }
 
 /// The count and total duration of an operation.
@@ -400,7 +404,18 @@ impl From<Usage> for StoreStatus {
         let Usage { state, expiring, leases, evicted, reserve_bytes, is_full, eviction, .. } =
             usage;
         let (keys, bytes, bytes_max) = (state.keys, state.bytes, state.limits.bytes_max);
-        Self { keys, bytes, bytes_max, reserve_bytes, is_full, eviction, evicted, expiring, leases }
+        Self {
+            keys,
+            bytes,
+            bytes_max,
+            reserve_bytes,
+            is_full,
+            eviction,
+            evicted,
+            expiring,
+            leases,
+            ..Self::default()
+        }
     }
 }
 

@@ -22,6 +22,7 @@ mod export;
 mod import;
 mod leased;
 mod line;
+mod outbox;
 mod piece;
 mod reader;
 mod rows;

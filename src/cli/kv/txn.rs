@@ -24,13 +24,16 @@ const EXAMPLE: &str = r#"The transaction is one JSON object; every part is optio
       {"set": "s", "value": "text", "ttl": "30s"},
       {"expire": "b", "ttl": "1h"}, {"persist": "c"},
       {"clear": "b"}, {"clear_prefix": "tmp/"},
-      {"add": "n", "by": -1}, {"get": "c"}
+      {"add": "n", "by": -1}, {"get": "c"},
+      {"append": "topic", "value": "text", "key": "k", "headers": {"a": "b"}},
+      {"ack": "DELIVERY"}              ZMESH_DELIVERY of `zmesh log consume`
     ],
-    "else": [{"get": "a"}]
+    "else": [{"get": "a"}],
+    "wait": true                       print the offsets of the records
   }
 Write binary keys and values in base64, with "key_encoding" or "encoding": "base64".
 Prints one JSON object with the result of each operation. Exit code 1 if a condition does not hold
-and there is no "else"."#;
+and there is no "else". If the delivery was already processed, nothing runs and the exit code is 0."#;
 
 /// Arguments of `zmesh kv txn`.
 #[derive(Debug, clap::Args)]
@@ -65,12 +68,12 @@ async fn transact(store: &Store, script: &Script, fenced: &Fenced) -> Result<Val
         tracing::warn!("the transaction has an operation that {loss}");
     }
     let kv = store.fenced_kv(fenced);
-    let settled = store.write(&kv, script.txn(&kv)).await;
-    let settled = settled.map_err(|failure| match failure.is(ErrorCode::NotANumber) {
+    let outcome = store.write(&kv, script.run(&kv, &store.log())).await;
+    let outcome = outcome.map_err(|failure| match failure.is(ErrorCode::NotANumber) {
         true => failure.adding(&format!("the failing operation is one of {}", counters(script))),
         false => failure,
     })?;
-    if let (Some(unmet), false) = (settled.unmet, script.has_else()) {
+    if let (Some(unmet), false) = (outcome.settled.unmet, script.has_else()) {
         let number = unmet.condition + 1 - u8::from(fenced.fence.is_some());
         let message = format!(
             "condition {number} does not hold: the key is at revision {} (0 if it does not \
@@ -79,7 +82,7 @@ async fn transact(store: &Store, script: &Script, fenced: &Fenced) -> Result<Val
         );
         return Err(Failure::coded(Exit::Refused, ErrorCode::CasFailed, message));
     }
-    Ok(script.condense(report(store, &settled).await))
+    Ok(script.condense(&outcome, report(store, &outcome.settled).await))
 }
 
 /// Lists the `add` operations and their keys, for error messages.

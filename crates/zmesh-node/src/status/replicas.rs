@@ -9,7 +9,7 @@ use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status, 
 use crate::id::NodeId;
 use crate::keys;
 use crate::kv::command::extension::ExtendedQuery;
-use crate::kv::{SERVICE, Usage};
+use crate::kv::{Backlog, SERVICE, Usage};
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
 
@@ -75,7 +75,13 @@ impl Overview {
 async fn usage(store: &replica::Replica) -> Option<StoreStatus> {
     let read = store.read_stale(ExtendedQuery::Usage.encode().ok()?);
     let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
-    Usage::decode(&applied.response).ok().map(StoreStatus::from)
+    let usage = StoreStatus::from(Usage::decode(&applied.response).ok()?);
+    let backlogs = tokio::time::timeout(USAGE_TIMEOUT, Backlog::local(store)).await.ok()?;
+    Some(StoreStatus {
+        outbox_records: backlogs.iter().map(|it| it.records).sum(),
+        outbox_blocked_topics: backlogs.iter().filter(|it| it.blocked.is_some()).count() as u64,
+        ..usage
+    })
 }
 
 impl Status {

@@ -20,6 +20,7 @@ mod idempotency;
 mod keys;
 mod leases;
 mod messages;
+mod outbox;
 mod publications;
 mod status;
 mod topics;
@@ -57,6 +58,10 @@ pub(super) async fn handle(
         Route::Group { topic, group } => {
             groups::one(request, groups::named(mesh, topic, group)?).await
         }
+        Route::Feed { name } => outbox::feed(mesh, request, name).await,
+        Route::Feeds => outbox::feeds(mesh).await,
+        Route::Outbox => outbox::backlogs(mesh).await,
+        Route::OutboxTopic { topic } => outbox::pending(mesh, request, topic).await,
         Route::Key { key } => keys::one(mesh, request, key).await,
         Route::Keys => keys::list(mesh, request).await,
         Route::Lease { lease } => leases::one(mesh, request, lease).await,

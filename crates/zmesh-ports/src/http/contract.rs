@@ -66,6 +66,11 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
         Route::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
         Route::Delivery { .. } => vec![post(&["verdict", "after"])],
         Route::Group { .. } => vec![get(&[]), put(&["from", "timeout", "tries"]), delete(&[])],
+        Route::Feed { .. } => {
+            vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
+        }
+        Route::Feeds | Route::Outbox => vec![get(&[])],
+        Route::OutboxTopic { .. } => vec![get(&[]), delete(&["through"])],
         Route::Key { .. } => vec![
             get(&["at"]).guards(CONDITIONAL_READ).stream(&["after"]),
             put(&["ttl", "lease"]).guards(CONDITIONAL_WRITE).body(),

@@ -8,12 +8,13 @@ mod consumers;
 mod memory;
 mod messaging;
 mod mirrors;
+mod outbox;
 mod text;
 
 use std::time::Duration;
 
 use crate::host::Host;
-use crate::kv::Usage;
+use crate::kv::{Backlog, Usage};
 use crate::log::groups::GroupStatus;
 use crate::mirror;
 use crate::node::Direction;
@@ -68,6 +69,9 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     numbers.store(&mut text);
     numbers.consumers(&mut text);
     mirrors::mirrors(&numbers.mirrors, &mut text);
+    if let Some(host) = &mesh.host {
+        outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
+    }
     durations(mesh, &mut text);
     requests(mesh, traffic, &mut text);
     tcp(&mesh.tcp.lock(), &mut text);

@@ -200,9 +200,11 @@ fn usual_status(code: ErrorCode) -> StatusCode {
         | Code::ShuttingDown
         | Code::TooSlow
         | Code::WouldBlock => StatusCode::SERVICE_UNAVAILABLE,
-        Code::Expired | Code::NotOnAll | Code::QuorumFailed | Code::RequestTimeout => {
-            StatusCode::GATEWAY_TIMEOUT
-        }
+        Code::Expired
+        | Code::NotOnAll
+        | Code::NotRelayed
+        | Code::QuorumFailed
+        | Code::RequestTimeout => StatusCode::GATEWAY_TIMEOUT,
         Code::GroupLimit | Code::LogLimit | Code::NoSpace | Code::QuotaExceeded => {
             StatusCode::INSUFFICIENT_STORAGE
         }

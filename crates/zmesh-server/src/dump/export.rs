@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::elements::{Builder, line_of};
 use super::leased::Leased;
+use super::outbox::Outbox;
 use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
 use crate::kv::command::extension::LEVEL;
@@ -164,17 +165,29 @@ impl Export {
         progress: Progress<'_>,
     ) -> Result<Report, ExportError> {
         let (view, pin) = View::pinned(&self.kv).await?;
-        let writer = self.keys(view, out, progress).await;
-        pin.release().await;
-        let (mut writer, mut report) = (writer?, Report::default());
+        let mut outbox = match &self.log {
+            Some(log) => Outbox::read(&view, log).await?,
+            None => None,
+        };
+        let mut writer = self.keys(view, outbox.is_some(), out, progress).await?;
+        // Only the outbox is read after the topics.
+        let mut pin = Some(pin);
+        if let Some(pin) = pin.take_if(|_| outbox.is_none()) {
+            pin.release().await;
+        }
+        let mut report = Report::default();
         // One pass exports the topics of all Raft groups, so list the log service only once.
         for service in Service::all(1) {
             match (service, &self.log) {
                 (Service::Log(_), Some(log)) => {
-                    topics(log, &mut writer, &mut report, progress).await?;
+                    topics(log, outbox.as_mut(), &mut writer, &mut report, progress).await?;
                 }
                 (Service::Log(_), None) | (Service::Store, _) => {}
             }
+        }
+        if let (Some(outbox), Some(pin)) = (outbox, pin) {
+            outbox.write(&mut writer).await?;
+            pin.release().await;
         }
         Ok(Report { counts: writer.end()?.1, ..report })
     }
@@ -183,6 +196,7 @@ impl Export {
     async fn keys<W: Write>(
         &self,
         mut view: View,
+        has_outbox: bool,
         out: W,
         progress: Progress<'_>,
     ) -> Result<Writer<W>, ExportError> {
@@ -193,7 +207,7 @@ impl Export {
         // The members' own release must be able to restore the dump, and it knows only rows.
         let as_rows = self.kv.client().agreed_level() < LEVEL;
         let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
-        let version = if is_typed { VERSION_MAX } else { VERSION };
+        let version = if is_typed || has_outbox { VERSION_MAX } else { VERSION };
         let (cluster, revision) = (self.cluster.clone(), view.revision.number);
         let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
@@ -277,6 +291,7 @@ async fn write_rows<W: Write>(
 
 async fn topics<W: Write>(
     log: &Log,
+    mut outbox: Option<&mut Outbox>,
     writer: &mut Writer<W>,
     report: &mut Report,
     progress: Progress<'_>,
@@ -286,7 +301,10 @@ async fn topics<W: Write>(
         let topics = log.topics("", &after, PAGE_ROWS_MAX).await?;
         let Some((last, _)) = topics.last() else { return Ok(()) };
         after.clone_from(last);
-        for (name, view) in topics {
+        for (name, mut view) in topics {
+            if let Some(outbox) = &mut outbox {
+                view = outbox.end_of(log, &name, view).await?;
+            }
             writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
             let (topic, before) = (log.topic(name), writer.counts().records);
             let removed = records(&topic, &view, writer, progress).await?;

@@ -223,6 +223,12 @@ impl Import {
                 Piece::Expiry { key, expires_at } => {
                     self.keys.amend(vec![expire_step(key, Some(expires_at))]).await?;
                 }
+                Piece::Outbox(part) => {
+                    self.keys.flush().await?;
+                    self.end(topic.take()).await?;
+                    let reader = pieces.reader();
+                    part.restore(&self.kv, reader.header(), reader.lines()).await?;
+                }
                 Piece::Record(record) => {
                     let topic = topic.as_mut().expect("the reader rejects records before a topic");
                     let record = record.with_headers(pieces.reader().headers().clone());

@@ -65,7 +65,30 @@ pub(super) enum Line {
     },
     Topic(TopicLine),
     Record(RecordLine),
+    Outbox(PendingLine),
+    Feed(FeedLine),
     End(End),
+}
+
+/// The records of one transaction or change that wait for a topic.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PendingLine {
+    pub(super) topic: String,
+    /// Whether they wait for a missing topic instead of creating it.
+    pub(super) existing: bool,
+    pub(super) records: Vec<RecordLine>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FeedLine {
+    pub(super) name: String,
+    pub(super) topic: String,
+    pub(super) prefix: Blob,
+    pub(super) record_bytes_max: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) copying: Option<Blob>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::Item;
+use super::{Item, outbox};
 use crate::kv::Kind;
 use crate::kv::command::edit::Shape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
@@ -26,6 +26,8 @@ pub(super) enum Piece {
         key: Bytes,
         expires_at: u64,
     },
+    /// Follows the topics.
+    Outbox(outbox::Part),
     Record(Record),
     String {
         key: Bytes,
@@ -43,7 +45,11 @@ impl Piece {
     pub(super) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Collection { key, .. } | Self::String { key, .. } => Some(key),
-            Self::Element(_) | Self::Expiry { .. } | Self::Record(_) | Self::Topic { .. } => None,
+            Self::Element(_)
+            | Self::Outbox(_)
+            | Self::Expiry { .. }
+            | Self::Record(_)
+            | Self::Topic { .. } => None,
         }
     }
 
@@ -60,6 +66,7 @@ impl Piece {
             Self::Expiry { key, expires_at } => {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
+            Self::Outbox(_) => Vec::new(),
             Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
             Self::String { key, value, expires_at } => {
                 let expiry =

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::elements::{Builder, kind_named};
 use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, checksum};
+use super::outbox;
 use super::piece::Piece;
 use super::{Counts, DumpError, Header, Item, VERSION_MAX};
 use crate::kv::InvalidCommand;
@@ -54,6 +55,8 @@ pub struct Reader<R> {
     items: VecDeque<Item>,
     /// The id in the rows of the current collection.
     rows_id: Option<u64>,
+    /// Whether a line of the outbox was read, which ends the last topic.
+    has_outbox: bool,
     has_ended: bool,
 }
 
@@ -76,6 +79,7 @@ impl<R: BufRead> Reader<R> {
             pieces: VecDeque::new(),
             items: VecDeque::new(),
             rows_id: None,
+            has_outbox: false,
             has_ended: false,
         };
         let (line, _) = reader.line()?.ok_or(DumpError::Cut)?;
@@ -165,6 +169,10 @@ impl<R: BufRead> Reader<R> {
 
     /// Queues the pieces of a line between the first and the last.
     fn accept(&mut self, line: Line) -> Result<(), String> {
+        let is_of_outbox = matches!(line, Line::Feed(_) | Line::Outbox(_));
+        if std::mem::replace(&mut self.has_outbox, is_of_outbox) && !is_of_outbox {
+            return Err("feeds and pending records must come last".to_owned());
+        }
         let piece = match line {
             Line::Collection(CollectionLine { key, r#type, expires_at }) => {
                 let key = self.typed_key(key.bytes()?)?;
@@ -187,6 +195,11 @@ impl<R: BufRead> Reader<R> {
                 return Ok(());
             }
             Line::End(_) | Line::Zmesh(_) => return Err("a second dump starts here".to_owned()),
+            Line::Feed(_) | Line::Outbox(_) if self.header.version < VERSION_MAX => {
+                return Err(format!("feeds and pending records need version {VERSION_MAX}"));
+            }
+            Line::Feed(feed) => Piece::Outbox(outbox::Part::of_feed(feed)?),
+            Line::Outbox(pending) => Piece::Outbox(outbox::Part::of_pending(pending)?),
             Line::Key(Pair { key, value, expires_at }) => {
                 let (key, value) = (key.bytes()?, value.bytes()?);
                 Item::Key { key: key.clone(), value: value.clone() }.check()?;

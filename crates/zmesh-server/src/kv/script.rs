@@ -14,27 +14,36 @@
 //! Binary values are base64 with `"encoding": "base64"` in the same object; binary keys use
 //! `key_encoding`. A `ttl` is a duration or a whole number of seconds.
 //!
-//! Pure.
+//! `{"append": "topic", "value": "text"}` appends a record, which may have a `key` and `headers`;
+//! with `"existing": true` it waits for a missing topic. `{"ack": "/v1/topics/…"}` acknowledges a
+//! delivery. With `"wait": true` beside `then`, the results have the offsets of the records.
+//!
+//! Pure, except for [`Script::run`].
+
+mod outputs;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
+use super::Fence;
 use super::command::edit::{Edit, Expiry, Step};
 use super::command::{
     Comparison, Condition, Field, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
     VALUE_BYTES_MAX,
 };
-use super::{Fence, Kv, Txn};
 use crate::protocol::json::{Coding, Shape, excerpt};
 use crate::text;
+pub use outputs::Outcome;
+use outputs::Output;
 
 /// The tests that a condition can apply to its key. Each condition has exactly one.
 const TESTS: [&str; 7] =
     ["absent", "created", "lease", "not_value", "revision", "value", "version"];
 /// The operations. Each is named by the field that holds its key.
-const OPERATIONS: [&str; 7] = ["add", "clear", "clear_prefix", "expire", "get", "persist", "set"];
+const OPERATIONS: [&str; 9] =
+    ["add", "clear", "clear_prefix", "expire", "get", "persist", "set", "append", "ack"];
 /// The maximum number of JSON elements. The longest transaction has fewer, even if every operation
 /// lists all fields that it does not use as `null`.
 const ELEMENTS_MAX: usize = 128 * OPERATIONS_MAX;
@@ -45,6 +54,8 @@ pub struct Script {
     conditions: Vec<Condition>,
     then: Vec<Action>,
     otherwise: Vec<Action>,
+    /// Whether to wait for the offsets of the records.
+    waits: bool,
 }
 
 /// One operation of a script. A `set` with a `ttl` takes two steps, but has one result.
@@ -52,6 +63,7 @@ pub struct Script {
 struct Action {
     operation: Option<Operation>,
     expiry: Option<(Bytes, Expiry)>,
+    output: Option<Output>,
 }
 
 /// The text is not a valid transaction. The message starts with the location of the error, such as
@@ -67,7 +79,11 @@ pub struct InvalidScript(String);
 ///
 /// [`InvalidScript`] describes the error and its location.
 pub fn transaction(json: &[u8]) -> Result<Transaction, InvalidScript> {
-    let plain = Script::parse(json)?.edit().into_transaction();
+    let script = Script::parse(json)?;
+    if script.has_outputs() {
+        return Err(InvalidScript("`append` and `ack` are not supported here".into()));
+    }
+    let plain = script.edit().into_transaction();
     plain.map_err(|_| InvalidScript("`ttl`, `expire` and `persist` are not supported here".into()))
 }
 
@@ -108,12 +124,6 @@ impl Script {
         !self.otherwise.is_empty()
     }
 
-    /// Returns the transaction; await it to run it. A `set` with a `ttl` yields two results: that of
-    /// the write, and that of [`Txn::then_expire`].
-    pub fn txn(&self, kv: &Kv) -> Txn {
-        Txn::of_edit(kv, self.edit())
-    }
-
     /// The operations other than `expire` and `persist`, each with a path such as `then[2]`.
     #[doc(hidden)]
     pub fn operations(&self) -> impl Iterator<Item = (String, &Operation)> {
@@ -127,12 +137,21 @@ impl Script {
     /// Rewrites the JSON report of a run, which has `succeeded` and one item of `results` per step,
     /// to have one item per operation. `expire` and `persist` report whether the key was `found`.
     #[doc(hidden)]
-    pub fn condense(&self, mut report: Value) -> Value {
+    pub fn condense(&self, outcome: &Outcome, mut report: Value) -> Value {
+        if self.has_outputs() {
+            report["already_processed"] = outcome.was_processed.into();
+        }
+        if outcome.was_processed {
+            report["succeeded"] = false.into();
+            return report;
+        }
+        let mut offsets = outcome.offsets.clone();
         let actions = if report["succeeded"] == true { &self.then } else { &self.otherwise };
         let Some(Value::Array(results)) = report.get_mut("results") else { return report };
         let mut steps = std::mem::take(results).into_iter();
         for action in actions {
             let own = action.operation.as_ref().and_then(|_| steps.next());
+            let own = own.or_else(|| Some(action.output.as_ref()?.report(&mut offsets)));
             let expiry = action.expiry.as_ref().and_then(|_| steps.next());
             results.extend(own.or_else(|| Some(json!({ "found": !expiry?["entry"].is_null() }))));
         }
@@ -140,7 +159,7 @@ impl Script {
     }
 
     fn edit(&self) -> Edit {
-        let steps = |Action { operation, expiry }| {
+        let steps = |Action { operation, expiry, .. }| {
             let expire = expiry.map(|(key, expiry)| Step::Expire { key, expiry });
             operation.map(Step::Operation).into_iter().chain(expire)
         };
@@ -162,10 +181,11 @@ fn parse(json: &[u8]) -> Result<Script, String> {
     let value = crate::protocol::json::parse(text.as_bytes()).map_err(|error| error.to_string())?;
     drop(text);
     let mut parts = Fields::of(String::new(), value)?;
-    parts.check(&["if", "then", "else"])?;
+    parts.check(&["if", "then", "else", "wait"])?;
     let conditions = parts.list("if", condition)?;
     let (then, otherwise) = (parts.list("then", action)?, parts.list("else", action)?);
-    Ok(Script { conditions, then, otherwise })
+    let waits = parts.has("wait") && parts.flag("wait")?;
+    Ok(Script { conditions, then, otherwise, waits })
 }
 
 fn condition(mut fields: Fields) -> Result<Condition, String> {
@@ -190,6 +210,10 @@ fn condition(mut fields: Fields) -> Result<Condition, String> {
 fn action(mut fields: Fields) -> Result<Action, String> {
     let name = fields.only_one(&OPERATIONS, "operation")?;
     let more: &[&str] = match name {
+        "ack" | "append" => {
+            let output = Some(Output::parse(name, fields)?);
+            return Ok(Action { operation: None, expiry: None, output });
+        }
         "add" => &["by"],
         "expire" => &["ttl"],
         "set" => &["value", "encoding", "lease", "ttl"],
@@ -204,7 +228,7 @@ fn action(mut fields: Fields) -> Result<Action, String> {
     };
     let expiry = expiry.map(|expiry| (key.clone(), expiry));
     let operation = match name {
-        "expire" | "persist" => return Ok(Action { operation: None, expiry }),
+        "expire" | "persist" => return Ok(Action { operation: None, expiry, output: None }),
         "add" => Operation::add(key, fields.signed("by")?),
         "clear" => Operation::clear(key),
         "clear_prefix" => Operation::ClearRange { range: KeyRange::prefix(key) },
@@ -215,7 +239,7 @@ fn action(mut fields: Fields) -> Result<Action, String> {
             Operation::Set { key, value, lease, wants_previous: false }
         }
     };
-    Ok(Action { operation: Some(operation), expiry })
+    Ok(Action { operation: Some(operation), expiry, output: None })
 }
 
 /// The unconsumed fields of a JSON object, and its path for error messages.
@@ -404,9 +428,11 @@ mod tests {
             (json!({ "set": true }), json!({ "entry": {} }), json!({ "entry": null }));
         let report = json!({ "succeeded": true, "results": [set, found, absent, found, found] });
         let results = json!([set, { "found": false }, { "found": true }, found]);
-        assert_eq!(script.condense(report)["results"], results);
+        let settled = crate::kv::Settled { revision: 1, unmet: None, results: Vec::new() };
+        let outcome = Outcome { settled, was_processed: false, offsets: Vec::new() };
+        assert_eq!(script.condense(&outcome, report)["results"], results);
         let report = json!({ "succeeded": false, "results": [found] });
-        assert_eq!(script.condense(report)["results"], json!([{ "found": true }]));
+        assert_eq!(script.condense(&outcome, report)["results"], json!([{ "found": true }]));
     }
 
     /// An error names the location, the problem and the valid alternatives.

@@ -1,5 +1,7 @@
 //! Shell: The outbox: feeds, and what waits in the store for the log.
 
+#[cfg(feature = "replica")]
+mod json;
 mod transaction;
 
 use bytes::Bytes;
@@ -193,6 +195,19 @@ impl Kv {
         match decode(self.client.query(query.encode()).await?) {
             Err(Error::Invalid(InvalidCommand::Unknown)) => Ok(None),
             response => response.map(Some),
+        }
+    }
+}
+
+#[cfg(feature = "replica")]
+impl Backlog {
+    /// Reads the backlogs from a replica of the store, so that they are also known without a quorum.
+    #[doc(hidden)]
+    pub async fn local(store: &crate::replica::Replica) -> Vec<Self> {
+        let applied = store.read_stale(OutboxQuery::Backlogs { after: 0 }.encode()).await;
+        match applied.map(|applied| OutboxResponse::decode(&applied.response)) {
+            Ok(Ok(OutboxResponse::Backlogs { backlogs, .. })) => backlogs,
+            Ok(_) | Err(_) => Vec::new(),
         }
     }
 }

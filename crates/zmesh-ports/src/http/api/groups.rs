@@ -68,11 +68,10 @@ pub(super) async fn fetch(
     let limit = parameters.parsed("limit")?.unwrap_or(1).clamp(1, FETCHED_MAX);
     let fetched =
         group.fetch_as(member, limit, parameters.wait("wait")?.unwrap_or_default()).await?;
-    let path = format!("/v1/topics/{}/groups/{}/deliveries", group.topic().name(), group.name());
     let record = |writer: &mut Writer<'_>, fetched: &Fetched| {
         let mut json = fields(&fetched.record, &fetched.headers);
         json["tries"] = fetched.tries.into();
-        json["delivery"] = format!("{path}/{}", fetched.receipt).into();
+        json["delivery"] = fetched.receipt.path(&group).into();
         writer.valued(json, fetched.record.value());
     };
     Ok(response::written(&mesh.replies, |writer| {

@@ -23,9 +23,9 @@ use crate::http::request::{Form, Request, decode_bytes};
 use crate::http::response::{self, BYTES, Body};
 use crate::http::ttl_leases::revoke_if_empty;
 use crate::http::watchers::Keys;
-use crate::kv::script::Script;
+use crate::kv::script::{Outcome, Script};
 use crate::kv::{
-    Clear, Entry, Error, Failure, KeyRange, Kind, Kv, Revision, Set, Settled, StepResult, Written,
+    Clear, Entry, Error, Failure, KeyRange, Kind, Kv, Revision, Set, StepResult, Written,
 };
 
 /// The response headers with a key's type and its remaining TTL.
@@ -184,8 +184,8 @@ pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Respon
     let script = input::script(request)?;
     let has_else = script.has_else();
     let kv = idempotency::store(mesh, request)?;
-    let settled = script.txn(&kv).await?;
-    if let (Some(unmet), false) = (settled.unmet, has_else) {
+    let outcome = script.run(&kv, &mesh.log).await?;
+    if let (Some(unmet), false) = (outcome.settled.unmet, has_else) {
         let message = format!(
             "condition {} does not hold: the key is at revision {} (0 means absent)",
             u32::from(unmet.condition) + 1,
@@ -193,18 +193,22 @@ pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Respon
         );
         return Err(Problem::new(ErrorCode::CasFailed, Effect::None, message));
     }
-    Ok(response::written(&mesh.replies, |writer| report(writer, &script, &settled))?)
+    Ok(response::written(&mesh.replies, |writer| report(writer, &script, &outcome))?)
 }
 
-fn report(writer: &mut Writer<'_>, script: &Script, settled: &Settled) {
+fn report(writer: &mut Writer<'_>, script: &Script, outcome: &Outcome) {
+    let settled = &outcome.settled;
     // The script selects the steps to report. It needs to know only whether they found an entry.
     let outline = settled.results.iter().enumerate().map(|(step, result)| {
         json!({ "step": step, "entry": matches!(result, StepResult::Got(Some(_))).then_some(true) })
     });
-    let report = script.condense(json!({
-        "succeeded": settled.unmet.is_none(), "revision": settled.revision,
-        "results": outline.collect::<Vec<_>>(),
-    }));
+    let report = script.condense(
+        outcome,
+        json!({
+            "succeeded": settled.unmet.is_none(), "revision": settled.revision,
+            "results": outline.collect::<Vec<_>>(),
+        }),
+    );
     writer.object(&report, "results", |writer| {
         writer.list(report["results"].as_array().into_iter().flatten(), |writer, item| {
             let step = item["step"].as_u64().and_then(|step| usize::try_from(step).ok());

@@ -101,6 +101,7 @@ impl Needs {
                 self.expiries.insert(key.clone(), *expires_at);
                 (collection_cost(key.len()), Some(*expires_at))
             }
+            Piece::Outbox(part) => return self.bytes += part.cost(),
             Piece::Record(_) | Piece::Topic { .. } => return,
             Piece::String { key, value, expires_at } => {
                 (string_cost(key.len(), value.len(), expires_at.is_some()), *expires_at)

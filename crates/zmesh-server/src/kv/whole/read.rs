@@ -215,7 +215,7 @@ impl View {
         self.rows.list(KeyRange::between(start, end)).at(self.revision)
     }
 
-    fn rows<const COUNT: usize>(&self, ranges: [KeyRange; COUNT]) -> Rows {
+    pub(crate) fn rows<const COUNT: usize>(&self, ranges: [KeyRange; COUNT]) -> Rows {
         // Revision 0 would select the current state, whereas a store at that revision is empty.
         let ranges = ranges.into_iter().filter(|it| !it.is_empty() && self.revision.number > 0);
         Rows { view: self.clone(), ranges: ranges.collect(), page: VecDeque::new() }

@@ -15,7 +15,9 @@ use tokio::sync::{mpsc, oneshot};
 use super::claim::{Claim, Claimed};
 use super::error::GroupError;
 use super::group::Group;
+use super::receipt::Receipt;
 use crate::error::Effect;
+use crate::log::bookmark::{Bookmark, Origin};
 use crate::log::consumers::GroupCommand;
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
@@ -41,6 +43,7 @@ pub struct Delivery {
     headers: Headers,
     ticket: Ticket,
     group: Arc<Group>,
+    origin: Origin,
 }
 
 /// The right to settle a delivery.
@@ -81,10 +84,10 @@ impl Delivery {
         headers: Headers,
         tries: u32,
         ticket: Ticket,
-        group: Arc<Group>,
+        (group, origin): (Arc<Group>, Origin),
     ) -> Self {
         let Stored { offset, timestamp, record } = stored;
-        Self { record, offset, timestamp, tries, headers, ticket, group }
+        Self { record, offset, timestamp, tries, headers, ticket, group, origin }
     }
 
     /// The headers of the record.
@@ -157,6 +160,14 @@ impl Delivery {
         let record =
             Claimed::Delivered { offset: self.offset, timestamp: self.timestamp, is_processed };
         Claim { group: Arc::clone(&self.group), member: self.ticket.member, record }
+    }
+
+    /// Names the delivery for another process, which can then acknowledge it in a transaction.
+    #[doc(hidden)]
+    pub fn path(&self) -> String {
+        let Ticket { member, settlement: Settlement { offset, delivery }, .. } = self.ticket;
+        let record = Bookmark { origin: self.origin, offset };
+        Receipt { member, delivery, record }.path(&self.group)
     }
 
     /// Returns the record to the consumer group without counting an attempt, for a binding that

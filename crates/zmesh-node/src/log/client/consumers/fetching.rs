@@ -173,12 +173,12 @@ impl Task {
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
             let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset));
             let limits = ReadLimits { records, ..ReadLimits::default() };
-            let (records, headers, gaps) =
+            let (origin, records, headers, gaps) =
                 match self.group.topic().read_of(None, from, limits).await {
                     // The topic, and so the consumer group, was recreated after this consumer
                     // joined.
                     Ok((origin, ..)) if origin.id > member => return Err(Refusal::NotMember.into()),
-                    Ok((_, found, headers)) => (found.records, headers, found.gaps),
+                    Ok((origin, found, headers)) => (origin, found.records, headers, found.gaps),
                     Err(Error::Refused(log::Refusal::OffsetTooOld { first })) if first > from => {
                         // Retention removed these records; the consumer group will drop them too.
                         fetched.retain(|(delivered, _)| delivered.offset >= first);
@@ -204,7 +204,7 @@ impl Task {
                         headers,
                         delivered.tries,
                         ticket,
-                        Arc::clone(&self.group),
+                        (Arc::clone(&self.group), origin),
                     );
                     // If the consumer was dropped, this releases the record.
                     self.buffer(Ok(delivery)).await;

@@ -25,12 +25,12 @@ const FETCHED_BYTES_MAX: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Identifies one delivery of one record. The text form is `MEMBER.DELIVERY.BOOKMARK`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct Receipt {
-    member: u64,
-    delivery: u64,
-    record: Bookmark,
+    pub(super) member: u64,
+    pub(super) delivery: u64,
+    pub(super) record: Bookmark,
 }
 
 /// A record delivered to a consumer.
@@ -160,6 +160,12 @@ impl fmt::Display for Receipt {
 }
 
 impl Receipt {
+    /// The path that names the delivery in HTTP, and in the `ack` of a JSON transaction.
+    #[doc(hidden)]
+    pub fn path(self, group: &Group) -> String {
+        format!("/v1/topics/{}/groups/{}/deliveries/{self}", group.topic().name(), group.name())
+    }
+
     /// The delivery, for a store transaction that acknowledges it.
     #[doc(hidden)]
     pub fn claim(self, group: &Group) -> Claim {

@@ -1,0 +1,68 @@
+//! Handlers for feeds, and for the records that wait in the store's outbox.
+
+use hyper::{Method, Response, StatusCode};
+use serde_json::json;
+
+use crate::error::{Effect, ErrorCode};
+use crate::http::mesh::Mesh;
+use crate::http::problem::Problem;
+use crate::http::request::{Request, decode_text};
+use crate::http::response::{self, Body};
+use crate::kv::Feed;
+
+/// Lists the feeds.
+pub(super) async fn feeds(mesh: &Mesh) -> Result<Response<Body>, Problem> {
+    let feeds: Vec<_> = mesh.kv.feeds().await?.iter().map(Feed::to_json).collect();
+    Ok(response::json(StatusCode::OK, &json!({ "feeds": feeds })))
+}
+
+/// Creates, returns or deletes a feed. All three are idempotent.
+pub(super) async fn feed(
+    mesh: &Mesh,
+    request: &Request,
+    name: &str,
+) -> Result<Response<Body>, Problem> {
+    let name = decode_text(name)?;
+    if request.is_read() {
+        let feed = mesh.kv.feeds().await?.into_iter().find(|feed| feed.name == name);
+        let missing = || Problem::new(ErrorCode::NotFound, Effect::None, "there is no such feed");
+        return Ok(response::json(StatusCode::OK, &feed.ok_or_else(missing)?.to_json()));
+    }
+    if request.method == Method::DELETE {
+        mesh.kv.delete_feed(&name).await?;
+        return Ok(response::empty(StatusCode::NO_CONTENT));
+    }
+    let parameters = request.query()?;
+    let (Some(prefix), Some(topic)) = (parameters.bytes("prefix"), parameters.get("topic")?) else {
+        return Err(Problem::invalid("a feed needs ?prefix= and ?topic="));
+    };
+    let create = mesh.kv.create_feed(name, prefix, &mesh.log.topic(topic));
+    if parameters.flag("current_keys")? { create.with_current_keys() } else { create }.await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+/// Lists the topics for which something waits.
+pub(super) async fn backlogs(mesh: &Mesh) -> Result<Response<Body>, Problem> {
+    Ok(response::json(StatusCode::OK, &json!({ "topics": mesh.kv.outbox().await? })))
+}
+
+/// Returns or discards the oldest records that wait for a topic.
+pub(super) async fn pending(
+    mesh: &Mesh,
+    request: &Request,
+    topic: &str,
+) -> Result<Response<Body>, Problem> {
+    let topic = decode_text(topic)?;
+    if request.is_read() {
+        let records = mesh.kv.pending_records(&topic).await?;
+        return Ok(response::written(&mesh.replies, |writer| {
+            writer.object(&json!({}), "records", |writer| {
+                writer.list(&records, |writer, record| writer.json(&record.to_json()));
+            });
+        })?);
+    }
+    let revision = request.query()?.parsed("through")?;
+    let missing = || Problem::invalid("?through= must be the last revision to discard");
+    let discarded = mesh.kv.discard_pending(&topic, revision.ok_or_else(missing)?).await?;
+    Ok(response::json(StatusCode::OK, &json!({ "discarded": discarded })))
+}

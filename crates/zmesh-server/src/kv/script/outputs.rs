@@ -1,0 +1,134 @@
+//! Shell: The operations of a script that reach the log, and running a script that may have them.
+
+use std::ops::Range;
+
+use serde_json::{Value, json};
+
+use super::{Fields, Script};
+use crate::kv::{Error, Kv, OutboxTxn, Settled, Txn};
+use crate::log::groups::Receipt;
+use crate::log::{Log, Record, WithHeaders, is_name};
+use crate::protocol::headers::Headers;
+
+/// An `append` or an `ack`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum Output {
+    Append { topic: String, must_exist: bool, record: WithHeaders },
+    Ack { topic: String, group: String, receipt: Receipt },
+}
+
+/// The result of [`Script::run`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The result of the conditions, and of each step on keys. A `set` with a `ttl` has two steps.
+    pub settled: Settled,
+    /// Whether nothing ran, because a delivery had already been processed.
+    pub was_processed: bool,
+    /// The offsets of each topic's records, if the script asks to `wait` for them.
+    pub offsets: Vec<(String, Range<u64>)>,
+}
+
+impl Script {
+    /// Runs the script.
+    ///
+    /// # Errors
+    ///
+    /// As [`OutboxTxn`], and with `wait` as [`Committed::offsets`](crate::kv::Committed::offsets).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the transaction may or may not be committed.
+    pub async fn run(&self, kv: &Kv, log: &Log) -> Result<Outcome, Error> {
+        let txn = Txn::of_edit(kv, self.edit());
+        if !self.has_outputs() {
+            return Ok(Outcome { settled: txn.await?, was_processed: false, offsets: Vec::new() });
+        }
+        let mut txn = OutboxTxn::from(txn);
+        for (is_then, actions) in [(true, &self.then), (false, &self.otherwise)] {
+            for output in actions.iter().filter_map(|action| action.output.as_ref()) {
+                txn = output.add_to(txn, is_then, log);
+            }
+        }
+        let committed = txn.await?;
+        let offsets = if self.waits { committed.offsets().await? } else { Vec::new() };
+        let (revision, unmet, results) = (committed.revision, committed.unmet, committed.results);
+        let settled = Settled { revision, unmet, results };
+        Ok(Outcome { settled, was_processed: committed.was_processed, offsets })
+    }
+
+    pub(super) fn has_outputs(&self) -> bool {
+        self.then.iter().chain(&self.otherwise).any(|action| action.output.is_some())
+    }
+}
+
+impl Output {
+    /// Parses an `append` or an `ack`.
+    pub(super) fn parse(name: &str, mut fields: Fields) -> Result<Self, String> {
+        let target = fields.take(name)?;
+        if name == "ack" {
+            fields.check(&["ack"])?;
+            let expected = "a delivery, such as /v1/topics/TOPIC/groups/GROUP/deliveries/ID";
+            let ack = target.as_str().and_then(Self::of_delivery);
+            return ack.ok_or_else(|| fields.expected(name, expected, &target));
+        }
+        fields.check(&[
+            "append",
+            "value",
+            "encoding",
+            "key",
+            "key_encoding",
+            "headers",
+            "existing",
+        ])?;
+        let topic = target.as_str().filter(|topic| is_name(topic.as_bytes()));
+        let topic = topic.ok_or_else(|| fields.expected(name, "the name of a topic", &target))?;
+        let key = fields.has("key").then(|| fields.key("key")).transpose()?;
+        let must_exist = fields.has("existing") && fields.flag("existing")?;
+        let headers = match fields.fields.remove("headers") {
+            Some(headers) => serde_json::from_value::<Headers>(headers)
+                .map_err(|error| fields.error("headers", &error.to_string()))?,
+            None => Headers::new(),
+        };
+        let record = Record { key, value: fields.value("value")? }.with_headers(headers);
+        Ok(Self::Append { topic: topic.to_owned(), must_exist, record })
+    }
+
+    /// The item of `results`. An append takes the next of its topic's offsets.
+    pub(super) fn report(&self, offsets: &mut [(String, Range<u64>)]) -> Value {
+        let Self::Append { topic, .. } = self else { return json!({ "acked": true }) };
+        let offset = offsets.iter_mut().find(|it| it.0 == *topic).and_then(|it| it.1.next());
+        offset.map_or_else(
+            || json!({ "appended": true }),
+            |it| json!({ "appended": true, "offset": it }),
+        )
+    }
+
+    fn of_delivery(path: &str) -> Option<Self> {
+        let parts: Vec<_> = path.strip_prefix("/v1/topics/")?.split('/').collect();
+        let [topic, "groups", group, "deliveries", receipt] = parts[..] else { return None };
+        let receipt = Receipt::parse(receipt)?;
+        (is_name(topic.as_bytes()) && is_name(group.as_bytes())).then(|| Self::Ack {
+            topic: topic.to_owned(),
+            group: group.to_owned(),
+            receipt,
+        })
+    }
+
+    fn add_to(&self, txn: OutboxTxn, is_then: bool, log: &Log) -> OutboxTxn {
+        match self {
+            Self::Append { topic, must_exist, record } => {
+                let (topic, record) = (log.topic(topic), record.clone());
+                let topic = if *must_exist { topic.existing() } else { topic };
+                match is_then {
+                    true => txn.then_append(&topic, record),
+                    false => txn.otherwise_append(&topic, record),
+                }
+            }
+            Self::Ack { topic, group, receipt } => {
+                let claim = receipt.claim(&log.topic(topic).group(group));
+                if is_then { txn.then_claim(claim) } else { txn.otherwise_claim(claim) }
+            }
+        }
+    }
+}
