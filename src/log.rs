@@ -56,6 +56,7 @@ pub mod groups {
         Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX, TIMEOUT_MIN, Verdict,
         WheelKind,
     };
+    pub use zmesh_node::log::groups::{Backoff, GroupPolicy, PolicyStatus};
     pub use zmesh_node::log::groups::{DeadRecord, Job, JobError, Worker, WorkerBuilder};
     pub use zmesh_node::log::groups::{Member, MemberBuilder};
     #[cfg(feature = "replica")]

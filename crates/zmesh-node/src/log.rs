@@ -26,6 +26,7 @@ pub mod groups {
     pub use super::client::consumers::receipt::{Fetched, Receipt};
     pub use super::client::consumers::worker::job::{Job, JobError};
     pub use super::client::consumers::worker::{Worker, WorkerBuilder};
+    pub use super::consumers::policy::{Backoff, GroupPolicy, PolicyStatus};
     pub use super::consumers::{
         BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
         GroupQuery, GroupResponse, GroupStatus, InvalidGroupResponse, MEMBERS_MAX, MemberStatus,

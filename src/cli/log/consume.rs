@@ -53,12 +53,14 @@ pub(in crate::cli) struct Args {
     /// Exit when the consumer group has no records left.
     #[arg(long)]
     until_empty: bool,
-    /// Maximum number of concurrent commands; with more than one, order is not preserved.
+    /// Maximum number of concurrent commands; with more than one, only --ordered-by-key of the
+    /// consumer group preserves order.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: u16,
-    /// Delay before a record is redelivered after its command has failed.
-    #[arg(long, value_name = "DURATION", default_value = "1s")]
-    retry_after: Period,
+    /// Delay before a record is redelivered after its command has failed [default: the consumer
+    /// group's backoff].
+    #[arg(long, value_name = "DURATION")]
+    retry_after: Option<Period>,
     /// Command to run for each record, with its arguments [default: print the records].
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -83,7 +85,7 @@ async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Fail
     let handler = Arc::new(Handler {
         topic: args.topic.clone(),
         command: args.command.clone(),
-        retry_after: args.retry_after.0,
+        retry_after: args.retry_after.map(|period| period.0),
         out,
         started: AtomicU64::new(0),
         fatal,
@@ -120,7 +122,7 @@ async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Fail
 
 /// Waits until the consumer group has no records left.
 async fn empty(group: &Group) {
-    while !group.status().await.is_ok_and(|status| status.lag == 0) {
+    while !is_drained(group).await.unwrap_or(false) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -151,6 +153,13 @@ async fn drain(
     }
 }
 
+/// Whether every record is done, is a dead letter, or waits behind one.
+async fn is_drained(group: &Group) -> Result<bool, GroupError> {
+    let status = group.status().await?;
+    let may_block = status.lag > 0 && status.dead > 0 && status.in_flight + status.delayed == 0;
+    Ok(status.lag == if may_block { group.policy_status().await?.blocked_records } else { 0 })
+}
+
 fn interrupted_early() -> Failure {
     Failure::new(Exit::Refused, "interrupted before completion; in-flight records were finished")
 }
@@ -164,7 +173,8 @@ fn killed() -> Failure {
 struct Handler {
     topic: String,
     command: Vec<OsString>,
-    retry_after: Duration,
+    /// `None` stands for the consumer group's backoff.
+    retry_after: Option<Duration>,
     out: Output,
     /// The number of jobs that have started.
     started: AtomicU64,
@@ -183,7 +193,10 @@ impl Handler {
         };
         let settled = match processed {
             Ok(true) => delivery.ack().await,
-            Ok(false) => delivery.nack(self.retry_after).await,
+            Ok(false) => match self.retry_after {
+                Some(after) => delivery.nack(after).await,
+                None => delivery.retry().await,
+            },
             Err(failure) => {
                 let _not_the_first = self.fatal.try_send(failure);
                 delivery.nack(Duration::ZERO).await

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
 use zmesh::log::Topic;
+use zmesh::log::groups::{Backoff, GroupPolicy, PolicyStatus};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus, PENDING_MAX};
 
 use super::super::failure::Failure;
@@ -87,7 +88,51 @@ pub(in crate::cli) struct CreateArgs {
     #[arg(long, value_name = "N")]
     dead_max: Option<u32>,
     #[command(flatten)]
+    policy: PolicyArgs,
+    #[command(flatten)]
     connect: Connect,
+}
+
+/// The retry backoff and ordering of a new consumer group.
+#[derive(Debug, clap::Args)]
+struct PolicyArgs {
+    /// Deliver the records of each key one at a time, in order; a dead letter blocks its key.
+    #[arg(long)]
+    ordered_by_key: bool,
+    /// Delay before the first retry of a failed delivery [default: 1s].
+    #[arg(long, value_name = "DURATION")]
+    backoff: Option<Period>,
+    /// Growth of the delay with each attempt [default: 2].
+    #[arg(long, value_name = "FACTOR")]
+    backoff_factor: Option<f64>,
+    /// Longest delay [default: 1min, or --backoff if that is longer].
+    #[arg(long, value_name = "DURATION")]
+    backoff_max: Option<Period>,
+    /// Largest fraction by which a delay is lengthened [default: 0.2].
+    #[arg(long, value_name = "FRACTION")]
+    backoff_jitter: Option<f64>,
+}
+
+impl PolicyArgs {
+    fn resolve(&self) -> Result<GroupPolicy, Failure> {
+        let policy = GroupPolicy::default().ordered_by_key(self.ordered_by_key);
+        let checked = |backoff: Backoff, option, limit| match policy.backoff(backoff).check() {
+            Ok(()) => Ok(backoff),
+            Err(_) => Err(out_of_limits(option, limit)),
+        };
+        let mut backoff = self.backoff.map_or_else(Backoff::default, |it| Backoff::new(it.0));
+        backoff = checked(backoff, "--backoff", "0s to 24h")?;
+        if let Some(factor) = self.backoff_factor {
+            backoff = checked(backoff.factor(factor), "--backoff-factor", "1 to 1000")?;
+        }
+        if let Some(maximum) = self.backoff_max {
+            backoff = checked(backoff.maximum(maximum.0), "--backoff-max", "--backoff to 24h")?;
+        }
+        if let Some(jitter) = self.backoff_jitter {
+            backoff = checked(backoff.jitter(jitter), "--backoff-jitter", "0 to 1")?;
+        }
+        Ok(policy.backoff(backoff))
+    }
 }
 
 /// Runs `zmesh log groups`.
@@ -127,10 +172,10 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             let found = session.read(async {
                 let mut status = group.status().await?;
                 count_lags(&topic, std::slice::from_mut(&mut status), within).await?;
-                Ok::<_, GroupError>((status, group.members().await?))
+                Ok::<_, GroupError>((status, group.policy_status().await?, group.members().await?))
             });
-            let (status, members) = found.await?;
-            show(&status, &members, context)
+            let (status, policy, members) = found.await?;
+            show(&status, &policy, &members, context)
         }
     }
 }
@@ -203,25 +248,40 @@ async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
         member_pending_max: args.member_pending_max.unwrap_or(defaults.member_pending_max),
         dead_max: args.dead_max.unwrap_or(defaults.dead_max),
     };
+    let policy = args.policy.resolve()?;
     let session = Session::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let group = topic.group(args.group.clone());
     let creating = async {
         let start = args.from.resolve(&topic).await?;
-        group.create(start, options).await
+        group.create_with(start, options, policy).await
     };
     session.change(creating).await?;
     print_done(&args.group, context)
 }
 
-fn show(status: &GroupStatus, members: &[MemberStatus], context: &Context) -> Result<(), Failure> {
+fn show(
+    status: &GroupStatus,
+    policy: &PolicyStatus,
+    members: &[MemberStatus],
+    context: &Context,
+) -> Result<(), Failure> {
     if context.out.is_json() {
         let mut value = serde_json::to_value(status).unwrap_or_default();
+        value["policy"] = json!(policy);
         value["members"] = json!(members);
         return context.out.json(&value);
     }
     let GroupStatus { floor, next, lag, in_flight, available, delayed, dead, .. } = status;
     let (options, counts) = (&status.options, &status.counts);
+    let PolicyStatus { policy, blocked_keys, blocked_records, .. } = policy;
+    let Backoff { initial, factor, maximum, jitter, .. } = policy.backoff;
+    let order = match policy.ordered_by_key {
+        true => {
+            format!("by key; dead letters block {blocked_keys} keys, {blocked_records} records")
+        }
+        false => "none".to_owned(),
+    };
     let mut text = format!(
         "group      {}\n\
          offsets    floor {floor}, next {next}, lag {lag}\n\
@@ -229,6 +289,8 @@ fn show(status: &GroupStatus, members: &[MemberStatus], context: &Context) -> Re
          of at most {}\n\
          dead       {dead}\n\
          tries      at most {}, {} each, {} silence\n\
+         backoff    {} times {factor}, at most {}, jitter {jitter}\n\
+         order      {order}\n\
          so far     {} acked, {} redelivered, {} expired, {} buried, {} dropped, {} skipped, \
          {} members lost\n\
          members    {}",
@@ -237,6 +299,8 @@ fn show(status: &GroupStatus, members: &[MemberStatus], context: &Context) -> Re
         options.tries_max,
         Period(options.ack_timeout),
         Period(options.session_timeout),
+        Period(initial),
+        Period(maximum),
         counts.acked,
         counts.redelivered,
         counts.expired,

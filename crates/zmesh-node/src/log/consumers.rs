@@ -4,8 +4,11 @@
 
 pub mod command;
 #[doc(hidden)]
+pub mod extended;
+#[doc(hidden)]
 pub mod fields;
 pub mod options;
+pub mod policy;
 pub mod refusal;
 pub mod response;
 pub mod wheel;
@@ -15,6 +18,7 @@ pub use options::{
     BATCH_MAX, Bounds, GROUPS_MAX, GroupOptions, MEMBERS_MAX, PENDING_MAX, Start, TIMEOUT_MAX,
     TIMEOUT_MIN,
 };
+pub use policy::{Backoff, GroupPolicy, PolicyStatus};
 pub use refusal::Refusal;
 pub use response::{
     Counts, DeadLetter, Delivered, GroupResponse, GroupStatus, InvalidGroupResponse, MemberStatus,

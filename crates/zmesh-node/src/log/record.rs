@@ -38,7 +38,8 @@ pub const HEADERS_LEVEL: u32 = 3;
 /// A record: an opaque value and an optional key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Record {
-    /// An optional key of up to 4,096 bytes, such as an order id. It does not affect ordering.
+    /// An optional key of up to 4,096 bytes, such as an order id. A consumer group can
+    /// [order](super::groups::GroupPolicy) its deliveries by it.
     pub key: Option<Bytes>,
     /// The payload.
     pub value: Bytes,

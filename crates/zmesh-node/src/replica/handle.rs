@@ -433,6 +433,13 @@ impl WeakReplica {
     pub fn upgrade(&self) -> Option<Replica> {
         self.0.upgrade().map(|handle| Replica { handle })
     }
+
+    /// Like [`Replica::wait`], but does not keep the replica running meanwhile.
+    #[doc(hidden)]
+    pub async fn wait(&self, query: Bytes, timeout: Duration) -> Reply {
+        let shared = Arc::clone(&self.0.upgrade().ok_or(ReplicaError::Stopped)?.shared);
+        shared.wait(query, shared.clock.now() + timeout).await
+    }
 }
 
 /// Marks the replica as stopped if its task panics.

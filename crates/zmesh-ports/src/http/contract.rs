@@ -65,7 +65,20 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
         }
         Route::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
         Route::Delivery { .. } => vec![post(&["verdict", "after"])],
-        Route::Group { .. } => vec![get(&[]), put(&["from", "timeout", "tries"]), delete(&[])],
+        Route::Group { .. } => vec![
+            get(&[]),
+            put(&[
+                "from",
+                "timeout",
+                "tries",
+                "ordered_by_key",
+                "backoff",
+                "backoff_factor",
+                "backoff_max",
+                "backoff_jitter",
+            ]),
+            delete(&[]),
+        ],
         Route::Feed { .. } => {
             vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
         }

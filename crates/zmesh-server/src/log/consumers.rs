@@ -8,15 +8,19 @@
 //! The log's state machine has one [`Groups`] per topic and passes it the consumer group commands.
 //! A consumer group stores only offsets, never records.
 //!
-//! Pure and deterministic: equal commands produce equal states and snapshots. Time enters through
-//! [timers](GroupAlarm); a consumer group has at most two, and only while it needs them.
+//! Pure and deterministic: equal commands produce equal states and snapshots. Time enters as log
+//! time or, below feature level 4, through [alarms](GroupAlarm).
 
 mod group;
+pub(super) mod keys;
 mod machine;
+mod order;
 mod relayed;
 mod snapshot;
+mod timing;
 
 pub use machine::{AlarmChange, GroupAlarm, Groups};
+pub(super) use machine::{Context, Extension};
 pub(crate) use zmesh_node::log::consumers::*;
 
 #[cfg(test)]

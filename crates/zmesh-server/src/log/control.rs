@@ -5,7 +5,7 @@
 //! action    0 | aside | options                         begin; `aside` may be empty
 //!           1 | first u64 | next u64                    advance
 //!           2 | (cursor | offset u64) list | group list cursors
-//!           3 | group | group options | floor u64 | (offset u64 | tries u32) list   consumer group
+//!           3 | group | options | policy | floor u64 | (offset u64 | tries u32) list   consumer group
 //!           4 | next u64                                promote
 //!           5 | from | aside                            restore
 //! ```
@@ -14,7 +14,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_node::log::consumers::fields::{put_options, read_options};
-use zmesh_node::log::consumers::{DeadLetter, GroupOptions};
+use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy};
 
 use crate::codec::{Malformed, Reader, Writer};
 use crate::log::name::is_name;
@@ -64,6 +64,7 @@ pub(crate) enum Action {
 pub(crate) struct GroupPosition {
     pub(crate) name: String,
     pub(crate) options: GroupOptions,
+    pub(crate) policy: GroupPolicy,
     /// The lowest offset that is neither done nor a dead letter.
     pub(crate) floor: u64,
     pub(crate) dead: Vec<DeadLetter>,
@@ -109,10 +110,11 @@ impl Action {
                 });
                 out.put_list(groups, |out, group| out.put_name(group.as_bytes()));
             }
-            Self::Group(GroupPosition { name, options, floor, dead }) => {
+            Self::Group(GroupPosition { name, options, policy, floor, dead }) => {
                 out.put_u8(3);
                 out.put_name(name.as_bytes());
                 put_options(out, options);
+                policy.put(out);
                 out.put_u64_le(*floor);
                 out.put_list(dead, |out, letter| {
                     out.put_u64_le(letter.offset);
@@ -148,11 +150,12 @@ impl Action {
             },
             3 => {
                 let (name, options) = (group_name(input)?, read_options(input)?);
-                options.check().map_err(|_| Malformed)?;
+                let policy = GroupPolicy::read(input)?;
+                options.check().and(policy.check()).map_err(|_| Malformed)?;
                 let floor = offset(input)?;
                 let dead = input
                     .list(|input| Ok(DeadLetter { offset: input.u64()?, tries: input.u32()? }))?;
-                Self::Group(GroupPosition { name, options, floor, dead })
+                Self::Group(GroupPosition { name, options, policy, floor, dead })
             }
             4 => Self::Promote { next: offset(input)? },
             5 => Self::Restore { from: name(input)?, aside: name(input)? },
@@ -182,7 +185,13 @@ mod tests {
     #[test]
     fn controls_round_trip_and_truncated_ones_are_rejected() {
         let dead = vec![DeadLetter { offset: 1, tries: 2 }];
-        let group = GroupPosition { name: "g".into(), options: Default::default(), floor: 3, dead };
+        let group = GroupPosition {
+            name: "g".into(),
+            options: Default::default(),
+            policy: GroupPolicy::default().ordered_by_key(true),
+            floor: 3,
+            dead,
+        };
         for action in [
             Action::Begin { aside: None, options: TopicOptions::default() },
             Action::Begin { aside: Some("old".into()), options: TopicOptions::default() },

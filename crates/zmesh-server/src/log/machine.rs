@@ -5,9 +5,9 @@
 //! which has the only copy. Time enters as stamps and ticks; see [`clock`].
 //!
 //! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`,
-//! `timers`) agree with the topics.
+//! `timers`, `key_scans`) agree with the topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as Input;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use super::command::answer::{Answer, TopicView};
 use super::command::query::{Query, Read};
 use super::command::refusal::Refusal;
 use super::command::{Append, Command, Expected, TOPIC_ID_LEVEL};
-use super::consumers::{AlarmChange, GroupAlarm, GroupCommand, GroupQuery, GroupResponse, Groups};
 use super::control::{self, Control};
 use super::copy::{self, Copy};
 use super::index::ages::Ages;
@@ -28,6 +27,8 @@ use super::relayed::{LEVEL as RELAY_LEVEL, RelayCommand, RelayQuery, Reply};
 use crate::log::batch::Batch;
 use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
+use groups::{apply_timer_changes, wrap_timer};
+use key_scans::KeyScan;
 use part::Part;
 use relayed::Relayed;
 use rewrite::Relocation;
@@ -35,6 +36,8 @@ use timers::Timers;
 use topic::{Location, Topic};
 
 mod clock;
+mod groups;
+pub(in crate::log) mod key_scans;
 mod mirrors;
 pub(crate) mod part;
 mod relayed;
@@ -65,6 +68,8 @@ pub struct LogMachine {
     /// Log time, which is 0 until the first stamp.
     time: Logged,
     timers: Timers,
+    /// The topics with an ordered consumer group that needs a scan.
+    key_scans: BTreeSet<Bytes>,
     relayed: Relayed,
     /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(super) clock: u32,
@@ -260,50 +265,6 @@ impl LogMachine {
         Ok(Answer::Offset(first))
     }
 
-    fn group(
-        &mut self,
-        index: u64,
-        name: &Bytes,
-        command: &Bytes,
-        effects: &mut Effects,
-    ) -> Changed {
-        let command = match GroupCommand::decode(command) {
-            Ok(command) => command,
-            Err(refusal) => return Ok(Answer::Group(GroupResponse::Refused(refusal).encode())),
-        };
-        let begins = matches!(command, GroupCommand::Create { .. } | GroupCommand::Join { .. });
-        let is_new = begins && !self.topics.contains_key(name);
-        if begins && self.consumer_groups >= CONSUMER_GROUPS_MAX && !self.has_group(name, &command)
-        {
-            return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
-        }
-        if is_new {
-            self.insert(index, name, TopicOptions::default())?;
-        }
-        let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
-        if effects.level() >= Groups::LEVEL
-            && let Some(response) = topic.groups.refuse_former(&command)
-        {
-            return Ok(Answer::Group(response.encode()));
-        }
-        let (mut alarms, before) = (Vec::new(), topic.groups.len());
-        let response = topic.groups.apply(index, topic.bounds(), &command, &mut alarms);
-        self.consumer_groups = self.consumer_groups - before + topic.groups.len();
-        if makes_local(&command) && !matches!(response, GroupResponse::Refused(_)) {
-            topic.copied.groups.remove(command.group());
-        }
-        if is_new && matches!(response, GroupResponse::Refused(_)) {
-            self.topics.remove(name);
-        }
-        apply_timer_changes(name, alarms, effects);
-        self.update_timers(name);
-        Ok(Answer::Group(response.encode()))
-    }
-
-    fn has_group(&self, name: &Bytes, command: &GroupCommand) -> bool {
-        self.topics.get(name).is_some_and(|topic| topic.groups.contains(command.group()))
-    }
-
     fn set_cursor(
         &mut self,
         name: &Bytes,
@@ -342,6 +303,8 @@ impl LogMachine {
         if topic.cursors.contains_key(cursor) {
             Arc::make_mut(topic).clear_cursor(cursor);
             self.cursors -= 1;
+            // Without the mark of a mirror, copied consumer groups become local.
+            self.update_timers(name);
         }
         Ok(Answer::Done)
     }
@@ -354,7 +317,9 @@ impl LogMachine {
     ) -> Result<T, Refusal> {
         let topic = self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?;
         let (before, bytes) = (topic.floor(), topic.bytes);
-        let changed = change(Arc::make_mut(topic));
+        let topic = Arc::make_mut(topic);
+        let changed = change(topic);
+        let is_ordered = topic.groups.trim_ordered(topic.first);
         let after = topic.floor();
         self.bytes = self.bytes.saturating_sub(bytes).saturating_add(topic.bytes);
         let id = topic.id;
@@ -365,6 +330,9 @@ impl LogMachine {
             if let (Some(floor), Some(kept)) = (after, kept) {
                 self.low_water_marks.insert((floor, id), kept);
             }
+        }
+        if is_ordered {
+            self.update_group_timers(name);
         }
         Ok(changed)
     }
@@ -425,14 +393,7 @@ impl LogMachine {
                 let topic = self.topics.get(&name).ok_or(Refusal::TopicUnknown)?;
                 Ok(Answer::Offset(scan::find(topic, timestamp, past)?))
             }
-            Query::Group { topic, query } => {
-                let topic = self.topics.get(&topic).ok_or(Refusal::TopicUnknown)?;
-                let response = GroupQuery::decode(&query)
-                    .map_or_else(GroupResponse::Refused, |query| {
-                        topic.groups.query(topic.bounds(), &query)
-                    });
-                Ok(Answer::Group(response.encode()))
-            }
+            Query::Group { topic, query } => self.query_groups(&topic, &query),
             Query::Read(read) => {
                 let mut page = scan::read(self.read(&read)?, &read, past)?;
                 if !with_headers {
@@ -458,14 +419,6 @@ impl LogMachine {
     fn read(&self, read: &Read) -> Result<&Topic, Refusal> {
         let topic = self.topics.get(&read.topic).ok_or(Refusal::TopicUnknown)?;
         if read.id == 0 || read.id == topic.id { Ok(topic) } else { Err(Refusal::TopicUnknown) }
-    }
-
-    /// Whether a consumer group query must wait. A lagging replica may not have the topic yet.
-    fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
-        let Ok(query) = GroupQuery::decode(query) else { return false };
-        self.topics.get(topic).map_or(matches!(query, GroupQuery::Ready { .. }), |topic| {
-            topic.groups.poll_query(topic.bounds(), &query).is_none()
-        })
     }
 
     /// Whether a read must wait for records.
@@ -503,6 +456,9 @@ impl Machine for LogMachine {
         let changed = match (copy, control) {
             (Some(copy), _) => self.copy(index, &copy),
             (None, Some(control)) => self.control(index, control, effects),
+            (None, None) if self.has_clock() && KeyScan::is_one(command) => {
+                self.learn_keys(command)
+            }
             (None, None) => decoded.map_err(Refusal::from).and_then(|(command, id)| {
                 self.check_id(&command, id)?;
                 self.change(index, command, effects)
@@ -529,6 +485,9 @@ impl Machine for LogMachine {
         if let Some(query) = RelayQuery::peek(query) {
             return self.answer_relayed(&query).encode();
         }
+        if KeyScan::is_one(query) {
+            return self.scan_keys(query, past);
+        }
         let answer = match Query::decode_with_headers(query) {
             Ok((query, with_headers)) => self.answer(query, with_headers, past),
             Err(invalid) => Err(invalid.into()),
@@ -541,6 +500,9 @@ impl Machine for LogMachine {
     }
 
     fn may_answer(&self, query: &Bytes, _: u64) -> bool {
+        if KeyScan::is_one(query) {
+            return !self.key_scans.is_empty();
+        }
         match Query::decode_with_headers(query) {
             Ok((Query::Read(read), _)) => !self.is_ahead(&read),
             Ok((Query::Group { topic, query }, _)) => !self.is_early(&topic, &query),
@@ -586,33 +548,6 @@ impl Machine for LogMachine {
     fn restore(&mut self, input: &mut dyn Input) -> Result<(), InvalidSnapshot> {
         *self = snapshot::read(input)?;
         Ok(())
-    }
-}
-
-/// Whether a consumer group stops following a mirror's source once it has accepted this command.
-fn makes_local(command: &GroupCommand) -> bool {
-    use GroupCommand::{Delete, Drop, Join, Requeue, Settle};
-    matches!(command, Delete { .. } | Drop { .. } | Join { .. } | Requeue { .. } | Settle { .. })
-}
-
-/// Wraps a consumer group timer in a log command.
-fn wrap_timer(name: &Bytes, alarm: &GroupAlarm) -> Option<Alarm> {
-    let command = Command::Group { topic: name.clone(), command: alarm.command.encode() };
-    // The topic exists, so its name is valid.
-    let command = command.encode().ok()?;
-    Some(Alarm { id: alarm.id, after: alarm.after, command })
-}
-
-fn apply_timer_changes(name: &Bytes, changes: Vec<AlarmChange>, effects: &mut Effects) {
-    for change in changes {
-        match change {
-            AlarmChange::Clear(id) => effects.clear_alarm(id),
-            AlarmChange::Set(alarm) => {
-                if let Some(alarm) = wrap_timer(name, &alarm) {
-                    effects.set_alarm(alarm);
-                }
-            }
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{MirrorError, What, target};
 use crate::log::control::{Action, GroupPosition};
-use crate::log::groups::{DeadLetter, GroupError, GroupStatus};
+use crate::log::groups::{DeadLetter, GroupError, GroupPolicy, GroupStatus};
 use crate::log::{Error, Topic};
 
 /// Every this many rounds, positions are sent even if they are unchanged: a local cursor or
@@ -17,7 +17,7 @@ const ROUNDS_PER_REFRESH: u32 = 20;
 #[derive(Default)]
 pub(super) struct Positions {
     cursors: Vec<(String, u64)>,
-    groups: BTreeMap<String, (GroupStatus, Vec<DeadLetter>)>,
+    groups: BTreeMap<String, (GroupStatus, Vec<DeadLetter>, GroupPolicy)>,
 }
 
 /// Sends positions to the target when they change.
@@ -38,15 +38,23 @@ impl Positions {
     pub(super) async fn update(&mut self, source: &Topic) -> Result<(), Error> {
         self.cursors = target::cursors(source).await?;
         let mut before = std::mem::take(&mut self.groups);
-        for status in target::groups(source).await? {
+        let groups = target::groups(source).await?;
+        let policies = if groups.is_empty() { None } else { source.policies().await? };
+        for status in groups {
+            let policy = match policies.as_ref().map(|all| all.get(&status.name)) {
+                Some(Some(found)) => found.policy,
+                // The consumer group was just deleted.
+                Some(None) => continue,
+                None => GroupPolicy::default(),
+            };
             let of_dead = |it: &GroupStatus| (it.dead, it.counts.buried, it.counts.dropped);
             let known = before.remove(&status.name).filter(|it| of_dead(&it.0) == of_dead(&status));
             let dead = match known {
-                Some((_, dead)) => dead,
+                Some((_, dead, _)) => dead,
                 None if status.dead == 0 => Vec::new(),
                 None => dead_letters(source, &status.name).await?,
             };
-            self.groups.insert(status.name.clone(), (status, dead));
+            self.groups.insert(status.name.clone(), (status, dead, policy));
         }
         Ok(())
     }
@@ -56,12 +64,11 @@ impl Positions {
         let cursor = |(name, offset): &(String, u64)| (Bytes::from(name.clone()), end.min(*offset));
         let cursors = self.cursors.iter().map(cursor).collect();
         let cursors = Action::Cursors { cursors, groups: self.groups.keys().cloned().collect() };
-        let groups = self.groups.iter().map(move |(name, (status, dead))| {
+        let groups = self.groups.iter().map(move |(name, (status, dead, policy))| {
             let (options, floor, dead) = (status.options, status.floor.min(end), dead.clone());
-            (
-                name.clone(),
-                Action::Group(GroupPosition { name: name.clone(), options, floor, dead }),
-            )
+            let position =
+                GroupPosition { name: name.clone(), options, policy: *policy, floor, dead };
+            (name.clone(), Action::Group(position))
         });
         std::iter::once((String::new(), cursors)).chain(groups)
     }

@@ -8,5 +8,6 @@ pub(in crate::log) mod error;
 mod fetching;
 pub(in crate::log) mod group;
 pub(in crate::log) mod member;
+mod policy;
 pub(in crate::log) mod receipt;
 pub(in crate::log) mod worker;

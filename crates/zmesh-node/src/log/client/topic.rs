@@ -279,17 +279,23 @@ impl Topic {
     /// Checks that the records form a valid batch that the replicas support, and returns its size.
     async fn check_records(&self, records: &[WithHeaders]) -> Result<usize, Error> {
         let bytes = check(records)?;
+        let has_headers = records.iter().any(|record| !record.headers.is_empty());
+        if has_headers && !self.reaches_level(HEADERS_LEVEL).await? {
+            return Err(Error::NoHeaders);
+        }
+        Ok(bytes)
+    }
+
+    /// Whether the members agree on this feature level. Those of a new cluster get a moment to.
+    pub(super) async fn reaches_level(&self, level: u32) -> Result<bool, Error> {
         let began = self.clock().now();
-        while records.iter().any(|record| !record.headers.is_empty()) {
-            if self.client_of(None, began).await?.agreed_level() >= HEADERS_LEVEL {
-                break;
-            }
+        while self.client_of(None, began).await?.agreed_level() < level {
             if self.clock().now().saturating_since(began) >= FEATURE_LEVEL_TIMEOUT {
-                return Err(Error::NoHeaders);
+                return Ok(false);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(bytes)
+        Ok(true)
     }
 
     /// Whether all members support record headers.

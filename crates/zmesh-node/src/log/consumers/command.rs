@@ -207,10 +207,7 @@ impl GroupCommand {
             Self::Settle { member, verdict, deliveries, .. } => {
                 out.put_u64_le(*member);
                 put_verdict(&mut out, *verdict);
-                out.put_list(deliveries, |out, settled| {
-                    out.put_u64_le(settled.offset);
-                    out.put_u64_le(settled.delivery);
-                });
+                put_settlements(&mut out, deliveries);
             }
             Self::Tick { id, wheel, round, .. } => {
                 out.put_u64_le(*id);
@@ -348,8 +345,7 @@ fn read_command(input: &mut &[u8]) -> Result<GroupCommand, Malformed> {
             group,
             member: input.u64()?,
             verdict: read_verdict(input)?,
-            deliveries: input
-                .list(|input| Ok(Settlement { offset: input.u64()?, delivery: input.u64()? }))?,
+            deliveries: read_settlements(input)?,
         },
         7 => GroupCommand::Requeue { group, offsets: input.list(Reader::u64)? },
         8 => GroupCommand::Drop { group, offsets: input.list(Reader::u64)? },
@@ -381,7 +377,18 @@ fn read_wheel(input: &mut &[u8]) -> Result<WheelKind, Malformed> {
     WheelKind::ALL.into_iter().find(|kind| kind.number() == number).ok_or(Malformed)
 }
 
-fn put_start(out: &mut BytesMut, start: Start) {
+pub(super) fn put_settlements(out: &mut BytesMut, deliveries: &[Settlement]) {
+    out.put_list(deliveries, |out, settled| {
+        out.put_u64_le(settled.offset);
+        out.put_u64_le(settled.delivery);
+    });
+}
+
+pub(super) fn read_settlements(input: &mut &[u8]) -> Result<Vec<Settlement>, Malformed> {
+    input.list(|input| Ok(Settlement { offset: input.u64()?, delivery: input.u64()? }))
+}
+
+pub(super) fn put_start(out: &mut BytesMut, start: Start) {
     match start {
         Start::First => out.put_u8(0),
         Start::End => out.put_u8(1),
@@ -392,7 +399,7 @@ fn put_start(out: &mut BytesMut, start: Start) {
     }
 }
 
-fn read_start(input: &mut &[u8]) -> Result<Start, Malformed> {
+pub(super) fn read_start(input: &mut &[u8]) -> Result<Start, Malformed> {
     match input.u8()? {
         0 => Ok(Start::First),
         1 => Ok(Start::End),
@@ -406,7 +413,8 @@ fn put_verdict(out: &mut BytesMut, verdict: Verdict) {
         Verdict::Ack => out.put_u8(0),
         Verdict::Again { after } => {
             out.put_u8(1);
-            put_millis(out, after);
+            // Round up, so that the record is not redelivered early.
+            put_millis(out, after.saturating_add(Duration::from_nanos(999_999)));
         }
         Verdict::Bury => out.put_u8(2),
         Verdict::Extend => out.put_u8(3),

@@ -23,8 +23,8 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The delivery options of a consumer group.
 ///
-/// Timeouts are measured in coarse steps to save log entries. A timeout never fires early, but may
-/// fire up to 50% late, or later after a leader change. When a consumer group is created,
+/// A timeout never fires early, and restarts when the leader changes. See also
+/// [`GroupPolicy`](super::GroupPolicy). When a consumer group is created,
 /// [`Duration::MAX`] stands for the longest timeout.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
 pub struct GroupOptions {
@@ -125,7 +125,10 @@ fn is_valid_time(time: &Duration) -> bool {
     (TIMEOUT_MIN..=TIMEOUT_MAX).contains(time) && time.subsec_nanos().is_multiple_of(1_000_000)
 }
 
-fn as_millis<S: serde::Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn as_millis<S: serde::Serializer>(
+    time: &Duration,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.serialize_u128(time.as_millis())
 }
 

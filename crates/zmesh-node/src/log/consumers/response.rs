@@ -141,7 +141,8 @@ pub struct GroupStatus {
     pub options: GroupOptions,
     /// The low-water mark: all records below this offset are done or are dead letters.
     pub floor: u64,
-    /// The lowest offset that was never delivered.
+    /// The lowest offset that was never delivered. With ordering by key, it is the offset up to
+    /// which the consumer group has read ahead.
     pub next: u64,
     /// Records of the topic that are neither done nor dead letters.
     pub lag: u64,

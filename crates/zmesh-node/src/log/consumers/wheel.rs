@@ -1,5 +1,5 @@
-//! Timer wheels, which measure a consumer group's timeouts. A wheel counts fixed-length rounds, and
-//! a replicated command (a tick) ends each round.
+//! Timer wheels, which measure a consumer group's timeouts below feature level 4. A wheel counts
+//! fixed-length rounds, and a replicated command (a tick) ends each round.
 //!
 //! The leader's timer only proposes the end of a round; the consequences are decided when the
 //! command is applied. A wheel runs only while it has something to time, so an idle consumer group

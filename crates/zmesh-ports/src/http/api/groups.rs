@@ -9,6 +9,7 @@ use crate::http::output::Writer;
 use crate::http::problem::Problem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
+use crate::log::groups::{Backoff, GroupPolicy};
 use crate::log::groups::{Fetched, Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
 use crate::log::{NAME_BYTES_MAX, is_name};
 
@@ -27,7 +28,9 @@ pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Prob
 pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
     match request.method {
         Method::GET | Method::HEAD => {
-            return Ok(response::json(StatusCode::OK, &group.status().await?));
+            let mut status = json!(group.status().await?);
+            status["policy"] = json!(group.policy_status().await?);
+            return Ok(response::json(StatusCode::OK, &status));
         }
         Method::PUT => create(request, &group).await?,
         Method::DELETE => {
@@ -53,7 +56,21 @@ async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
     options.tries_max = parameters.parsed("tries")?.unwrap_or(options.tries_max);
     let invalid = |_| Problem::invalid("\"timeout\" must be 1s to 24h, and \"tries\" at least 1");
     options.check().map_err(invalid)?;
-    Ok(group.create(start, options).await?)
+    Ok(group.create_with(start, options, policy(request)?).await?)
+}
+
+fn policy(request: &Request) -> Result<GroupPolicy, Problem> {
+    let parameters = request.query()?;
+    let backoff = parameters.duration("backoff")?.map_or_else(Backoff::default, Backoff::new);
+    let backoff = backoff
+        .factor(parameters.parsed("backoff_factor")?.unwrap_or(backoff.factor))
+        .maximum(parameters.duration("backoff_max")?.unwrap_or(backoff.maximum))
+        .jitter(parameters.parsed("backoff_jitter")?.unwrap_or(backoff.jitter));
+    let policy =
+        GroupPolicy::default().backoff(backoff).ordered_by_key(parameters.flag("ordered_by_key")?);
+    let limits = "\"backoff\" must not exceed \"backoff_max\", which is at most 24h, \
+                  \"backoff_factor\" 1 to 1000, and \"backoff_jitter\" 0 to 1";
+    policy.check().map(|()| policy).map_err(|_| Problem::invalid(limits))
 }
 
 /// Delivers records to a consumer.
@@ -88,19 +105,24 @@ pub(super) async fn settle(
     let parameters = request.query()?;
     let verdict = match (parameters.get("verdict")?.unwrap_or("ack"), parameters.duration("after")?)
     {
-        ("ack", None) => Verdict::Ack,
-        ("bury", None) => Verdict::Bury,
-        ("extend", None) => Verdict::Extend,
+        ("ack", None) => Some(Verdict::Ack),
+        ("bury", None) => Some(Verdict::Bury),
+        ("extend", None) => Some(Verdict::Extend),
+        ("retry", None) => None,
         ("nack", after) if after <= Some(TIMEOUT_MAX) => {
-            Verdict::Again { after: after.unwrap_or_default() }
+            Some(Verdict::Again { after: after.unwrap_or_default() })
         }
         _ => {
-            let message = "\"verdict\" must be ack, nack, extend or bury; only nack accepts \"after\" (max 24h)";
+            let message = "\"verdict\" must be ack, nack, retry, extend or bury; only nack accepts \"after\" (max 24h)";
             return Err(Problem::invalid(message));
         }
     };
     let unknown = || Problem::invalid("invalid delivery URL");
-    group.settle(Receipt::parse(&decode_text(delivery)?).ok_or_else(unknown)?, verdict).await?;
+    let receipt = Receipt::parse(&decode_text(delivery)?).ok_or_else(unknown)?;
+    match verdict {
+        Some(verdict) => group.settle(receipt, verdict).await?,
+        None => group.retry(receipt).await?,
+    }
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 

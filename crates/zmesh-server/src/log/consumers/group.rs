@@ -1,10 +1,10 @@
 //! The state of one consumer group: record assignments and pending redeliveries.
 //!
-//! Pure and deterministic. Time enters as ticks of two [timer wheels](Wheel), which are replicated
-//! commands like any other.
+//! Pure and deterministic. Timers are in [`timing`](super::timing), and ordering by key is in
+//! [`order`](super::order).
 //!
 //! Invariant: every offset from the start position up to `next` is either done or in exactly one of
-//! `in_flight`, `available`, `delayed` and `dead`, so completed records use no memory.
+//! `in_flight`, `available`, `delayed`, `dead` and `order`, so completed records use no memory.
 //! [`GroupOptions::pending_max`] limits the sum of the records in `in_flight`, `available` and
 //! `delayed` and the dead letters in excess of [`GroupOptions::dead_max`].
 
@@ -12,12 +12,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::keys::Keys;
 use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX};
+use super::order::Order;
+use super::policy::{GroupPolicy, PolicyStatus};
 use super::refusal::Refusal;
 use super::response::{
     Counts, DeadLetter, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict,
 };
-use super::wheel::{Wheel, WheelKind};
+use super::timing::{Clock, Timer};
+use super::wheel::Wheel;
 
 /// A topic's consumer groups by name. Each is copy-on-write between clones.
 pub(super) type GroupMap = BTreeMap<String, Arc<State>>;
@@ -28,7 +32,8 @@ pub(super) struct State {
     /// The log index of the command that created the consumer group. It serves as a unique id.
     pub(super) id: u64,
     pub(super) options: GroupOptions,
-    /// The lowest offset that was never delivered.
+    pub(super) policy: GroupPolicy,
+    /// The lowest offset that was never delivered or, with `order`, never read.
     pub(super) next: u64,
     /// The last delivery number, counted from 1. Each redelivery gets a new number.
     pub(super) deliveries: u64,
@@ -38,9 +43,13 @@ pub(super) struct State {
     pub(super) dead: BTreeMap<u64, Tried>,
     /// The consumers by id, which is the log index of their join command.
     pub(super) members: BTreeMap<u64, Member>,
-    /// Runs while any record is in flight or delayed.
+    /// Present if the records are ordered by key.
+    pub(super) order: Option<Order>,
+    /// Present once the consumer group has been used on the replicated clock.
+    pub(super) clock: Option<Clock>,
+    /// Without the clock, runs while any record is in flight or delayed.
     pub(super) delivery_wheel: Wheel,
-    /// Runs while there are consumers.
+    /// Without the clock, runs while there are consumers.
     pub(super) member_wheel: Wheel,
     pub(super) counts: Counts,
 }
@@ -60,34 +69,35 @@ pub(super) struct Tried {
 pub(super) struct InFlight {
     pub(super) member: u64,
     pub(super) tried: Tried,
-    /// The wheel round of the delivery or of its last extension.
-    pub(super) round: u64,
+    /// The time of the ack timeout.
+    pub(super) time: u64,
 }
 
 /// A record waiting for a delayed redelivery.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Delayed {
     pub(super) tried: Tried,
-    /// The first wheel round in which the record is available again.
-    pub(super) round: u64,
+    /// The time of the delay.
+    pub(super) time: u64,
 }
 
 /// The state of one consumer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Member {
     pub(super) name: String,
-    /// The wheel round of the consumer's last activity.
-    pub(super) round: u64,
+    /// The time of the session timeout.
+    pub(super) time: u64,
     /// The number of records assigned to the consumer.
     pub(super) in_flight: u32,
 }
 
 impl State {
     /// Creates an empty consumer group that starts at offset `start`.
-    pub(super) fn new(id: u64, options: GroupOptions, start: u64) -> Self {
+    pub(super) fn new(id: u64, options: GroupOptions, policy: GroupPolicy, start: u64) -> Self {
         Self {
             id,
             options,
+            policy,
             next: start,
             deliveries: 0,
             in_flight: BTreeMap::new(),
@@ -95,6 +105,8 @@ impl State {
             delayed: BTreeMap::new(),
             dead: BTreeMap::new(),
             members: BTreeMap::new(),
+            order: policy.ordered_by_key.then(Order::default),
+            clock: None,
             delivery_wheel: Wheel::default(),
             member_wheel: Wheel::default(),
             counts: Counts::default(),
@@ -109,10 +121,10 @@ impl State {
             return Err(Refusal::TooManyMembers);
         }
         if let Some(earlier) = earlier {
-            self.remove_member(earlier);
+            self.remove_member(earlier, Self::backoff);
         }
-        let round = self.member_wheel.start();
-        let member = Member { name: name.to_owned(), round, in_flight: 0 };
+        let time = self.start_timer(Timer::Session(index), self.options.session_timeout);
+        let member = Member { name: name.to_owned(), time, in_flight: 0 };
         self.members.insert(index, member);
         self.stop_idle_wheels();
         Ok(())
@@ -120,15 +132,16 @@ impl State {
 
     /// Removes a consumer, if present, and makes its records available.
     pub(super) fn leave(&mut self, member: u64) {
-        self.remove_member(member);
+        self.remove_member(member, |_, _| Duration::ZERO);
         self.stop_idle_wheels();
     }
 
     /// Records activity from a consumer.
     pub(super) fn keep_alive(&mut self, member: u64) -> Result<(), Refusal> {
-        let round = self.member_wheel.round();
-        let member = self.members.get_mut(&member).ok_or(Refusal::NotMember)?;
-        member.round = round;
+        let before = self.members.get(&member).ok_or(Refusal::NotMember)?.time;
+        self.cancel_timer(Timer::Session(member), before);
+        let time = self.start_timer(Timer::Session(member), self.options.session_timeout);
+        self.members.entry(member).and_modify(|member| member.time = time);
         Ok(())
     }
 
@@ -144,13 +157,9 @@ impl State {
         let limit = usize::try_from(max.min(self.capacity_of(member))).unwrap_or(BATCH_MAX);
         let mut delivered = Vec::new();
         while delivered.len() < limit.min(BATCH_MAX) {
-            let (offset, tries) = match self.available.pop_first() {
-                Some((offset, tried)) => (offset, tried.tries),
-                None if self.has_new(bounds) => {
-                    self.next += 1;
-                    (self.next - 1, 0)
-                }
-                None => break,
+            let again = self.available.pop_first().map(|(offset, tried)| (offset, tried.tries));
+            let Some((offset, tries)) = again.or_else(|| Some((self.take_new(bounds)?, 0))) else {
+                break;
             };
             delivered.push(self.deliver(member, offset, tries));
         }
@@ -168,18 +177,18 @@ impl State {
     }
 
     /// Settles deliveries. A consumer that has left may still acknowledge a record that has not
-    /// been redelivered since.
+    /// been redelivered since. With `backs_off`, the backoff replaces the verdict's delay.
     pub(super) fn settle(
         &mut self,
         member: u64,
-        verdict: Verdict,
+        (verdict, backs_off): (Verdict, bool),
         deliveries: &[Settlement],
         bounds: Bounds,
     ) -> Vec<Outcome> {
         self.trim(bounds.first);
         // Settlements from a consumer that has left are still processed.
         let _ignored = self.keep_alive(member);
-        let outcomes = deliveries.iter().map(|delivery| self.settle_one(verdict, *delivery));
+        let outcomes = deliveries.iter().map(|it| self.settle_one(verdict, backs_off, *it));
         let outcomes = outcomes.collect();
         self.stop_idle_wheels();
         outcomes
@@ -193,9 +202,10 @@ impl State {
 
     /// Discards dead letters.
     pub(super) fn drop_dead(&mut self, offsets: &[u64]) -> Vec<Outcome> {
-        let drop_one = |offset| match self.dead.remove(offset) {
+        let drop_one = |offset: &u64| match self.dead.remove(offset) {
             Some(_) => {
                 self.counts.dropped += 1;
+                self.finish(*offset);
                 Outcome::Done
             }
             None => Outcome::Stale,
@@ -203,47 +213,34 @@ impl State {
         offsets.iter().map(drop_one).collect()
     }
 
-    /// Ends a round of a wheel. The tick is ignored unless `round` is the current round.
-    pub(super) fn tick(&mut self, kind: WheelKind, round: u64, bounds: Bounds) {
-        self.trim(bounds.first);
-        match kind {
-            WheelKind::Deliveries if self.delivery_wheel.turn(round) => self.expire_deliveries(),
-            WheelKind::Members if self.member_wheel.turn(round) => self.expire_members(),
-            WheelKind::Deliveries | WheelKind::Members => {}
+    /// Takes in the keys of a range of records, if the consumer group is ordered.
+    pub(super) fn learn(&mut self, keys: &Keys) {
+        if let Some(order) = &mut self.order {
+            self.counts.skipped += order.learn(keys, &mut self.next);
         }
-        self.stop_idle_wheels();
     }
 
     /// Drops the state of records that the topic no longer retains.
     pub(super) fn trim(&mut self, first: u64) {
         let mut skipped = first.saturating_sub(self.next);
         self.next = self.next.max(first);
-        let kept = self.in_flight.split_off(&first);
-        let gone = std::mem::replace(&mut self.in_flight, kept);
-        for record in gone.values() {
-            self.decrement_in_flight(record.member);
+        while let Some((&offset, _)) = self.in_flight.first_key_value().filter(|it| *it.0 < first) {
+            self.take_in_flight(offset);
+            skipped += 1;
         }
-        skipped += gone.len() as u64;
-        skipped += cut(&mut self.available, first);
-        skipped += cut(&mut self.delayed, first);
-        skipped += cut(&mut self.dead, first);
+        while let Some((&offset, _)) = self.delayed.first_key_value().filter(|it| *it.0 < first) {
+            self.take_delayed(offset);
+            skipped += 1;
+        }
+        skipped += cut(&mut self.available, first) + cut(&mut self.dead, first);
+        skipped += self.order.as_mut().map_or(0, |order| order.trim(first));
         self.counts.skipped += skipped;
         self.stop_idle_wheels();
     }
 
-    /// The timers needed: each running wheel with its current round and round length.
-    pub(super) fn wheels(&self) -> impl Iterator<Item = (WheelKind, u64, Duration)> {
-        let kinds = [
-            (WheelKind::Deliveries, self.delivery_wheel, self.options.ack_timeout),
-            (WheelKind::Members, self.member_wheel, self.options.session_timeout),
-        ];
-        let turning = kinds.into_iter().filter(|(_, wheel, _)| wheel.is_turning());
-        turning.map(|(kind, wheel, timeout)| (kind, wheel.round(), kind.step(timeout)))
-    }
-
     /// The status reported to clients.
     pub(super) fn status(&self, name: &str, bounds: Bounds) -> GroupStatus {
-        let pending = self.pending();
+        let pending = self.pending() + self.order.as_ref().map_or(0, Order::undelivered);
         GroupStatus {
             name: name.to_owned(),
             options: self.options,
@@ -257,6 +254,11 @@ impl State {
             members: self.members.len() as u64,
             counts: self.counts,
         }
+    }
+
+    pub(super) fn policy_status(&self) -> PolicyStatus {
+        let blocked = self.order.as_ref().map(|order| order.blocked(self.dead.keys().copied()));
+        PolicyStatus::new(self.policy, blocked.unwrap_or_default())
     }
 
     /// Lists consumers, starting at id `from`.
@@ -283,7 +285,8 @@ impl State {
             self.available.keys().next(),
             self.delayed.keys().next(),
         ];
-        first.into_iter().flatten().copied().min().unwrap_or(self.next)
+        let undelivered = self.order.as_ref().and_then(Order::low_water_mark);
+        first.into_iter().flatten().copied().chain(undelivered).min().unwrap_or(self.next)
     }
 
     /// The number of unfinished records, counting only those dead letters that exceed `dead_max`.
@@ -294,7 +297,20 @@ impl State {
 
     fn has_new(&self, bounds: Bounds) -> bool {
         let is_there = self.next.max(bounds.first) < bounds.next;
-        is_there && self.pending() < u64::from(self.options.pending_max)
+        self.order.as_ref().map_or(is_there, Order::has_ready)
+            && self.pending() < u64::from(self.options.pending_max)
+    }
+
+    /// Takes the next record that was never delivered, if one may be.
+    fn take_new(&mut self, bounds: Bounds) -> Option<u64> {
+        if !self.has_new(bounds) {
+            return None;
+        }
+        if let Some(order) = &mut self.order {
+            return order.take_ready();
+        }
+        self.next += 1;
+        Some(self.next - 1)
     }
 
     /// How many more records may be assigned to a consumer.
@@ -309,31 +325,33 @@ impl State {
             self.counts.redelivered += 1;
         }
         let tried = Tried { tries: tries + 1, delivery: self.deliveries };
-        let round = self.delivery_wheel.start();
-        self.in_flight.insert(offset, InFlight { member, tried, round });
+        let time = self.start_timer(Timer::Ack(offset), self.options.ack_timeout);
+        self.in_flight.insert(offset, InFlight { member, tried, time });
         if let Some(member) = self.members.get_mut(&member) {
             member.in_flight += 1;
         }
         Delivered { offset, delivery: tried.delivery, tries: tried.tries }
     }
 
-    fn settle_one(&mut self, verdict: Verdict, settled: Settlement) -> Outcome {
+    fn settle_one(&mut self, verdict: Verdict, backs_off: bool, settled: Settlement) -> Outcome {
         let Settlement { offset, delivery } = settled;
-        let Some(record) = self.in_flight.get_mut(&offset) else {
+        let Some(&record) = self.in_flight.get(&offset) else {
             return self.settle_late(verdict, settled);
         };
-        if record.tried.delivery != delivery {
+        let mut tried = record.tried;
+        if tried.delivery != delivery {
             return Outcome::Stale;
         }
         if verdict == Verdict::Extend {
-            record.round = self.delivery_wheel.round();
+            self.cancel_timer(Timer::Ack(offset), record.time);
+            let time = self.start_timer(Timer::Ack(offset), self.options.ack_timeout);
+            self.in_flight.insert(offset, InFlight { time, ..record });
             return Outcome::Done;
         }
-        let InFlight { member, mut tried, .. } = *record;
-        self.in_flight.remove(&offset);
-        self.decrement_in_flight(member);
+        self.take_in_flight(offset);
         match verdict {
-            Verdict::Ack => self.counts.acked += 1,
+            Verdict::Ack => self.count_acked(offset),
+            Verdict::Again { .. } if backs_off => self.put_back(offset, tried, self.backoff(tried)),
             Verdict::Again { after } => self.put_back(offset, tried, after),
             Verdict::Bury => self.bury(offset, tried),
             Verdict::Extend => {}
@@ -356,10 +374,22 @@ impl State {
             return Outcome::Stale;
         }
         self.available.remove(&offset);
-        self.delayed.remove(&offset);
+        self.take_delayed(offset);
         self.dead.remove(&offset);
-        self.counts.acked += 1;
+        self.count_acked(offset);
         Outcome::Done
+    }
+
+    fn count_acked(&mut self, offset: u64) {
+        self.counts.acked += 1;
+        self.finish(offset);
+    }
+
+    /// Frees the key of a record that is done.
+    fn finish(&mut self, offset: u64) {
+        if let Some(order) = &mut self.order {
+            order.finish(offset);
+        }
     }
 
     fn requeue_one(&mut self, offset: u64) -> Outcome {
@@ -374,14 +404,14 @@ impl State {
 
     /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used
     /// up.
-    fn put_back(&mut self, offset: u64, tried: Tried, after: Duration) {
+    pub(super) fn put_back(&mut self, offset: u64, tried: Tried, after: Duration) {
         if tried.tries >= self.options.tries_max {
             self.bury(offset, tried);
         } else if after.is_zero() {
             self.available.insert(offset, tried);
         } else {
-            let round = self.delivery_wheel.round_after(after, self.options.ack_timeout);
-            self.delayed.insert(offset, Delayed { tried, round });
+            let time = self.start_timer(Timer::Delay(offset), after);
+            self.delayed.insert(offset, Delayed { tried, time });
         }
     }
 
@@ -390,72 +420,41 @@ impl State {
         self.counts.buried += 1;
     }
 
-    fn remove_member(&mut self, member: u64) {
-        if self.members.remove(&member).is_none() {
-            return;
-        }
+    /// Removes a consumer, and redelivers its records after `delay`.
+    pub(super) fn remove_member(&mut self, member: u64, delay: fn(&Self, Tried) -> Duration) {
+        let Some(removed) = self.members.remove(&member) else { return };
+        self.cancel_timer(Timer::Session(member), removed.time);
         let assigned = self.in_flight.iter().filter(|(_, record)| record.member == member);
         let assigned: Vec<_> = assigned.map(|(offset, record)| (*offset, record.tried)).collect();
         for (offset, tried) in assigned {
-            self.in_flight.remove(&offset);
-            self.put_back(offset, tried, Duration::ZERO);
+            self.take_in_flight(offset);
+            self.put_back(offset, tried, delay(self, tried));
         }
     }
 
-    /// Decrements a consumer's in-flight count.
-    fn decrement_in_flight(&mut self, member: u64) {
-        if let Some(member) = self.members.get_mut(&member) {
+    /// Takes a record from its consumer.
+    pub(super) fn take_in_flight(&mut self, offset: u64) -> Option<Tried> {
+        let record = self.in_flight.remove(&offset)?;
+        self.cancel_timer(Timer::Ack(offset), record.time);
+        if let Some(member) = self.members.get_mut(&record.member) {
             member.in_flight -= 1;
         }
+        Some(record.tried)
     }
 
-    fn expire_deliveries(&mut self) {
-        let wheel = self.delivery_wheel;
-        let late = self
-            .in_flight
-            .iter()
-            .filter(|(_, record)| WheelKind::Deliveries.has_expired(record.round, wheel));
-        let late: Vec<_> = late.map(|(offset, record)| (*offset, *record)).collect();
-        self.counts.expired += late.len() as u64;
-        for (offset, record) in late {
-            self.in_flight.remove(&offset);
-            self.decrement_in_flight(record.member);
-            self.put_back(offset, record.tried, Duration::ZERO);
-        }
-        let due = self.delayed.iter().filter(|(_, delayed)| delayed.round <= wheel.round());
-        let due: Vec<_> = due.map(|(offset, delayed)| (*offset, delayed.tried)).collect();
-        for (offset, tried) in due {
-            self.delayed.remove(&offset);
-            self.available.insert(offset, tried);
-        }
-    }
-
-    fn expire_members(&mut self) {
-        let wheel = self.member_wheel;
-        let silent = self
-            .members
-            .iter()
-            .filter(|(_, member)| WheelKind::Members.has_expired(member.round, wheel));
-        let silent: Vec<_> = silent.map(|(id, _)| *id).collect();
-        for member in silent {
-            self.counts.lost += 1;
-            self.remove_member(member);
-        }
-    }
-
-    /// Stops the wheels that have nothing to time.
-    fn stop_idle_wheels(&mut self) {
-        if self.in_flight.is_empty() && self.delayed.is_empty() {
-            self.delivery_wheel.stop();
-        }
-        if self.members.is_empty() {
-            self.member_wheel.stop();
-        }
+    /// Ends the delay of a record.
+    pub(super) fn take_delayed(&mut self, offset: u64) -> Option<Tried> {
+        let record = self.delayed.remove(&offset)?;
+        self.cancel_timer(Timer::Delay(offset), record.time);
+        Some(record.tried)
     }
 }
 
 /// Removes the entries below `first` and returns their number.
 fn cut<T>(records: &mut BTreeMap<u64, T>, first: u64) -> u64 {
-    let kept = records.split_off(&first);
-    std::mem::replace(records, kept).len() as u64
+    let before = records.len();
+    while let Some(oldest) = records.first_entry().filter(|oldest| *oldest.key() < first) {
+        oldest.remove();
+    }
+    (before - records.len()) as u64
 }

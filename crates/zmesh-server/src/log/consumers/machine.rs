@@ -5,13 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::log::batch::Batch;
 use crate::log::control::GroupPosition;
 use crate::replica::InvalidSnapshot;
 
+use super::extended::{ExtendedCommand, encode_policies};
 use super::group::{GroupMap, State, Tried};
+use super::keys::Keys;
+use super::order::Order;
 use super::{
-    BATCH_MAX, Bounds, GROUPS_MAX, GroupCommand, GroupOptions, GroupQuery, GroupResponse, Outcome,
-    Refusal, Start, WheelKind, snapshot,
+    BATCH_MAX, Bounds, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy, GroupQuery,
+    GroupResponse, Outcome, Refusal, Start, Verdict, WheelKind, snapshot,
 };
 
 /// The consumer groups of one topic. Cheap to clone, so that taking a snapshot does not block
@@ -44,6 +48,44 @@ pub enum AlarmChange {
     Set(GroupAlarm),
 }
 
+/// The circumstances in which a command is applied.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::log) struct Context {
+    pub(in crate::log) index: u64,
+    pub(in crate::log) bounds: Bounds,
+    /// Log time, if the log has a clock.
+    pub(in crate::log) now: Option<u64>,
+    pub(in crate::log) extension: Extension,
+}
+
+/// What an [`ExtendedCommand`] adds to a [`GroupCommand`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::log) enum Extension {
+    /// The delay of a failed delivery is the backoff.
+    Backoff,
+    None,
+    /// The new consumer group has this policy.
+    Policy(GroupPolicy),
+}
+
+impl Extension {
+    pub(in crate::log) fn split(command: ExtendedCommand) -> (GroupCommand, Self) {
+        match command {
+            ExtendedCommand::Create { group, start, options, policy } => {
+                (GroupCommand::Create { group, start, options }, Self::Policy(policy))
+            }
+            ExtendedCommand::Retry { group, member, deliveries } => {
+                let verdict = Verdict::Again { after: Duration::ZERO };
+                (GroupCommand::Settle { group, member, verdict, deliveries }, Self::Backoff)
+            }
+        }
+    }
+
+    fn policy(self) -> GroupPolicy {
+        if let Self::Policy(policy) = self { policy } else { GroupPolicy::default() }
+    }
+}
+
 impl Groups {
     /// The first [feature level](crate::replica::FEATURE_LEVEL) that rejects consumers of [deleted
     /// consumer groups](Self::refuse_former).
@@ -73,8 +115,19 @@ impl Groups {
         command: &GroupCommand,
         alarms: &mut Vec<AlarmChange>,
     ) -> GroupResponse {
+        let context = Context { index, bounds, now: None, extension: Extension::None };
+        self.apply_in(context, command, alarms)
+    }
+
+    /// Like [`apply`](Self::apply), but with what feature level 4 adds.
+    pub(in crate::log) fn apply_in(
+        &mut self,
+        context: Context,
+        command: &GroupCommand,
+        alarms: &mut Vec<AlarmChange>,
+    ) -> GroupResponse {
         let before = self.alarms_of(command.group());
-        let response = self.change(index, bounds, command);
+        let response = self.change(context, command);
         compare(&before, &self.alarms_of(command.group()), alarms);
         response.into()
     }
@@ -123,8 +176,8 @@ impl Groups {
         if self.groups.len() >= GROUPS_MAX && !self.contains(&at.name) {
             return false;
         }
-        let GroupPosition { name, options, floor, dead } = at;
-        let mut group = State::new(index, *options, Start::Offset(*floor).resolve(bounds));
+        let GroupPosition { name, options, policy, floor, dead } = at;
+        let mut group = State::new(index, *options, *policy, Start::Offset(*floor).resolve(bounds));
         // The records from the start position on are delivered again, dead letters included.
         let done = bounds.first..group.next;
         let limit = options.dead_max as usize + options.pending_max as usize;
@@ -133,6 +186,7 @@ impl Groups {
             let tries = letter.tries.min(options.tries_max);
             group.dead.insert(letter.offset, Tried { tries, delivery: 1 });
         }
+        group.order = policy.ordered_by_key.then(|| Order::with_dead(group.dead.keys().copied()));
         self.groups.insert(name.clone(), Arc::new(group));
         true
     }
@@ -150,6 +204,83 @@ impl Groups {
             Arc::make_mut(group).trim(first);
             compare(&before, &alarms_of(name, group), alarms);
         }
+    }
+
+    /// Like [`trim`](Self::trim), for the ordered consumer groups, where a removed record would
+    /// block its key. Returns whether there are any.
+    pub(in crate::log) fn trim_ordered(&mut self, first: u64) -> bool {
+        let mut has_ordered = false;
+        for group in self.groups.values_mut().filter(|group| group.order.is_some()) {
+            Arc::make_mut(group).trim(first);
+            has_ordered = true;
+        }
+        has_ordered
+    }
+
+    /// Passes the keys of records that were appended at offset `base` to the ordered consumer groups
+    /// that have read everything before them, and so spares those a scan.
+    pub(in crate::log) fn appended(&mut self, base: u64, batch: &Batch) {
+        let mut keys = None;
+        for group in self.groups.values_mut() {
+            if group.order.as_ref().is_some_and(Order::has_capacity) && group.next == base {
+                let read = || Keys::of(base, &[Batch { base, ..batch.clone() }]);
+                if let Ok(keys) = keys.get_or_insert_with(read) {
+                    Arc::make_mut(group).learn(keys);
+                }
+            }
+        }
+    }
+
+    /// Passes scanned keys to the consumer group with this id.
+    pub(in crate::log) fn learn(&mut self, id: u64, bounds: Bounds, keys: &Keys) {
+        let group = self.groups.values_mut().find(|group| group.id == id);
+        if let Some(group) = group.filter(|_| keys.until <= bounds.next) {
+            Arc::make_mut(group).learn(keys);
+        }
+    }
+
+    /// The consumer groups that need a scan of a topic that ends at `end`: the name, the id, and the
+    /// offsets to scan from.
+    pub(in crate::log) fn scans(
+        &self,
+        end: u64,
+    ) -> impl Iterator<Item = (&str, u64, impl Iterator<Item = u64>)> {
+        self.groups.iter().filter_map(move |(name, group)| {
+            let mut from = group.order.as_ref()?.scans(group.next, end).peekable();
+            from.peek()?;
+            Some((name.as_str(), group.id, from))
+        })
+    }
+
+    /// The response to the query for policies.
+    pub(in crate::log) fn policies(&self) -> Bytes {
+        let policies = self.groups.iter().map(|(name, group)| (&name[..], group.policy_status()));
+        encode_policies(&Vec::from_iter(policies))
+    }
+
+    /// Whether a consumer group has a timer, on the clock or on a wheel.
+    pub(in crate::log) fn has_timers(&self) -> bool {
+        self.next_timer().is_some() || self.alarms().next().is_some()
+    }
+
+    /// When the first timer on the clock is due.
+    pub(in crate::log) fn next_timer(&self) -> Option<u64> {
+        self.groups.values().filter_map(|group| group.next_timer()).min()
+    }
+
+    /// Runs timers that are due at log time `now`, in a topic that begins at `first`.
+    pub(in crate::log) fn run_timers(&mut self, now: u64, first: u64) {
+        let is_due = |group: &State| group.next_timer().is_some_and(|due| due <= now);
+        for group in self.groups.values_mut().filter(|group| is_due(group)).map(Arc::make_mut) {
+            group.set_time(now);
+            group.trim(first);
+            group.run_timers();
+        }
+    }
+
+    /// Restarts the ack and session timeouts at log time `now`. This ends all [alarms](Self::alarms).
+    pub(in crate::log) fn restart_timeouts(&mut self, now: u64) {
+        self.groups.values_mut().for_each(|group| Arc::make_mut(group).restart_timeouts(now));
     }
 
     /// All active timers, for a new leader to start or for a topic deletion to cancel.
@@ -173,44 +304,49 @@ impl Groups {
 
     fn change(
         &mut self,
-        index: u64,
-        bounds: Bounds,
+        context: Context,
         command: &GroupCommand,
     ) -> Result<GroupResponse, Refusal> {
+        let Context { index, bounds, now, extension } = context;
         match command {
             GroupCommand::Create { group, start, options } => {
-                self.create(index, bounds, group, *start, *options)?;
+                self.create(context, group, *start, *options)?;
             }
             GroupCommand::Delete { group } => drop(self.groups.remove(group)),
             GroupCommand::Drop { group, offsets } => {
-                return Ok(GroupResponse::Settled(self.group(group)?.drop_dead(offsets)));
+                return Ok(GroupResponse::Settled(self.group(group, now)?.drop_dead(offsets)));
             }
             GroupCommand::Fetch { group, member, max } => {
-                let records = self.group(group)?.fetch(*member, *max, bounds)?;
+                let records = self.group(group, now)?.fetch(*member, *max, bounds)?;
                 return Ok(GroupResponse::Fetched(records));
             }
             GroupCommand::Join { group, name } => {
                 if !self.groups.contains_key(group) {
-                    self.create(index, bounds, group, Start::First, GroupOptions::default())?;
+                    self.create(context, group, Start::First, GroupOptions::default())?;
                 }
-                let group = self.group(group)?;
+                let group = self.group(group, now)?;
                 group.join(index, name)?;
                 return Ok(GroupResponse::Joined { member: index, options: group.options });
             }
-            GroupCommand::KeepAlive { group, member } => self.group(group)?.keep_alive(*member)?,
-            GroupCommand::Leave { group, member } => self.group(group)?.leave(*member),
+            GroupCommand::KeepAlive { group, member } => {
+                self.group(group, now)?.keep_alive(*member)?
+            }
+            GroupCommand::Leave { group, member } => self.group(group, now)?.leave(*member),
             GroupCommand::Requeue { group, offsets } => {
-                let outcomes = self.group(group)?.requeue(offsets, bounds);
+                let outcomes = self.group(group, now)?.requeue(offsets, bounds);
                 return Ok(GroupResponse::Settled(outcomes));
             }
             GroupCommand::Settle { group, member, verdict, deliveries } => {
-                let outcomes = self.group(group)?.settle(*member, *verdict, deliveries, bounds);
+                let verdict = (*verdict, extension == Extension::Backoff);
+                let outcomes = self.group(group, now)?.settle(*member, verdict, deliveries, bounds);
                 return Ok(GroupResponse::Settled(outcomes));
             }
             GroupCommand::Tick { group, id, wheel, round } => {
                 // The consumer group may have been deleted or recreated since the timer was set.
                 if let Some(group) = self.groups.get_mut(group).filter(|group| group.id == *id) {
-                    Arc::make_mut(group).tick(*wheel, *round, bounds);
+                    let group = Arc::make_mut(group);
+                    group.trim(bounds.first);
+                    group.end_round(*wheel, *round);
                 }
             }
         }
@@ -219,18 +355,19 @@ impl Groups {
 
     fn create(
         &mut self,
-        index: u64,
-        bounds: Bounds,
+        context: Context,
         name: &str,
         start: Start,
         options: GroupOptions,
     ) -> Result<(), Refusal> {
+        let policy = context.extension.policy();
         match self.groups.get(name) {
-            Some(group) if group.options == options => Ok(()),
+            Some(group) if (group.options, group.policy) == (options, policy) => Ok(()),
             Some(_) => Err(Refusal::Differs),
             None if self.groups.len() >= GROUPS_MAX => Err(Refusal::TooManyGroups),
             None => {
-                let group = State::new(index, options, start.resolve(bounds));
+                let group =
+                    State::new(context.index, options, policy, start.resolve(context.bounds));
                 self.groups.insert(name.to_owned(), Arc::new(group));
                 Ok(())
             }
@@ -264,8 +401,10 @@ impl Groups {
         })
     }
 
-    fn group(&mut self, name: &str) -> Result<&mut State, Refusal> {
-        self.groups.get_mut(name).map(Arc::make_mut).ok_or(Refusal::NoGroup)
+    fn group(&mut self, name: &str, now: Option<u64>) -> Result<&mut State, Refusal> {
+        let group = self.groups.get_mut(name).map(Arc::make_mut).ok_or(Refusal::NoGroup)?;
+        now.into_iter().for_each(|now| group.set_time(now));
+        Ok(group)
     }
 
     fn alarms_of(&self, name: &str) -> Vec<GroupAlarm> {

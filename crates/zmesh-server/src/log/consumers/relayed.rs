@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use super::group::State;
+use super::order::Order;
 use super::{BATCH_MAX, GroupCommand, Groups, Settlement, Verdict};
 
 impl Groups {
@@ -36,9 +37,12 @@ impl Groups {
     /// letter can, so it ends a range.
     pub(in crate::log) fn settled_around(&self, name: &str, offsets: &[u64]) -> Vec<Range<u64>> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
+        // With ordering by key, records below `next` may not have been delivered yet.
+        let undelivered =
+            group.order.as_ref().and_then(Order::low_water_mark).unwrap_or(group.next);
         let around = |&offset: &u64| {
             let start = group.unsettled(0..offset).max().map_or(0, |before| before + 1);
-            let end = group.unsettled(offset..u64::MAX).fold(group.next, u64::min);
+            let end = group.unsettled(offset..u64::MAX).fold(undelivered, u64::min);
             (offset < end).then_some(start..end)
         };
         let mut ranges = Vec::from_iter(offsets.iter().filter_map(around));

@@ -4,17 +4,21 @@
 //! groups     version u8 | group list, by name
 //! group      name text | id u64 | options | next u64 | deliveries u64 | wheel | wheel | counts
 //!            | member list | in flight list | available list | delayed list | dead list
+//!            | in version 2: log time ms u64, or 0 | policy | order, if ordered by key
+//! order      ready offset list | unknown offset list | lane list
+//! lane       key hash u64 | offset list | 0, or 1 and the overflow: from, last, count u64
 //! wheel      round u64 | turning u8              of deliveries, then of members
-//! member     id u64 | name text | round u64
-//! in flight  tried | member u64 | round u64
+//! member     id u64 | name text | time u64
+//! in flight  tried | member u64 | time u64
 //! available  tried                               also used for dead
-//! delayed    tried | round u64
+//! delayed    tried | time u64
 //! tried      offset u64 | tries u32 | delivery u64
 //! list       count u32 | items, sorted by their first field
 //! ```
 //!
 //! Pure. Decoding validates the input, because an inconsistent state would go unnoticed later.
-//! Equal states produce equal bytes.
+//! Equal states produce equal bytes: the version is 2 only if a consumer group uses the clock or has
+//! a policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +28,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::fields::{put_options, put_text, read_options};
 use super::group::{Delayed, GroupMap, InFlight, Member, State, Tried};
 use super::options::{GROUPS_MAX, MEMBERS_MAX, check_name};
+use super::order::Order;
+use super::policy::GroupPolicy;
 use super::response::Counts;
 use super::wheel::Wheel;
 use crate::codec::{Malformed, Reader, Writer};
@@ -31,23 +37,32 @@ use crate::replica::InvalidSnapshot;
 
 /// The version of the format.
 const VERSION: u8 = 1;
+/// The version that adds the state of feature level 4.
+const POLICY_VERSION: u8 = 2;
 
 pub(super) fn encode(groups: &GroupMap) -> Bytes {
     let mut out = BytesMut::new();
-    out.put_u8(VERSION);
+    let version = version_of(groups);
+    out.put_u8(version);
     let groups: Vec<_> = groups.iter().collect();
-    out.put_list(&groups, |out, (name, group)| put_group(out, name, group));
+    out.put_list(&groups, |out, (name, group)| {
+        put_group(out, name, group);
+        if version == POLICY_VERSION {
+            put_policy(out, group);
+        }
+    });
     out.freeze()
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
     let mut input = bytes;
-    if input.u8().ok() != Some(VERSION) {
+    let Ok(version @ (VERSION | POLICY_VERSION)) = input.u8() else {
         return Err(InvalidSnapshot::new("unknown consumer group format version"));
-    }
-    let groups = input.list(read_group).and_then(|groups| input.end().map(|()| groups));
+    };
+    let groups = input.list(|input| read_group(input, version));
+    let groups = groups.and_then(|groups| input.end().map(|()| groups));
     let groups =
-        groups.map_err(|Malformed| InvalidSnapshot::new("consumer groups are truncated"))?;
+        groups.map_err(|Malformed| InvalidSnapshot::new("consumer groups are malformed"))?;
     let in_order = groups.windows(2).all(|pair| pair[0].0 < pair[1].0);
     if !in_order || groups.len() > GROUPS_MAX {
         return Err(InvalidSnapshot::new("consumer groups are out of order or too many"));
@@ -55,7 +70,43 @@ pub(super) fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
     if !groups.iter().all(|(name, group)| check_name(name).is_ok() && is_consistent(group)) {
         return Err(InvalidSnapshot::new("inconsistent consumer group state"));
     }
-    Ok(groups.into_iter().map(|(name, group)| (name, Arc::new(group))).collect())
+    let groups = groups.into_iter().map(|(name, group)| (name, Arc::new(group))).collect();
+    match version == version_of(&groups) {
+        true => Ok(groups),
+        false => Err(InvalidSnapshot::new("the consumer group version does not match the content")),
+    }
+}
+
+/// The oldest version that can store these consumer groups.
+fn version_of(groups: &GroupMap) -> u8 {
+    let is_plain = |it: &Arc<State>| it.clock.is_none() && it.policy == GroupPolicy::default();
+    if groups.values().all(is_plain) { VERSION } else { POLICY_VERSION }
+}
+
+fn put_policy(out: &mut BytesMut, group: &State) {
+    out.put_u64_le(group.clock.as_ref().map_or(0, |clock| clock.now));
+    group.policy.put(out);
+    group.order.iter().for_each(|order| order.put(out));
+}
+
+fn read_policy(input: &mut &[u8], group: &mut State) -> Result<(), Malformed> {
+    if let now @ 1.. = input.u64()? {
+        group.queue_timers(now);
+    }
+    group.policy = GroupPolicy::read(input)?;
+    if group.policy.ordered_by_key {
+        group.order = Some(Order::read(input, group.next, &delivered(group))?);
+    }
+    Ok(())
+}
+
+/// The offsets that were delivered and are not done, sorted.
+fn delivered(group: &State) -> Vec<u64> {
+    let State { in_flight, available, delayed, dead, .. } = group;
+    let offsets = in_flight.keys().chain(available.keys()).chain(delayed.keys()).chain(dead.keys());
+    let mut offsets = Vec::from_iter(offsets.copied());
+    offsets.sort_unstable();
+    offsets
 }
 
 fn put_group(out: &mut BytesMut, name: &str, group: &State) {
@@ -72,17 +123,17 @@ fn put_group(out: &mut BytesMut, name: &str, group: &State) {
     put_map(out, &group.members, |out, id, member| {
         out.put_u64_le(id);
         put_text(out, &member.name);
-        out.put_u64_le(member.round);
+        out.put_u64_le(member.time);
     });
     put_map(out, &group.in_flight, |out, offset, record| {
         put_tried(out, offset, record.tried);
         out.put_u64_le(record.member);
-        out.put_u64_le(record.round);
+        out.put_u64_le(record.time);
     });
     put_map(out, &group.available, |out, offset, tried| put_tried(out, offset, *tried));
     put_map(out, &group.delayed, |out, offset, record| {
         put_tried(out, offset, record.tried);
-        out.put_u64_le(record.round);
+        out.put_u64_le(record.time);
     });
     put_map(out, &group.dead, |out, offset, tried| put_tried(out, offset, *tried));
 }
@@ -98,22 +149,22 @@ fn put_tried(out: &mut BytesMut, offset: u64, tried: Tried) {
     out.put_u64_le(tried.delivery);
 }
 
-fn read_group(input: &mut &[u8]) -> Result<(String, State), Malformed> {
+fn read_group(input: &mut &[u8], version: u8) -> Result<(String, State), Malformed> {
     let name = input.text()?;
     let (id, options, next) = (input.u64()?, read_options(input)?, input.u64()?);
-    let mut group = State::new(id, options, next);
+    let mut group = State::new(id, options, GroupPolicy::default(), next);
     group.deliveries = input.u64()?;
     group.delivery_wheel = read_wheel(input)?;
     group.member_wheel = read_wheel(input)?;
     group.counts = Counts::read(input)?;
     group.members = read_map(input, |input| {
         let (id, name) = (input.u64()?, input.text()?);
-        Ok((id, Member { name, round: input.u64()?, in_flight: 0 }))
+        Ok((id, Member { name, time: input.u64()?, in_flight: 0 }))
     })?;
     group.in_flight = read_map(input, |input| {
         let (offset, tried) = read_tried(input)?;
-        let (member, round) = (input.u64()?, input.u64()?);
-        Ok((offset, InFlight { member, tried, round }))
+        let (member, time) = (input.u64()?, input.u64()?);
+        Ok((offset, InFlight { member, tried, time }))
     })?;
     for record in group.in_flight.values() {
         group.members.get_mut(&record.member).ok_or(Malformed)?.in_flight += 1;
@@ -121,9 +172,12 @@ fn read_group(input: &mut &[u8]) -> Result<(String, State), Malformed> {
     group.available = read_map(input, read_tried)?;
     group.delayed = read_map(input, |input| {
         let (offset, tried) = read_tried(input)?;
-        Ok((offset, Delayed { tried, round: input.u64()? }))
+        Ok((offset, Delayed { tried, time: input.u64()? }))
     })?;
     group.dead = read_map(input, read_tried)?;
+    if version == POLICY_VERSION {
+        read_policy(input, &mut group)?;
+    }
     Ok((name, group))
 }
 
@@ -154,14 +208,7 @@ fn read_map<T>(
 /// it.
 fn is_consistent(group: &State) -> bool {
     let State { options, in_flight, available, delayed, dead, members, .. } = group;
-    let offsets =
-        [in_flight.keys().collect(), available.keys().collect(), delayed.keys().collect()];
-    let mut offsets: Vec<&u64> = offsets.into_iter().flat_map(|keys: Vec<_>| keys).collect();
-    offsets.extend(dead.keys());
-    let count = offsets.len();
-    offsets.sort_unstable();
-    offsets.dedup();
-    let are_known = offsets.len() == count && offsets.last().is_none_or(|last| **last < group.next);
+    let are_known = delivered(group).iter().chain([&group.next]).is_sorted_by(|a, b| a < b);
 
     let with_members = in_flight.values().map(|record| &record.tried);
     let waiting = available.values().chain(delayed.values().map(|record| &record.tried));
@@ -182,8 +229,9 @@ fn is_consistent(group: &State) -> bool {
         && names.len() == members.len()
         && names.iter().all(|name| check_name(name).is_ok())
         && members.values().all(|member| member.in_flight <= options.member_pending_max);
-    let turns = !in_flight.is_empty() || !delayed.is_empty();
-    options.check().is_ok()
+    let turns = (!in_flight.is_empty() || !delayed.is_empty(), !members.is_empty());
+    let turns = if group.clock.is_some() { (false, false) } else { turns };
+    options.check().and(group.policy.check()).is_ok()
         && are_known
         && are_numbered
         && are_tried
@@ -191,6 +239,5 @@ fn is_consistent(group: &State) -> bool {
         && far_from_overflow
         && are_members
         && group.pending() <= pending_max
-        && group.delivery_wheel.is_turning == turns
-        && group.member_wheel.is_turning != members.is_empty()
+        && (group.delivery_wheel.is_turning, group.member_wheel.is_turning) == turns
 }

@@ -43,6 +43,7 @@ impl LogMachine {
         if is_first || stamp.step.is_some() {
             self.time.ahead = stamp.step.unwrap_or(0).min(self.time.time);
             self.restart_age_step(effects);
+            self.restart_group_timeouts(effects);
         }
     }
 
@@ -51,13 +52,16 @@ impl LogMachine {
         for timer in Vec::from_iter(self.timers.due(self.time.time).take(TICK_TIMERS).cloned()) {
             match timer {
                 Timer::Age => self.age_by(self.step().unwrap_or(0), effects),
+                Timer::Groups(topic) => self.run_group_timers(&topic),
             }
         }
     }
 
     /// Derives the timers of a topic from its state, or cancels them if it does not exist. Call it
     /// after a change that may have moved one.
-    pub(super) fn update_timers(&mut self, _name: &Bytes) {}
+    pub(super) fn update_timers(&mut self, name: &Bytes) {
+        self.update_group_timers(name);
+    }
 
     /// Applies the command of the age alarm, unless age has advanced since the alarm was set.
     pub(super) fn age_on_alarm(&mut self, seen: u32, step: u32, effects: &mut Effects) -> Answer {

@@ -87,7 +87,9 @@ impl LogMachine {
             }
             Action::Group(position) => {
                 self.mirror(&name, id)?;
-                Ok(Answer::Offset(u64::from(!self.copy_group(index, &name, &position)?)))
+                let is_set = self.copy_group(index, &name, &position)?;
+                self.update_timers(&name);
+                Ok(Answer::Offset(u64::from(!is_set)))
             }
             Action::Promote { next } => {
                 let copied = self.mirror(&name, id)?.end();

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) enum Timer {
     /// Advances the age of all records by one step. This variant sorts first.
     Age,
+    /// Runs the timeouts and delays of the consumer groups of this topic.
+    Groups(bytes::Bytes),
 }
 
 /// The timers, each with the first log time at which it is due.

@@ -126,6 +126,7 @@ impl Topic {
                 self.open = Some(place.position);
             }
         }
+        self.groups.appended(self.next, batch);
         self.next += u64::from(batch.count);
         self.bytes += u64::from(bytes);
         self.trim_to_size();

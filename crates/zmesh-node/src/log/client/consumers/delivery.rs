@@ -18,7 +18,6 @@ use super::group::Group;
 use super::receipt::Receipt;
 use crate::error::Effect;
 use crate::log::bookmark::{Bookmark, Origin};
-use crate::log::consumers::GroupCommand;
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
 use crate::log::{Record, Stored};
@@ -28,8 +27,7 @@ use crate::time::Time;
 
 /// A record delivered to this consumer for processing.
 ///
-/// Dropping it counts as a failure: the record is immediately available for redelivery to the next
-/// consumer that fetches, unless it has used up its attempts.
+/// Dropping it counts as a failure, like [`retry`](Self::retry).
 #[derive(Debug)]
 pub struct Delivery {
     /// The record.
@@ -52,8 +50,8 @@ pub(crate) struct Ticket {
     settlement: Settlement,
     /// `None` once the delivery is settled.
     settler: Option<Settler>,
-    /// The verdict sent if the ticket is dropped.
-    on_drop: Verdict,
+    /// What is sent if the ticket is dropped.
+    on_drop: Report,
     /// The id of the receiving consumer. A consumer gets a new id when it rejoins.
     member: u64,
     /// The record is guaranteed to be assigned to the consumer until this time.
@@ -62,6 +60,14 @@ pub(crate) struct Ticket {
     counted: Option<Counted>,
     /// Set by a store transaction that has acknowledged the record.
     is_processed: OnceLock<Arc<AtomicBool>>,
+}
+
+/// What a consumer reports about a delivery.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Report {
+    /// A failure, after which the consumer group's backoff applies.
+    Retry,
+    Verdict(Verdict),
 }
 
 /// The sending end of the settlement queue. The queue needs no limit, because the number of
@@ -73,7 +79,7 @@ pub(crate) type Settler = mpsc::UnboundedSender<SettleRequest>;
 pub(crate) struct SettleRequest {
     settlement: Settlement,
     member: u64,
-    verdict: Verdict,
+    report: Report,
     reply: Option<oneshot::Sender<Result<(), GroupError>>>,
     _counted: Option<Counted>,
 }
@@ -108,7 +114,7 @@ impl Delivery {
     ///
     /// Once the future has been polled, dropping it does not cancel the acknowledgement.
     pub async fn ack(self) -> Result<(), GroupError> {
-        self.ticket.settle(Verdict::Ack).await
+        self.ticket.settle(Report::Verdict(Verdict::Ack)).await
     }
 
     /// Reports a failure and requests redelivery after the delay `after`, which may be zero. If the
@@ -124,7 +130,22 @@ impl Delivery {
     /// As [`ack`](Self::ack).
     pub async fn nack(self, after: Duration) -> Result<(), GroupError> {
         let after = if after == Duration::MAX { TIMEOUT_MAX } else { after };
-        self.ticket.settle(Verdict::Again { after }).await
+        self.ticket.settle(Report::Verdict(Verdict::Again { after })).await
+    }
+
+    /// Reports a failure and requests redelivery after the consumer group's
+    /// [backoff](crate::log::groups::Backoff). If the record has used up its attempts, it becomes a
+    /// dead letter. While a member runs an earlier release, there is no delay.
+    ///
+    /// # Errors
+    ///
+    /// As [`ack`](Self::ack).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`ack`](Self::ack).
+    pub async fn retry(self) -> Result<(), GroupError> {
+        self.ticket.settle(Report::Retry).await
     }
 
     /// Reports a permanent failure: the record becomes a dead letter without further attempts.
@@ -137,7 +158,7 @@ impl Delivery {
     ///
     /// As [`ack`](Self::ack).
     pub async fn bury(self) -> Result<(), GroupError> {
-        self.ticket.settle(Verdict::Bury).await
+        self.ticket.settle(Report::Verdict(Verdict::Bury)).await
     }
 
     /// Restarts the ack timeout, for processing that takes longer.
@@ -174,7 +195,7 @@ impl Delivery {
     /// has not passed it to its application.
     #[doc(hidden)]
     pub fn release(mut self) {
-        self.ticket.on_drop = Verdict::Release;
+        self.ticket.on_drop = Report::Verdict(Verdict::Release);
     }
 
     /// The id of the receiving consumer.
@@ -196,7 +217,7 @@ impl Delivery {
     /// Marks the delivery as received by the application, so that dropping it counts as a failure.
     pub(crate) fn seen(mut self, counted: Counted) -> Self {
         self.ticket.counted = Some(counted);
-        self.ticket.on_drop = Verdict::Again { after: Duration::ZERO };
+        self.ticket.on_drop = Report::Retry;
         self
     }
 }
@@ -213,7 +234,7 @@ impl Ticket {
         Self {
             settlement,
             settler: Some(settler),
-            on_drop: Verdict::Release,
+            on_drop: Report::Verdict(Verdict::Release),
             member,
             expires,
             counted: None,
@@ -223,7 +244,7 @@ impl Ticket {
 
     /// Acknowledges a record that the topic no longer contains.
     pub(crate) fn gone(mut self) {
-        self.on_drop = Verdict::Ack;
+        self.on_drop = Report::Verdict(Verdict::Ack);
     }
 
     /// Whether a store transaction has acknowledged the record. No other verdict applies then.
@@ -231,14 +252,14 @@ impl Ticket {
         self.is_processed.get().is_some_and(|it| it.load(Ordering::Relaxed))
     }
 
-    /// Queues the verdict on the first poll, then waits for the response.
-    async fn settle(mut self, verdict: Verdict) -> Result<(), GroupError> {
+    /// Queues the report on the first poll, then waits for the response.
+    async fn settle(mut self, report: Report) -> Result<(), GroupError> {
         if self.is_processed() {
             return Ok(());
         }
         let settler = self.settler.take().ok_or(GroupError::Left)?;
         let counted = self.counted.take();
-        self.submit(&settler, verdict, counted).await
+        self.submit(&settler, report, counted).await
     }
 
     async fn extend(&self) -> Result<(), GroupError> {
@@ -246,18 +267,18 @@ impl Ticket {
             return Ok(());
         }
         let settler = self.settler.as_ref().ok_or(GroupError::Left)?;
-        self.submit(settler, Verdict::Extend, None).await
+        self.submit(settler, Report::Verdict(Verdict::Extend), None).await
     }
 
     async fn submit(
         &self,
         settler: &Settler,
-        verdict: Verdict,
+        report: Report,
         _counted: Option<Counted>,
     ) -> Result<(), GroupError> {
         let (reply, answer) = oneshot::channel();
         let (settlement, member) = (self.settlement, self.member);
-        let request = SettleRequest { settlement, member, verdict, reply: Some(reply), _counted };
+        let request = SettleRequest { settlement, member, report, reply: Some(reply), _counted };
         // Only a stop of the node ends the queue while a delivery exists.
         settler.send(request).map_err(|_| GroupError::stopped(Effect::None))?;
         answer.await.map_err(|_| GroupError::stopped(Effect::Unknown))?
@@ -267,12 +288,13 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if let Some(settler) = self.settler.take() {
-            let verdict = if self.is_processed() { Verdict::Ack } else { self.on_drop };
+            let report =
+                if self.is_processed() { Report::Verdict(Verdict::Ack) } else { self.on_drop };
             let (settlement, member) = (self.settlement, self.member);
             // If the queue is closed, the record is freed when the consumer leaves or times out.
             let _counted = self.counted.take();
             let _ignored =
-                settler.send(SettleRequest { settlement, member, verdict, reply: None, _counted });
+                settler.send(SettleRequest { settlement, member, report, reply: None, _counted });
         }
     }
 }
@@ -286,20 +308,18 @@ pub(crate) async fn send_settlements(
     while requests.recv_many(&mut waiting, BATCH_MAX).await > 0 {
         // Keep the settlements of a delivery in order, so that the last one wins.
         while let Some(first) = waiting.first() {
-            let (verdict, member) = (first.verdict, first.member);
-            let same = |other: &SettleRequest| other.verdict == verdict && other.member == member;
+            let (report, member) = (first.report, first.member);
+            let same = |other: &SettleRequest| other.report == report && other.member == member;
             let end = waiting.iter().position(|other| !same(other)).unwrap_or(waiting.len());
             let batch: Vec<_> = waiting.drain(..end).collect();
-            settle(&group, member, verdict, batch).await;
+            settle(&group, member, report, batch).await;
         }
     }
 }
 
-async fn settle(group: &Group, member: u64, verdict: Verdict, batch: Vec<SettleRequest>) {
+async fn settle(group: &Group, member: u64, report: Report, batch: Vec<SettleRequest>) {
     let deliveries: Vec<_> = batch.iter().map(|request| request.settlement).collect();
-    let name = group.name().to_owned();
-    let command = GroupCommand::Settle { group: name, member, verdict, deliveries };
-    let outcomes = group.settled(&command).await;
+    let outcomes = group.report(member, report, deliveries).await;
     for (number, request) in batch.into_iter().enumerate() {
         let SettleRequest { settlement: Settlement { offset, .. }, reply: Some(reply), .. } =
             request

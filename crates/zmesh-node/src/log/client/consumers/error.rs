@@ -48,6 +48,9 @@ pub enum GroupError {
         /// The oldest retained offset.
         first: u64,
     },
+    /// A replica runs an older release without backoff and ordering by key. Nothing was sent.
+    #[error("a member runs an earlier release without backoff and ordering by key: upgrade it")]
+    NoPolicy,
 }
 
 impl GroupError {
@@ -61,6 +64,7 @@ impl GroupError {
         match self {
             Self::Left | Self::Replaced { .. } => ErrorCode::NotInGroup,
             Self::Log(error) => error.code(),
+            Self::NoPolicy => ErrorCode::Refused,
             Self::Refused(refusal) => refusal.code(),
             Self::Removed { .. } => ErrorCode::OffsetTooOld,
             Self::Stale { .. } => ErrorCode::StaleDelivery,
@@ -73,6 +77,7 @@ impl GroupError {
         match self {
             Self::Log(error) => error.effect(),
             Self::Left
+            | Self::NoPolicy
             | Self::Refused(_)
             | Self::Removed { .. }
             | Self::Replaced { .. }
@@ -86,6 +91,7 @@ impl GroupError {
         match self {
             Self::Log(error) => error.is_retryable(),
             Self::Left
+            | Self::NoPolicy
             | Self::Refused(_)
             | Self::Removed { .. }
             | Self::Replaced { .. }

@@ -14,7 +14,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use super::consumer::{Consumer, join};
 use super::delivery::{Delivery, Settler, Ticket, send_settlements};
 use super::error::GroupError;
-use super::group::{Group, invalid};
+use super::group::{Group, decode_answer, invalid};
 use crate::id::NodeId;
 use crate::log::consumers::{
     Delivered, GroupCommand, GroupOptions, GroupResponse, Refusal, Settlement,
@@ -22,13 +22,17 @@ use crate::log::consumers::{
 use crate::log::{self, Error, ReadLimits};
 use crate::node::lifecycle::Phase;
 
-/// Initial backoff after an empty or failed fetch. It doubles up to [`PAUSE_MAX`].
+/// The pause after a failed fetch, or an empty one that a replica had reported records for. While
+/// fetches fail or that replica lags, it doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Heartbeats per session timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
-/// The largest offset gap that one read spans. A larger gap starts a separate request.
-const GAP_MAX: u64 = 16;
+/// The largest offset gap that one read spans, as a size in bytes, and the limits on it in records.
+/// A larger gap starts a separate request.
+const GAP_BYTES: usize = 16 * 1024;
+const GAP_MIN: u64 = 16;
+const GAP_MAX: u64 = 256;
 
 /// Starts the heartbeats and settlements of a consumer that has joined. The returned future fetches
 /// records into `out` until the consumer is closed or fails, and then leaves.
@@ -79,6 +83,8 @@ struct Task {
 impl Task {
     async fn run(self) -> Result<(), GroupError> {
         let (mut pause, mut is_likely) = (PAUSE_MIN, false);
+        // The log index of the last fetch.
+        let mut index = 0;
         let ended = loop {
             // A stop request interrupts only the wait, never a fetch, so fetched records are not
             // lost.
@@ -87,17 +93,22 @@ impl Task {
                 () = self.consumer.closed.notified() => break Ok(()),
                 waited = self.wait(is_likely) => waited,
             };
+            let is_current = waited.as_ref().is_ok_and(|seen| *seen > Some(index));
             let fetched = match (waited, self.unmet_demand()) {
-                (Ok(true), max @ 1..) => self.fetch(max).await,
+                (Ok(Some(_)), max @ 1..) => self.fetch(max, &mut index).await,
                 // The long poll timed out, or the application no longer wants records.
                 (Ok(_), _) => continue,
                 (Err(error), _) => Err(error),
             };
+            if is_current && fetched.is_ok() {
+                pause = PAUSE_MIN;
+            }
+            let was_guess = is_likely && fetched.is_ok();
             match self.handle_fetch_result(fetched).await {
                 Ok(has_some) => is_likely = has_some,
                 Err(error) => break Err(error),
             }
-            if is_likely {
+            if is_likely || was_guess {
                 pause = PAUSE_MIN;
                 continue;
             }
@@ -112,9 +123,9 @@ impl Task {
     }
 
     /// Waits until the application wants records and the consumer group has some available.
-    /// `is_likely` is set after a non-empty fetch and skips the availability check. Returns false
-    /// if the long poll times out.
-    async fn wait(&self, is_likely: bool) -> Result<bool, GroupError> {
+    /// `is_likely` is set after a non-empty fetch and skips the availability check. Returns the
+    /// log index at which that was seen, or `None` if the long poll times out.
+    async fn wait(&self, is_likely: bool) -> Result<Option<u64>, GroupError> {
         loop {
             let changed = self.consumer.changed.notified();
             if self.unmet_demand() > 0 {
@@ -123,7 +134,7 @@ impl Task {
             changed.await;
         }
         if is_likely {
-            return Ok(true);
+            return Ok(Some(0));
         }
         tokio::select! {
             biased;
@@ -141,13 +152,17 @@ impl Task {
         demand.saturating_sub(u32::try_from(here).unwrap_or(u32::MAX))
     }
 
-    /// Fetches and buffers up to `max` records. Returns whether there were any.
-    async fn fetch(&self, max: u32) -> Result<bool, GroupError> {
+    /// Fetches and buffers up to `max` records. Returns whether there were any, and sets
+    /// `index` to the log index of the fetch.
+    async fn fetch(&self, max: u32, index: &mut u64) -> Result<bool, GroupError> {
         let (group, member) = (self.group.name().to_owned(), self.consumer.member());
         // This expiry errs on the early side: the consumer group starts the ack timeout later, when
         // it assigns the records.
         let expires = self.consumer.node.clock().now() + self.options.ack_timeout;
-        let fetched = self.group.command(&GroupCommand::Fetch { group, member, max }).await?;
+        let answer =
+            self.group.propose(GroupCommand::Fetch { group, member, max }.encode()).await?;
+        *index = answer.1.index;
+        let fetched = decode_answer(answer)?;
         let (node, GroupResponse::Fetched(fetched)) = fetched else {
             return Err(invalid(fetched.0));
         };
@@ -170,8 +185,9 @@ impl Task {
         member: u64,
         mut fetched: VecDeque<(Delivered, Ticket)>,
     ) -> Result<(), GroupError> {
+        let mut gap = GAP_MIN;
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
-            let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset));
+            let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset), gap);
             let limits = ReadLimits { records, ..ReadLimits::default() };
             let (origin, records, headers, gaps) =
                 match self.group.topic().read_of(None, from, limits).await {
@@ -189,6 +205,9 @@ impl Task {
             if records.first().is_none_or(|first| first.offset != from && !gaps) {
                 return Err(invalid(node));
             }
+            // The records of an ordered consumer group are scattered.
+            let bytes: usize = records.iter().map(|stored| stored.record.bytes()).sum();
+            gap = ((GAP_BYTES * records.len() / bytes.max(1)) as u64).clamp(GAP_MIN, GAP_MAX);
             for (stored, headers) in records.into_iter().zip(headers) {
                 // Missing records were compacted away.
                 let is_gone = |(delivered, _): &(Delivered, _)| delivered.offset < stored.offset;
@@ -308,13 +327,13 @@ fn is_unknown(error: &GroupError) -> bool {
     )
 }
 
-/// The number of records that one read should cover, from the first offset up to the first large
-/// gap.
-fn read_span(mut offsets: impl Iterator<Item = u64>) -> u32 {
+/// The number of records that one read should cover, from the first offset up to the first gap
+/// larger than `gap`.
+fn read_span(mut offsets: impl Iterator<Item = u64>, gap: u64) -> u32 {
     let Some(first) = offsets.next() else { return 0 };
     let mut last = first;
     for offset in offsets {
-        if offset - last > GAP_MAX {
+        if offset - last > gap {
             break;
         }
         last = offset;
@@ -329,10 +348,10 @@ mod tests {
     /// Reading across a small gap is cheaper than a second request.
     #[test]
     fn read_spans_small_gaps_only() {
-        let run = |offsets: &[u64]| read_span(offsets.iter().copied());
+        let run = |offsets: &[u64]| read_span(offsets.iter().copied(), 16);
         assert_eq!(run(&[]), 0);
         assert_eq!(run(&[7]), 1);
         assert_eq!(run(&[7, 8, 9]), 3);
-        assert_eq!(run(&[7, 7 + GAP_MAX, 7 + 2 * GAP_MAX + 1]), 17);
+        assert_eq!(run(&[7, 23, 40]), 17);
     }
 }

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::delivery::Report;
 use super::error::GroupError;
 use crate::id::NodeId;
-use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, Start, TIMEOUT_MAX};
-use crate::log::consumers::{GroupCommand, GroupQuery};
+use crate::log::consumers::extended::{self, ExtendedCommand};
+use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, GroupPolicy, Start};
+use crate::log::consumers::{GroupCommand, GroupQuery, Settlement, Verdict};
 use crate::log::consumers::{GroupResponse, GroupStatus, MemberStatus, Outcome};
 use crate::log::{Answer, Command, Error, Query, Topic};
 use crate::replica::{Applied, ClientError};
@@ -70,8 +72,9 @@ impl Group {
         &self.name
     }
 
-    /// Creates the consumer group, and the topic if it does not exist. If the consumer group
-    /// already exists with the same options, this succeeds and leaves its position unchanged.
+    /// Creates the consumer group with the default [policy](GroupPolicy), and the topic if it does
+    /// not exist. If the consumer group already exists with the same options and policy, this
+    /// succeeds and leaves its position unchanged.
     ///
     /// # Errors
     ///
@@ -82,12 +85,7 @@ impl Group {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn create(&self, start: Start, options: GroupOptions) -> Result<(), GroupError> {
-        let group = self.name.clone();
-        let longest = |timeout| if timeout == Duration::MAX { TIMEOUT_MAX } else { timeout };
-        let (ack_timeout, session_timeout) =
-            (longest(options.ack_timeout), longest(options.session_timeout));
-        let options = GroupOptions { ack_timeout, session_timeout, ..options };
-        self.done(&GroupCommand::Create { group, start, options }).await
+        self.create_with(start, options, GroupPolicy::default()).await
     }
 
     /// Deletes the consumer group and its state, but not the records. Succeeds if it does not
@@ -151,9 +149,32 @@ impl Group {
         &self,
         command: &GroupCommand,
     ) -> Result<(NodeId, GroupResponse), GroupError> {
-        let command = Command::Group { topic: self.topic.name_bytes(), command: command.encode() };
-        let bytes = command.encode().map_err(Error::from)?;
-        decode_answer(self.topic.client().await?.command(bytes).await)
+        decode_answer(self.propose(command.encode()).await?)
+    }
+
+    /// Proposes an encoded consumer group command.
+    pub(super) async fn propose(&self, command: Bytes) -> Result<(NodeId, Applied), Error> {
+        let command = Command::Group { topic: self.topic.name_bytes(), command }.encode()?;
+        Ok(self.topic.client().await?.command(command).await?)
+    }
+
+    /// Settles deliveries of the consumer `member`.
+    pub(super) async fn report(
+        &self,
+        member: u64,
+        report: Report,
+        deliveries: Vec<Settlement>,
+    ) -> Result<Vec<Outcome>, GroupError> {
+        let group = self.name.clone();
+        let verdict = match report {
+            Report::Retry if self.topic.client().await?.agreed_level() >= extended::LEVEL => {
+                let retry = ExtendedCommand::Retry { group, member, deliveries };
+                return outcomes(decode_answer(self.propose(retry.encode()).await?)?);
+            }
+            Report::Retry => Verdict::Again { after: Duration::ZERO },
+            Report::Verdict(verdict) => verdict,
+        };
+        self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
     }
 
     pub(crate) async fn done(&self, command: &GroupCommand) -> Result<(), GroupError> {
@@ -164,17 +185,17 @@ impl Group {
     }
 
     pub(crate) async fn settled(&self, command: &GroupCommand) -> Result<Vec<Outcome>, GroupError> {
-        match self.command(command).await? {
-            (_, GroupResponse::Settled(outcomes)) => Ok(outcomes),
-            (node, _) => Err(invalid(node)),
-        }
+        outcomes(self.command(command).await?)
     }
 
     /// Waits until a record is available for the consumer, or until shortly before the timeout.
-    pub(crate) async fn ready(&self, member: u64) -> Result<bool, GroupError> {
+    /// Returns the log index at which a replica has seen one.
+    pub(crate) async fn ready(&self, member: u64) -> Result<Option<u64>, GroupError> {
         let query = self.wrap(&GroupQuery::Ready { group: self.name.clone(), member })?;
-        match decode_answer(self.topic.client().await?.wait(query).await)? {
-            (_, GroupResponse::Ready(is_ready)) => Ok(is_ready),
+        let answer = self.topic.client().await?.wait(query).await.map_err(Error::from)?;
+        let index = answer.1.index;
+        match decode_answer(answer)? {
+            (_, GroupResponse::Ready(is_ready)) => Ok(is_ready.then_some(index)),
             (node, _) => Err(invalid(node)),
         }
     }
@@ -183,7 +204,9 @@ impl Group {
         &self,
         query: &GroupQuery,
     ) -> Result<(NodeId, GroupResponse), GroupError> {
-        decode_answer(self.topic.client().await?.query(self.wrap(query)?).await)
+        decode_answer(
+            self.topic.client().await?.query(self.wrap(query)?).await.map_err(Error::from)?,
+        )
     }
 
     fn wrap(&self, query: &GroupQuery) -> Result<Bytes, GroupError> {
@@ -193,10 +216,9 @@ impl Group {
 }
 
 /// Decodes the consumer group's response, turning a refusal into an error.
-fn decode_answer(
-    answer: Result<(NodeId, Applied), ClientError>,
+pub(super) fn decode_answer(
+    (node, applied): (NodeId, Applied),
 ) -> Result<(NodeId, GroupResponse), GroupError> {
-    let (node, applied) = answer.map_err(Error::from)?;
     match Answer::decode(&applied.response) {
         Ok(Answer::Group(response)) => match GroupResponse::decode(&response) {
             Ok(GroupResponse::Refused(refusal)) => Err(refusal.into()),
@@ -205,6 +227,13 @@ fn decode_answer(
         },
         Ok(Answer::Refused(refusal)) => Err(Error::from(refusal).into()),
         Ok(_) | Err(_) => Err(invalid(node)),
+    }
+}
+
+fn outcomes(answer: (NodeId, GroupResponse)) -> Result<Vec<Outcome>, GroupError> {
+    match answer {
+        (_, GroupResponse::Settled(outcomes)) => Ok(outcomes),
+        (node, _) => Err(invalid(node)),
     }
 }
 

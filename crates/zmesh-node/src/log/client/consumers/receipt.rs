@@ -10,8 +10,9 @@ use tokio::time::timeout;
 
 use super::claim::{Claim, Claimed};
 use super::consumer::join;
+use super::delivery::Report;
 use super::error::GroupError;
-use super::group::{Group, invalid};
+use super::group::{Group, decode_answer, invalid};
 use crate::log::consumers::{
     Delivered, GroupCommand, GroupResponse, Outcome, Refusal, Settlement, Verdict,
 };
@@ -61,7 +62,9 @@ impl Group {
         loop {
             let member = group.member_named(name).await?;
             let fetch = GroupCommand::Fetch { group: self.name().to_owned(), member, max };
-            let fetched = match group.command(&fetch).await {
+            let answer = group.propose(fetch.encode()).await?;
+            let index = answer.1.index;
+            let fetched = match decode_answer(answer) {
                 Ok((_, GroupResponse::Fetched(given))) => group.read(member, &given).await?,
                 Ok((node, _)) => return Err(invalid(node)),
                 // The consumer's session has just expired.
@@ -72,10 +75,11 @@ impl Group {
             if !fetched.is_empty() || left.is_zero() {
                 return Ok(fetched);
             }
-            tokio::time::sleep(PAUSE).await;
-            // Ignore the long poll's result: the next fetch shows whether records are available.
-            if timeout(left, group.ready(member)).await.is_err() {
-                return Ok(fetched);
+            match timeout(left, group.ready(member)).await {
+                Ok(Ok(Some(seen))) if seen > index => {}
+                // The next fetch shows whether records are available.
+                Ok(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => return Ok(fetched),
             }
         }
     }
@@ -83,9 +87,19 @@ impl Group {
     /// Settles a delivery with the given verdict.
     #[doc(hidden)]
     pub async fn settle(&self, receipt: Receipt, verdict: Verdict) -> Result<(), GroupError> {
+        self.report_one(receipt, Report::Verdict(verdict)).await
+    }
+
+    /// Reports a failed delivery, which is redelivered after the backoff.
+    #[doc(hidden)]
+    pub async fn retry(&self, receipt: Receipt) -> Result<(), GroupError> {
+        self.report_one(receipt, Report::Retry).await
+    }
+
+    async fn report_one(&self, receipt: Receipt, report: Report) -> Result<(), GroupError> {
         let Receipt { member, delivery, record: Bookmark { origin, offset } } = receipt;
         let group = self.topic().pinned_to(Some(origin)).await?.group(self.name());
-        match group.settle_all(member, verdict, vec![Settlement { offset, delivery }]).await?[..] {
+        match group.report(member, report, vec![Settlement { offset, delivery }]).await?[..] {
             [Outcome::Done] => Ok(()),
             _ => Err(GroupError::Stale { offset }),
         }
@@ -100,8 +114,7 @@ impl Group {
         if deliveries.is_empty() {
             return Ok(Vec::new());
         }
-        let group = self.name().to_owned();
-        self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
+        self.report(member, Report::Verdict(verdict), deliveries).await
     }
 
     /// Returns the id of the consumer called `name`. Joins only if there is no such consumer,

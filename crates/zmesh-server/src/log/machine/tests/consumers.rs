@@ -5,6 +5,7 @@ use super::*;
 use crate::log::consumers::{
     Delivered, GroupOptions, Outcome, Refusal as GroupRefusal, Settlement, Verdict,
 };
+use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
 
 fn group(topic: &str, command: &GroupCommand) -> Command {
     Command::Group { topic: name(topic), command: command.encode() }

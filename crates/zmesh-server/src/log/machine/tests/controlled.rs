@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::log::consumers::{DeadLetter, GroupOptions, GroupStatus, Start};
+use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
 use crate::log::control::{Action, GroupPosition, LEVEL};
 use crate::log::{Compaction, Expected};
 
@@ -149,7 +150,13 @@ fn positions_follow_the_source_until_they_are_used_here() {
     let group = |floor| {
         let dead = [0, 7].map(|offset| DeadLetter { offset, tries: 5 }).into();
         let options = GroupOptions::default();
-        Action::Group(GroupPosition { name: "g".into(), options, floor, dead })
+        Action::Group(GroupPosition {
+            name: "g".into(),
+            options,
+            policy: Default::default(),
+            floor,
+            dead,
+        })
     };
     let at = |world: &World, cursor| {
         world.machine.topics[&name("m")].cursors.get(&name(cursor)).copied()

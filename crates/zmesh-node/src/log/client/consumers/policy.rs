@@ -1,0 +1,80 @@
+//! Shell: Creates consumer groups with a policy, and reads their policies.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::error::GroupError;
+use super::group::{Group, decode_answer, invalid};
+use crate::log::consumers::extended::{self, ExtendedCommand, POLICIES_QUERY, Policies};
+use crate::log::consumers::{GroupCommand, GroupOptions, GroupPolicy, GroupResponse};
+use crate::log::consumers::{PolicyStatus, Refusal, Start, TIMEOUT_MAX};
+use crate::log::{Answer, Error, Query, Topic};
+
+impl Group {
+    /// Like [`create`](Self::create), with a retry backoff or ordering by key.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; [`Refusal::Differs`] if the consumer group exists with different options or
+    /// a different policy; [`GroupError::NoPolicy`] if the policy is not the default and a member
+    /// runs an earlier release.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn create_with(
+        &self,
+        start: Start,
+        options: GroupOptions,
+        policy: GroupPolicy,
+    ) -> Result<(), GroupError> {
+        let group = self.name().to_owned();
+        let longest = |timeout| if timeout == Duration::MAX { TIMEOUT_MAX } else { timeout };
+        let (ack_timeout, session_timeout) =
+            (longest(options.ack_timeout), longest(options.session_timeout));
+        let options = GroupOptions { ack_timeout, session_timeout, ..options };
+        if policy == GroupPolicy::default() {
+            return self.done(&GroupCommand::Create { group, start, options }).await;
+        }
+        // The encoding would hide fractions of a millisecond.
+        policy.check()?;
+        if !self.topic().reaches_level(extended::LEVEL).await? {
+            return Err(GroupError::NoPolicy);
+        }
+        let create = ExtendedCommand::Create { group, start, options, policy };
+        match decode_answer(self.propose(create.encode()).await?)? {
+            (_, GroupResponse::Done) => Ok(()),
+            (node, _) => Err(invalid(node)),
+        }
+    }
+
+    /// Returns the policy of the consumer group, and what its dead letters block.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; the call has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn policy_status(&self) -> Result<PolicyStatus, GroupError> {
+        let Some(mut policies) = self.topic().policies().await? else {
+            return self.status().await.map(|_| PolicyStatus::default());
+        };
+        Ok(policies.remove(self.name()).ok_or(Refusal::NoGroup)?)
+    }
+}
+
+impl Topic {
+    /// The policies of all consumer groups, or `None` if the leader runs a release without them.
+    #[doc(hidden)]
+    pub async fn policies(&self) -> Result<Option<Policies>, Error> {
+        let query = Bytes::from_static(POLICIES_QUERY);
+        let query = Query::Group { topic: self.name_bytes(), query }.encode()?;
+        match crate::log::decode_answer(self.client().await?.query(query).await?)? {
+            (_, Answer::Group(response)) => Ok(extended::decode_policies(&response)),
+            (node, _) => Err(crate::log::unexpected_answer(node)),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! The keys of a range of records, as ordered consumer groups need them.
+//!
+//! ```text
+//! keys   from u64 | until u64 | count u32 | (offset u64 | key hash u64)...
+//! ```
+//!
+//! Numbers are little endian. Pure; decoding never panics.
+
+use bytes::{BufMut, BytesMut};
+
+use crate::codec::{Malformed, Reader, Writer};
+use crate::log::batch::Batch;
+use crate::log::record::{self, HEADERS_LEVEL, InvalidRecord};
+
+/// The hash that stands for a record without a key.
+pub(super) const NO_KEY: u64 = 0;
+/// The maximum number of records per scan.
+pub(in crate::log) const SCAN_RECORDS_MAX: usize = 4_096;
+
+/// Every record that the topic had from offset `from` to below `until`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(in crate::log) struct Keys {
+    pub(in crate::log) from: u64,
+    pub(in crate::log) until: u64,
+    /// The offset and key hash of each, in order.
+    pub(in crate::log) records: Vec<(u64, u64)>,
+}
+
+impl Keys {
+    /// The first keys from offset `from` on, in batches that leave out no record.
+    pub(in crate::log) fn of(from: u64, batches: &[Batch]) -> Result<Self, InvalidRecord> {
+        let mut keys = Self { from, until: from, records: Vec::new() };
+        for batch in batches {
+            let mut offset = batch.base;
+            record::walk(&batch.records, batch.count, HEADERS_LEVEL, |found| {
+                if offset >= from && keys.records.len() < SCAN_RECORDS_MAX {
+                    keys.records.push((offset, found.record.key.as_deref().map_or(NO_KEY, hash)));
+                    keys.until = offset + 1;
+                }
+                offset += 1;
+            })?;
+        }
+        Ok(keys)
+    }
+
+    pub(in crate::log) fn put(&self, out: &mut BytesMut) {
+        out.put_u64_le(self.from);
+        out.put_u64_le(self.until);
+        out.put_list(&self.records, |out, (offset, key)| {
+            out.put_u64_le(*offset);
+            out.put_u64_le(*key);
+        });
+    }
+
+    pub(in crate::log) fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
+        let (from, until) = (input.u64()?, input.u64()?);
+        let records = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
+        let offsets = records.iter().map(|(offset, _)| *offset).chain([until]);
+        let is_valid = records.len() <= SCAN_RECORDS_MAX
+            && from <= records.first().map_or(until, |(offset, _)| *offset)
+            && offsets.is_sorted_by(|one, other| one < other);
+        is_valid.then_some(Self { from, until, records }).ok_or(Malformed)
+    }
+}
+
+/// The 64-bit FNV-1a hash, which is part of the replicated state and so must never change.
+fn hash(key: &[u8]) -> u64 {
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
+    key.iter().fold(0xCBF2_9CE4_8422_2325, mix).max(NO_KEY + 1)
+}
