@@ -249,11 +249,11 @@ impl serde::Serialize for ErrorCode {
 mod tests {
     use super::*;
 
-    /// Only a committed write that missed its acknowledgement level is known to have been applied.
+    /// Only a committed write that missed what its caller waited for is known to have been applied.
     #[test]
-    fn only_one_error_means_the_write_was_applied() {
+    fn only_two_errors_mean_the_write_was_applied() {
         let applied: Vec<_> = ErrorCode::ALL.iter().filter(|code| code.is_applied()).collect();
-        assert_eq!(applied, [&ErrorCode::NotOnAll]);
+        assert_eq!(applied, [&ErrorCode::NotOnAll, &ErrorCode::NotRelayed]);
     }
 
     /// Other languages depend on these numbers: each is unique and round-trips.

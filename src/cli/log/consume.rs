@@ -15,6 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use zmesh::config::Period;
+use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 
@@ -34,7 +35,8 @@ since 1970), ZMESH_KEY if the record has a key, and ZMESH_HEADERS (JSON) if it h
 
 Exit code 0 acknowledges the record. After any other exit code the record is redelivered, and it \
 becomes a dead letter when it reaches the consumer group's delivery limit: see `zmesh log groups \
-dead`. A record can be delivered more than once, so the command must be idempotent.";
+dead`. A record can be delivered more than once, so the command must be idempotent, or \
+acknowledge ZMESH_DELIVERY in a transaction: see `zmesh kv txn --help`.";
 
 /// Arguments of `zmesh log consume`.
 #[derive(Debug, clap::Args)]
@@ -81,6 +83,7 @@ async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Fail
     let name = args.member.clone().unwrap_or_else(|| session.client.node.id().to_string());
     let (fatal, mut failures) = mpsc::channel(1);
     let handler = Arc::new(Handler {
+        kv: Kv::new(&session.client.node).with_timeout(within),
         topic: args.topic.clone(),
         command: args.command.clone(),
         retry_after: args.retry_after.0,
@@ -162,6 +165,7 @@ fn killed() -> Failure {
 /// Processes records.
 #[derive(Debug)]
 struct Handler {
+    kv: Kv,
     topic: String,
     command: Vec<OsString>,
     retry_after: Duration,
@@ -182,7 +186,7 @@ impl Handler {
             None => self.print(&delivery).map(|()| true),
         };
         let settled = match processed {
-            Ok(true) => delivery.ack().await,
+            Ok(true) => self.ack(delivery).await,
             Ok(false) => delivery.nack(self.retry_after).await,
             Err(failure) => {
                 let _not_the_first = self.fatal.try_send(failure);
@@ -190,6 +194,15 @@ impl Handler {
             }
         };
         settled.map_err(|error| format!("the record may be redelivered: {error}").into())
+    }
+
+    /// Acknowledges a record, unless a transaction of the command has done that.
+    async fn ack(&self, delivery: Delivery) -> Result<(), GroupError> {
+        // Without conditions, this branch never runs, so the transaction changes no key.
+        let probe = OutboxTxn::from(self.kv.txn()).otherwise_ack(&delivery);
+        let acked = delivery.ack().await;
+        let is_stale = matches!(acked, Err(GroupError::Stale { .. }));
+        if is_stale && probe.await.is_ok_and(|it| it.was_processed) { Ok(()) } else { acked }
     }
 
     /// The result of `consume` if it is interrupted now.
@@ -215,6 +228,7 @@ impl Handler {
         let mut command = Command::new(program);
         command.args(arguments).kill_on_drop(true).stdin(Stdio::piped());
         command.env("ZMESH_TOPIC", &self.topic).env("ZMESH_OFFSET", offset.to_string());
+        command.env("ZMESH_DELIVERY", delivery.path());
         command.env("ZMESH_TRIES", delivery.tries.to_string());
         command.env("ZMESH_TIMESTAMP", delivery.timestamp.to_string());
         match &delivery.record.key {
