@@ -86,7 +86,7 @@ fn sequence(
     let (mut input, mut items) = (input.nested()?, Vec::new());
     input.take(header)?;
     let count = u16::from_le_bytes(input.array()?);
-    while let first @ 0..END = input.byte()? {
+    while let Some(first) = Some(input.byte()?).filter(|first| *first != END) {
         input.count_item(0)?;
         items.push(item(&mut input, first)?);
     }
