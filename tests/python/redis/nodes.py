@@ -42,7 +42,9 @@ class Cluster:
 
     def start(self, name: str) -> None:
         command = [ZMESH, "serve", "--json", "--exit-with-parent", "--log-level=warn", f"--id={name}"]
-        command += ["--bind=tcp://127.0.0.1:0", "--redis=127.0.0.1:0", f"--data-dir={self.folder / name}"]
+        command += ["--bind=tcp://127.0.0.1:0", f"--data-dir={self.folder / name}"]
+        # A member that restarts keeps its Redis port, so that its clients can reconnect.
+        command += [f"--redis=127.0.0.1:{self.ports.get(name, 0)}"]
         process = subprocess.Popen(
             command + self.flags + self.peers(), stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
@@ -54,6 +56,11 @@ class Cluster:
     def kill(self, name: str) -> None:
         with self.processes.pop(name) as process:
             process.kill()
+
+    def leader(self) -> str:
+        """The leader of the store's Raft group."""
+        nodes = map(json.loads, self.run("status", "--json").splitlines())
+        return str(next(it["node"] for it in nodes if it.get("replica", {}).get("role") == "leader"))
 
     def run(self, *words: str) -> bytes:
         """Runs a CLI command and returns its output."""

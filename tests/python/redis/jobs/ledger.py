@@ -1,0 +1,47 @@
+"""What the Python programs of this folder share. They report to test_jobs.py through files."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+URL = os.environ["REDIS_URL"]
+# The number of requests that each user may make.
+LIMIT = 5
+
+
+def record(name: str, number: int) -> None:
+    with open(name, "a") as file:
+        file.write(f"{number}\n")
+
+
+def numbers() -> Iterator[int]:
+    """Yields numbers until the test ends the run, and records each that the caller has submitted."""
+    for number in itertools.count():
+        if Path("stop").exists():
+            return
+        yield number
+        record("sent", number)
+        time.sleep(0.02)
+
+
+def delay(number: int) -> int:
+    """The number of seconds for which a job is scheduled ahead."""
+    return 1 if number % 5 == 4 else 0
+
+
+def perform(number: int, *, may_fail: bool = True) -> int:
+    """Job 0 lasts until the leader is dead, and every 20th job fails at its first attempt."""
+    if number == 0:
+        record("held", number)
+        while not Path("killed").exists():
+            time.sleep(0.02)
+    marker = Path(f"failed-{number}")
+    if may_fail and number % 20 == 3 and not marker.exists():
+        marker.touch()
+        raise RuntimeError("first attempt")
+    record("done", number)
+    return number

@@ -1,0 +1,143 @@
+"""Unmodified job queues and rate limiters lose nothing when the store's leader is killed.
+
+The programs are in jobs/. Each submits work until the test stops it, so the leader always dies mid-run.
+They record their progress in files, which do not depend on the store. ZMESH_NODE_MODULES names the folder
+that contains the JavaScript libraries.
+
+Unless a test says otherwise, clients are connected to the two members that survive. The outcome of a
+command is unknown to a client whose own member dies, and then only a library's acknowledgements help.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from nodes import Cluster, until
+
+# The program that submits jobs, and the worker.
+QUEUES = {
+    "bullmq": ("node with_bullmq.mjs", "node with_bullmq.mjs work"),
+    "celery": ("python with_celery.py", "celery --app=with_celery worker --concurrency=2 -Ofair"),
+    "channels_redis": ("python with_channels.py", "python with_channels.py work"),
+    "dramatiq": ("python with_dramatiq.py", "dramatiq with_dramatiq --processes=1 --threads=4"),
+    "huey": ("python with_huey.py", "python -m huey.bin.huey_consumer with_huey.huey --workers=4"),
+    "sidekiq": ("ruby with_sidekiq.rb", "sidekiq --require ./with_sidekiq.rb --concurrency 4"),
+}
+COUNTERS = {
+    "django-redis": "python with_django.py",
+    "flask-limiter-fixed": "python with_flask_limiter.py fixed-window",
+    "flask-limiter-moving": "python with_flask_limiter.py moving-window",
+    "flask-limiter-sliding": "python with_flask_limiter.py sliding-window-counter",
+    "rate-limiter-flexible": "node with_rate_limiter.mjs",
+}
+# As in jobs/ledger.py: the requests that a user may make, and that one program makes for a user.
+LIMIT, REQUESTS = 5, 4
+# The progress that is required before the kill, and again after it.
+STEPS = 40
+
+
+class Run:
+    """A cluster, and the programs that use it."""
+
+    def __init__(self, folder: Path, cluster: Cluster) -> None:
+        self.folder, self.cluster, self.leader = folder, cluster, cluster.leader()
+        self.followers = [name for name in cluster.ports if name != self.leader]
+        self.programs: list[subprocess.Popen[bytes]] = []
+
+    def start(self, command: str, member: str, stdout: int | None = None) -> subprocess.Popen[bytes]:
+        url = f"redis://127.0.0.1:{self.cluster.ports[member]}/1"
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        env = {**os.environ, "PATH": path, "REDIS_URL": url}
+        program = subprocess.Popen(command.split(), cwd=self.folder, env=env, stdout=stdout, process_group=0)
+        self.programs.append(program)
+        return program
+
+    def recorded(self, name: str) -> list[int]:
+        path = self.folder / name
+        return [int(line) for line in path.read_text().split()] if path.exists() else []
+
+    def wait_for(self, name: str, count: int) -> None:
+        def has_enough() -> bool:
+            assert all(program.poll() is None for program in self.programs), "a program has ended"
+            return len(self.recorded(name)) >= count
+
+        until(has_enough)
+
+    def kill_leader(self, progress: str, *, restarts: bool = False) -> None:
+        """Kills the leader while the programs make progress, and ends the run once they have resumed."""
+        self.wait_for(progress, STEPS)
+        assert self.cluster.leader() == self.leader
+        self.cluster.kill(self.leader)
+        (self.folder / "killed").touch()
+        if restarts:
+            self.cluster.start(self.leader)
+        for name in ("sent", progress):
+            self.wait_for(name, len(self.recorded(name)) + STEPS)
+        (self.folder / "stop").touch()
+
+
+def output(program: subprocess.Popen[bytes]) -> bytes:
+    printed, _ = program.communicate(timeout=120)
+    assert program.returncode == 0
+    return printed
+
+
+@pytest.fixture
+def run(tmp_path: Path) -> Iterator[Run]:
+    folder = Path(shutil.copytree(Path(__file__).with_name("jobs"), tmp_path / "jobs"))
+    (folder / "node_modules").symlink_to(os.environ["ZMESH_NODE_MODULES"])
+    with Cluster(tmp_path, ["n1", "n2", "n3"]) as cluster:
+        run = Run(folder, cluster)
+        yield run
+        for program in run.programs:
+            with program, suppress(ProcessLookupError):
+                os.killpg(program.pid, signal.SIGKILL)
+
+
+def run_jobs(run: Run, library: str, member: str) -> tuple[list[int], list[int]]:
+    """Runs a worker at `member`, and returns the jobs that were sent and those that were done."""
+    submit, work = QUEUES[library]
+    run.start(work, member)
+    producer = run.start(submit, run.followers[0], subprocess.PIPE)
+    run.wait_for("held", 1)
+    run.wait_for("done", STEPS)
+    assert 0 not in run.recorded("done"), "a job must be in progress when the leader dies"
+    run.kill_leader("done", restarts=member == run.leader)
+    # The producer prints the number of results that the library reports.
+    assert int(output(producer)) == len(run.recorded("sent"))
+    return run.recorded("sent"), sorted(run.recorded("done"))
+
+
+@pytest.mark.parametrize("library", QUEUES)
+def test_each_job_is_done_once(run: Run, library: str) -> None:
+    sent, done = run_jobs(run, library, run.followers[1])
+    assert done == sent
+
+
+def test_no_job_is_lost_if_the_worker_was_connected_to_the_leader(run: Run) -> None:
+    sent, done = run_jobs(run, "bullmq", run.leader)
+    assert set(done) == set(sent)
+
+
+@pytest.mark.parametrize("library", COUNTERS)
+def test_each_request_is_counted_once(run: Run, library: str) -> None:
+    clients = [run.start(COUNTERS[library], member, subprocess.PIPE) for member in run.followers * 2]
+    # Each client records 0 first.
+    until(lambda: run.recorded("sent").count(0) == len(clients) or any(it.poll() for it in clients))
+    run.kill_leader("sent")
+    for client in clients:
+        output(client)
+    counter = run.start(f"{COUNTERS[library]} count", run.followers[0], subprocess.PIPE)
+    sent = run.recorded("sent")
+    assert int(output(counter)) == len(sent)
+    attempts = Counter(number // REQUESTS for number in sent)
+    assert Counter(run.recorded("allowed")) == {user: min(LIMIT, it) for user, it in attempts.items()}
