@@ -33,6 +33,7 @@ mod publish;
 mod publish_outages;
 mod raft_groups;
 mod rebuilt;
+mod redis;
 mod replica;
 mod sessions;
 mod sites;

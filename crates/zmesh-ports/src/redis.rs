@@ -6,12 +6,18 @@
 
 mod channels;
 mod clients;
+mod cursors;
 mod decoder;
 mod entries;
+mod info;
 mod introspection;
+mod lines;
+mod notifications;
 mod plain_reads;
 mod port;
+mod replicas;
 mod request;
+mod requeue;
 mod scripts;
 mod session;
 mod shared;

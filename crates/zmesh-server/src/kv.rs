@@ -8,5 +8,7 @@ pub mod mirror;
 pub mod script;
 pub(crate) mod whole;
 
+#[doc(hidden)]
+pub use machine::notifications;
 pub use machine::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, redis};
 pub use zmesh_node::kv::*;

@@ -1,11 +1,15 @@
 //! Shell: Redis publish/subscribe. A channel maps to the mesh subject of the same name.
+//! Keyspace [notifications] come from the store instead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 
+use super::notifications::{self, Notifications};
+use super::shared::Shared;
 use crate::error::Effect;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::glob::Glob;
@@ -25,18 +29,64 @@ const LAG_BYTES_MAX: usize = 40 << 20;
 /// The memory of a subscription, apart from its name and its messages.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
 
-/// Whether a subscription is to a pattern, and its channel or pattern.
-type Name = (bool, Bytes);
+/// The start of the subject of a shard channel. No wildcard matches it, and no channel maps to it.
+const SHARDS: &str = "%port.shard.";
+
+/// What a subscription is to.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Kind {
+    Channel,
+    Pattern,
+    Shard,
+}
 
 /// The subscriptions of one connection. They share one queue, which keeps each publisher's order.
 #[derive(Default)]
 pub(super) struct Channels {
     messages: Option<Subscription>,
-    ids: BTreeMap<Name, PatternId>,
-    names: BTreeMap<PatternId, (Bytes, Option<Glob>)>,
+    ids: BTreeMap<(Kind, Bytes), PatternId>,
+    names: BTreeMap<PatternId, Subscribed>,
+    shards: usize,
+    /// The subscriptions that can match a keyspace notification.
+    notified: BTreeSet<PatternId>,
+    notifications: Option<Box<Notifications>>,
+    /// The copies of the last notification that have not been delivered yet.
+    ready: VecDeque<(PatternId, Bytes, Bytes)>,
     /// The memory of the subscriptions, and its reservation.
     memory: usize,
     charge: Charge,
+}
+
+struct Subscribed {
+    kind: Kind,
+    name: Bytes,
+    glob: Option<Glob>,
+}
+
+/// The subscriptions of the whole mesh, with the number of subscribers.
+#[derive(Default)]
+pub(super) struct Census {
+    pub(super) channels: BTreeMap<Bytes, usize>,
+    pub(super) patterns: BTreeSet<String>,
+    pub(super) shards: BTreeMap<Bytes, usize>,
+}
+
+impl Kind {
+    /// The kind that a command which subscribes or unsubscribes is about.
+    pub(super) fn of(command: &str) -> Self {
+        match command {
+            "psubscribe" | "punsubscribe" => Self::Pattern,
+            "ssubscribe" | "sunsubscribe" => Self::Shard,
+            _ => Self::Channel,
+        }
+    }
+
+    fn subject(self, channel: &[u8]) -> Cow<'_, str> {
+        match self == Self::Shard {
+            true => format!("{SHARDS}{}", escape(channel)).into(),
+            false => escape(channel),
+        }
+    }
 }
 
 impl Channels {
@@ -44,41 +94,60 @@ impl Channels {
         self.ids.len()
     }
 
-    pub(super) fn names(&self, of_patterns: bool) -> Vec<Bytes> {
-        self.ids.keys().filter(|name| name.0 == of_patterns).map(|name| name.1.clone()).collect()
+    /// The number in a confirmation. Shard channels are counted separately, as in Redis.
+    pub(super) fn count(&self, kind: Kind) -> usize {
+        if kind == Kind::Shard { self.shards } else { self.len() - self.shards }
+    }
+
+    pub(super) fn names(&self, kind: Kind) -> Vec<Bytes> {
+        self.ids.keys().filter(|name| name.0 == kind).map(|name| name.1.clone()).collect()
     }
 
     /// Subscribes, and returns once the linked publishers have registered the subscription.
     pub(super) async fn subscribe(
         &mut self,
-        node: &Node,
+        port: &Shared,
         caller: &Caller,
-        is_pattern: bool,
+        kind: Kind,
         name: &Bytes,
     ) -> Answer<()> {
-        if self.ids.contains_key(&(is_pattern, name.clone())) {
+        if self.ids.contains_key(&(kind, name.clone())) {
             return Ok(());
         }
-        let glob = is_pattern.then(|| Glob::new(name)).transpose()?;
+        let glob = (kind == Kind::Pattern).then(|| Glob::new(name)).transpose()?;
+        let prefix = glob.as_ref().map_or_else(|| name.clone(), Glob::prefix);
+        let is_notified = kind != Kind::Shard && notifications::may_match(&prefix, glob.is_some());
+        let mut started = None;
+        if is_notified && self.notifications.is_none() {
+            let is_required = prefix.starts_with(b"__key");
+            started = Some(Box::new(Notifications::start(&port.store.kv, is_required).await?));
+        }
         let memory = self.memory + memory_of(name);
         self.charge.set(caller, Priority::Subscription, memory)?;
-        let added = self
-            .add(node, &glob.as_ref().map_or_else(|| escape(name).into_owned(), subjects))
-            .await;
+        let subjects = glob.as_ref().map_or_else(|| kind.subject(name).into_owned(), subjects);
+        let added = self.add(&port.node, &subjects).await;
         if added.is_ok() {
             self.memory = memory;
         }
         self.settle(caller);
         let id = added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
         let name = Bytes::copy_from_slice(name);
-        self.ids.insert((is_pattern, name.clone()), id);
-        self.names.insert(id, (name, glob));
+        self.ids.insert((kind, name.clone()), id);
+        self.names.insert(id, Subscribed { kind, name, glob });
+        self.shards += usize::from(kind == Kind::Shard);
+        self.notified.extend(is_notified.then_some(id));
+        self.notifications = self.notifications.take().or(started);
         Ok(())
     }
 
-    pub(super) fn unsubscribe(&mut self, caller: &Caller, is_pattern: bool, name: &Bytes) {
-        let Some(id) = self.ids.remove(&(is_pattern, name.clone())) else { return };
+    pub(super) fn unsubscribe(&mut self, caller: &Caller, kind: Kind, name: &Bytes) {
+        let Some(id) = self.ids.remove(&(kind, name.clone())) else { return };
         self.names.remove(&id);
+        self.shards -= usize::from(kind == Kind::Shard);
+        if self.notified.remove(&id) {
+            self.ready.retain(|(receiver, ..)| *receiver != id);
+            self.notifications.take_if(|_| self.notified.is_empty());
+        }
         match &mut self.messages {
             Some(messages) if !self.ids.is_empty() => messages.remove(id),
             Some(_) | None => self.messages = None,
@@ -90,8 +159,21 @@ impl Channels {
     /// Waits for the next message. After an error, messages are lost. Cancel safe.
     pub(super) async fn next(&mut self, caller: &Caller) -> Answer {
         loop {
+            if let Some((id, channel, payload)) = self.ready.pop_front() {
+                return Ok(self.names[&id].push(channel, payload));
+            }
             let Some(messages) = &mut self.messages else { return std::future::pending().await };
-            match messages.next().await {
+            let received = match &mut self.notifications {
+                None => messages.next().await,
+                Some(notifications) => tokio::select! {
+                    received = messages.next() => received,
+                    read = Box::pin(notifications.next()) => {
+                        self.enqueue(read?);
+                        continue;
+                    }
+                },
+            };
+            match received {
                 Ok(Some(message)) => {
                     if let Some(push) = self.push(caller, message) {
                         return push;
@@ -135,21 +217,56 @@ impl Channels {
         let _shrinks = self.charge.set(caller, Priority::Subscription, self.memory);
     }
 
+    /// Queues a keyspace notification for the subscriptions that it matches.
+    fn enqueue(&mut self, (channel, payload): (Bytes, Bytes)) {
+        let exact = self.ids.get(&(Kind::Channel, channel.clone()));
+        let patterns = self.ids.range((Kind::Pattern, Bytes::new())..(Kind::Shard, Bytes::new()));
+        let patterns = patterns.map(|(_, id)| id).filter(|id| self.names[*id].matches(&channel));
+        let receivers = exact.into_iter().chain(patterns);
+        self.ready.extend(receivers.map(|id| (*id, channel.clone(), payload.clone())));
+    }
+
     /// Returns the reply for a message, unless the client has unsubscribed or its glob differs.
     fn push(&self, caller: &Caller, message: Message) -> Option<Answer> {
-        let mut reply = match self.names.get(&message.pattern)? {
-            (name, None) => vec![Bytes::from_static(b"message").into(), name.into()],
-            (name, Some(glob)) => {
-                let channel =
-                    Some(unescape(message.subject())).filter(|it| glob.matches(it, &mut 0));
-                vec![Bytes::from_static(b"pmessage").into(), name.into(), channel?.into()]
-            }
+        let subscribed = self.names.get(&message.pattern)?;
+        let channel = match subscribed.kind == Kind::Pattern {
+            true => Some(unescape(message.subject())).filter(|it| subscribed.matches(it))?,
+            false => subscribed.name.clone(),
         };
         let payload = payload::for_client(caller, message.format, message.payload);
-        Some(payload.map_err(Into::into).map(|payload| {
-            reply.push(payload.into());
-            Reply::Push(reply)
-        }))
+        Some(payload.map(|payload| subscribed.push(channel, payload)).map_err(Into::into))
+    }
+}
+
+impl Subscribed {
+    fn matches(&self, channel: &[u8]) -> bool {
+        self.glob.as_ref().is_some_and(|glob| glob.matches(channel, &mut 0))
+    }
+
+    fn push(&self, channel: Bytes, payload: Bytes) -> Reply {
+        let label = |text: &'static str| Reply::Bulk(text.into());
+        let (channel, payload) = (channel.into(), payload.into());
+        Reply::Push(match self.kind {
+            Kind::Channel => vec![label("message"), channel, payload],
+            Kind::Pattern => vec![label("pmessage"), (&self.name).into(), channel, payload],
+            Kind::Shard => vec![label("smessage"), channel, payload],
+        })
+    }
+}
+
+impl Census {
+    pub(super) fn of(node: &Node) -> Self {
+        let mut census = Self::default();
+        for subscriber in node.subscribers().into_iter().filter(|it| it.linked) {
+            let subject = subscriber.pattern;
+            match subject.strip_prefix(SHARDS) {
+                Some(channel) => *census.shards.entry(unescape(channel)).or_default() += 1,
+                None if Bridge::is_mailbox(&subject) => {}
+                None if subject.contains(['*', '>']) => census.patterns.extend([subject]),
+                None => *census.channels.entry(unescape(&subject)).or_default() += 1,
+            }
+        }
+        census
     }
 }
 
@@ -158,38 +275,31 @@ fn memory_of(name: &[u8]) -> usize {
     SUBSCRIPTION_BYTES + 4 * name.len()
 }
 
-/// Runs `PUBLISH`.
-pub(super) async fn publish(node: &Node, args: &mut Args<'_>) -> Answer {
-    let sent = node.publish_raw(&escape(args.word()?), Bytes::copy_from_slice(args.word()?)).await;
+/// Runs `PUBLISH` or `SPUBLISH`.
+pub(super) async fn publish(node: &Node, kind: Kind, args: &mut Args<'_>) -> Answer {
+    let subject = kind.subject(args.word()?);
+    let sent = node.publish_raw(&subject, Bytes::copy_from_slice(args.word()?)).await;
     Ok(sent.map_err(|error| Problem::new(error.code(), error.effect(), error.to_string()))?.into())
 }
 
 /// Runs `PUBSUB`.
 pub(super) fn describe(node: &Node, args: &mut Args<'_>) -> Answer {
-    let (mut channels, mut patterns) = (BTreeMap::<Bytes, usize>::new(), BTreeSet::new());
-    for subscriber in
-        node.subscribers().into_iter().filter(|it| it.linked && !Bridge::is_mailbox(&it.pattern))
-    {
-        match subscriber.pattern.contains(['*', '>']) {
-            true => patterns.extend([subscriber.pattern]),
-            false => *channels.entry(unescape(&subscriber.pattern)).or_default() += 1,
+    let known = ["CHANNELS", "NUMSUB", "NUMPAT", "SHARDCHANNELS", "SHARDNUMSUB"];
+    let (name, census) =
+        (args.option(&known).ok_or_else(|| args.unknown_subcommand())?, Census::of(node));
+    let channels = if name.starts_with("SHARD") { census.shards } else { census.channels };
+    Ok(match name.trim_start_matches("SHARD") {
+        "CHANNELS" => {
+            let glob = args.word().map_or(Ok(Glob::ALL), |it| Glob::new(it))?;
+            Reply::array(channels.keys().filter(|name| glob.matches(name, &mut 0)))
         }
-    }
-    Ok(
-        match args
-            .option(&["CHANNELS", "NUMSUB", "NUMPAT"])
-            .ok_or_else(|| args.unknown_subcommand())?
-        {
-            "CHANNELS" => {
-                let glob = args.word().map_or(Ok(Glob::ALL), |it| Glob::new(it))?;
-                Reply::array(channels.keys().filter(|name| glob.matches(name, &mut 0)))
-            }
-            "NUMSUB" => Reply::array(args.rest().iter().flat_map(|name| {
+        "NUMSUB" => {
+            Reply::array(args.rest().iter().flat_map(|name| {
                 [Reply::from(name), channels.get(name).map_or(0, |it| *it).into()]
-            })),
-            _ => patterns.len().into(),
-        },
-    )
+            }))
+        }
+        _ => census.patterns.len().into(),
+    })
 }
 
 /// Returns a subject pattern that covers every channel that `glob` matches.

@@ -28,6 +28,7 @@ pub(super) struct Client {
     version: String,
     pub(super) database: u8,
     pub(super) is_blocked: bool,
+    pub(super) is_subscribed: bool,
 }
 
 /// A client's entry in the registry. Dropping it removes the entry.
@@ -56,8 +57,8 @@ impl Clients {
         self.all.entry(id).or_default()
     }
 
-    pub(super) fn blocked(&self) -> usize {
-        self.all.values().filter(|client| client.is_blocked).count()
+    pub(super) fn count(&self, is_counted: fn(&Client) -> bool) -> usize {
+        self.all.values().filter(|client| is_counted(client)).count()
     }
 
     /// Runs `CLIENT` for the client `id`.
@@ -88,9 +89,20 @@ impl Clients {
 }
 
 impl Client {
+    /// Clears what `RESET` clears.
+    pub(super) fn reset(&mut self) {
+        (self.name, self.database, self.is_subscribed) = Default::default();
+    }
+
     fn line(&self, id: u64) -> String {
-        let Self { address, name, library, version, database, is_blocked } = self;
-        let flags = if *is_blocked { 'b' } else { 'N' };
+        let Self { address, name, library, version, database, is_blocked, is_subscribed } = self;
+        let flags = if *is_blocked {
+            'b'
+        } else if *is_subscribed {
+            'P'
+        } else {
+            'N'
+        };
         format!(
             "id={id} addr={address} name={name} flags={flags} db={database} user=default lib-name={library} lib-ver={version}\n"
         )

@@ -1,29 +1,27 @@
-//! Shell: The introspection commands: `HELLO`, `INFO`, `CONFIG` and `COMMAND`.
+//! Shell: The introspection commands: `HELLO`, `CONFIG` and `COMMAND`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::timeout;
 
 use super::request::PORT_COMMANDS;
 use super::shared::{CONNECTIONS_MAX, Shared};
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::layout::DATABASE_COUNT;
+use crate::kv::notifications::Flags;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
 use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
 use crate::kv::{Eviction, Usage};
 use crate::port::problem::Problem;
-use crate::port::traffic::Traffic;
 
 /// The Redis version that the port reports. Client libraries use it to decide which commands to
 /// send.
-const REDIS_VERSION: &str = "7.2.0";
-/// How long `INFO` waits for the store. Clients send `INFO` when they connect, and connecting must
-/// work without a quorum.
-const STORE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const REDIS_VERSION: &str = "7.2.0";
+const NOTIFY: &str = "notify-keyspace-events";
+const INVALID_FLAGS: &str = "ERR CONFIG SET failed (possibly related to argument \
+    'notify-keyspace-events') - Invalid event class character. Use 'Ag$lshzxetdnKE'.";
 /// Name fragments of settings that only affect how Redis lays out or frees memory.
 const LAYOUT: [&str; 7] =
     ["-listpack-", "-ziplist-", "-intset-", "list-compress-", "stream-node-", "lazyfree-", "hz"];
@@ -40,123 +38,70 @@ pub(super) fn hello(id: u64, is_resp3: bool) -> Reply {
     ])
 }
 
-pub(super) async fn info(port: &Shared, traffic: &Traffic, requested: &[Bytes]) -> Reply {
-    let is_requested =
-        |name: &str| requested.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-    let is_all =
-        requested.is_empty() || ["all", "default", "everything"].into_iter().any(is_requested);
-    let mut sections = Vec::new();
-    for name in [
-        "Server",
-        "Clients",
-        "Memory",
-        "Persistence",
-        "Stats",
-        "Replication",
-        "Cluster",
-        "Keyspace",
-    ] {
-        if is_all || is_requested(name) {
-            let lines = timeout(STORE_TIMEOUT, section(port, traffic, name))
-                .await
-                .ok()
-                .flatten()
-                .unwrap_or_default();
-            sections.push(format!("# {name}\n{lines}"));
-        }
-    }
-    sections.join("\n").replace('\n', "\r\n").into()
-}
-
-async fn section(port: &Shared, traffic: &Traffic, name: &str) -> Option<String> {
-    Some(match name {
-        "Server" => format!(
-            "redis_version:{REDIS_VERSION}\nredis_mode:standalone\nserver_name:zmesh\nzmesh_version:{}\n\
-             zmesh_node:{}\narch_bits:{}\nprocess_id:{}\nuptime_in_seconds:{}\n",
-            env!("CARGO_PKG_VERSION"),
-            port.node.id(),
-            usize::BITS,
-            std::process::id(),
-            port.node.clock().now().since_start().as_secs(),
-        ),
-        "Clients" => format!(
-            "connected_clients:{}\nblocked_clients:{}\nmaxclients:{CONNECTIONS_MAX}\n",
-            traffic.connections(),
-            port.clients.lock().blocked(),
-        ),
-        "Memory" => {
-            let usage = port.store.kv.usage().await.ok()?;
-            format!(
-                "used_memory:{}\nmaxmemory:{}\nmaxmemory_policy:{}\n",
-                usage.state.bytes,
-                usage.state.limits.bytes_max,
-                policy(&usage)
-            )
-        }
-        "Persistence" => "loading:0\n".to_owned(),
-        "Stats" => {
-            let evicted = port.store.kv.usage().await.map_or(0, |usage| usage.evicted);
-            format!(
-                "total_connections_received:{}\nrejected_connections:{}\nevicted_keys:{evicted}\n",
-                port.clients.lock().total,
-                traffic.refused(),
-            )
-        }
-        // Every node accepts writes, so clients need not know the other nodes.
-        "Replication" => "role:master\nconnected_slaves:0\n".to_owned(),
-        "Cluster" => "cluster_enabled:0\n".to_owned(),
-        _ => {
-            let (keys, usage) = tokio::join!(port.store.number("dbsize"), port.store.kv.usage());
-            format!("db0:keys={},expires={},avg_ttl=0\n", keys?, usage.ok()?.expiring)
-        }
-    })
-}
-
 /// The Redis policy that is closest to the store's.
-fn policy(usage: &Usage) -> &'static str {
+pub(super) fn policy(usage: &Usage) -> &'static str {
     if usage.eviction == Eviction::Off { "noeviction" } else { "volatile-lru" }
 }
 
 pub(super) async fn config(port: &Shared, args: &mut Args<'_>) -> Answer {
-    // Clients ask for the other settings when they connect, so only the policy waits for the store.
-    let names_policy = args.clone().rest().iter().any(|word| {
-        let glob = Glob::new(&word.to_ascii_lowercase());
-        glob.is_ok_and(|glob| glob.matches(b"maxmemory-policy", &mut 0))
-    });
-    let usage = match names_policy {
+    if args.option(&["GET", "SET"]).ok_or_else(|| args.unknown_subcommand())? == "SET" {
+        return configure(port, args.pairs()?).await.map(|()| OK);
+    }
+    let globs = args.rest().iter().map(|it| Glob::new(&it.to_ascii_lowercase()));
+    let globs = globs.collect::<Answer<Vec<_>>>()?;
+    let is_named = |name: &str| globs.iter().any(|glob| glob.matches(name.as_bytes(), &mut 0));
+    let found = settings(port, is_named).await?;
+    Ok(Reply::map(found.into_iter().map(|(name, value)| (name, value.into()))))
+}
+
+/// The named settings. Clients ask for some when they connect, so only those of the store wait for
+/// it.
+async fn settings(
+    port: &Shared,
+    is_named: impl Fn(&str) -> bool,
+) -> Answer<Vec<(&'static str, String)>> {
+    let usage = match is_named("maxmemory") || is_named("maxmemory-policy") {
         true => port.store.kv.usage().await.map_err(|error| Problem::from(error).of_read())?,
         false => Usage::default(),
     };
-    let (clients, bytes) = (CONNECTIONS_MAX.to_string(), VALUE_BYTES_MAX.to_string());
-    let databases = DATABASE_COUNT.to_string();
-    let settings = [
-        ("appendonly", "yes"),
-        ("cluster-enabled", "no"),
-        ("databases", &databases),
-        ("maxclients", &clients),
-        ("maxmemory-policy", policy(&usage)),
-        ("notify-keyspace-events", ""),
-        ("proto-max-bulk-len", &bytes),
-        ("save", ""),
-        ("timeout", "0"),
+    let notified = match is_named(NOTIFY) && port.store.has_level_4() {
+        true => port.store.ask(vec!["_notify.get".into()]).await?,
+        false => Bytes::new(),
+    };
+    let all = [
+        ("appendonly", "yes".to_owned()),
+        ("cluster-enabled", "no".to_owned()),
+        ("databases", DATABASE_COUNT.to_string()),
+        ("maxclients", CONNECTIONS_MAX.to_string()),
+        ("maxmemory", usage.state.limits.bytes_max.to_string()),
+        ("maxmemory-policy", policy(&usage).to_owned()),
+        (NOTIFY, shown(&notified).into_owned()),
+        ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
+        ("save", String::new()),
+        ("timeout", "0".to_owned()),
     ];
-    if args.option(&["GET", "SET"]).ok_or_else(|| args.unknown_subcommand())? == "SET" {
-        let changes_nothing = |[name, value]: &[Bytes; 2]| {
-            settings.contains(&(&shown(name), &shown(value)))
-                || LAYOUT.iter().any(|part| shown(name).contains(part))
-        };
-        let error = "ERR CONFIG SET is not supported: `zmesh config print` shows the settings";
-        return require(args.pairs()?.iter().all(changes_nothing), error).map(|()| OK);
+    Ok(all.into_iter().filter(|(name, _)| is_named(name)).collect())
+}
+
+/// Runs `CONFIG SET`, which can change only the keyspace notifications.
+async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
+    let mut notified = None;
+    for [name, value] in pairs {
+        let name = shown(name).to_ascii_lowercase();
+        let current = settings(port, |other| other == name).await?;
+        let is_same = current.iter().any(|(_, current)| current == value);
+        if name == NOTIFY && !is_same {
+            require(Flags::parse(value).is_some(), INVALID_FLAGS)?;
+            notified = Some(value.clone());
+        } else {
+            let error = "ERR CONFIG SET is not supported: `zmesh config print` shows the settings";
+            require(is_same || LAYOUT.iter().any(|part| name.contains(part)), error)?;
+        }
     }
-    let globs = args
-        .rest()
-        .iter()
-        .map(|it| Glob::new(&it.to_ascii_lowercase()))
-        .collect::<Answer<Vec<_>>>()?;
-    let found = settings
-        .into_iter()
-        .filter(|(name, _)| globs.iter().any(|glob| glob.matches(name.as_bytes(), &mut 0)));
-    Ok(Reply::map(found.map(|(name, value)| (name, value.into()))))
+    if let Some(flags) = notified {
+        port.store.ask(vec!["_notify.set".into(), flags]).await?;
+    }
+    Ok(())
 }
 
 pub(super) fn command(args: &mut Args<'_>) -> Answer {

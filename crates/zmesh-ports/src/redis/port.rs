@@ -39,8 +39,9 @@ impl Port for Redis {
     }
 
     /// Deletes expired keys and wakes blocked clients.
-    async fn background(self: Arc<Self>, _: SocketAddr) {
-        let Shared { store, waiters, .. } = &self.0;
-        tokio::join!(store.sweep(), waiters.watch(&store.kv));
+    async fn background(self: Arc<Self>, address: SocketAddr) {
+        let Shared { node, store, waiters, tcp_port, .. } = &self.0;
+        tcp_port.get_or_init(|| address.port());
+        tokio::join!(store.sweep(), waiters.watch(&store.kv), waiters.coordinate(node));
     }
 }

@@ -37,10 +37,15 @@ pub(super) const PORT_COMMANDS: &[(&str, i8)] = &[
     ("scan", -2),
     ("script", -2),
     ("select", 2),
+    ("spublish", 3),
+    ("ssubscribe", -2),
     ("subscribe", -2),
+    ("sunsubscribe", -1),
     ("time", 1),
     ("unsubscribe", -1),
     ("unwatch", 1),
+    ("wait", 3),
+    ("waitaof", 4),
     ("watch", -2),
 ];
 
@@ -72,7 +77,11 @@ impl Request {
         if let Some(&(name, arity)) = own {
             Args::new(&words).check_arity(arity)?;
             match name {
-                "scan" => (words[0], words[1]) = ("_scan".into(), store.key_of(&words[1])?),
+                "scan" => {
+                    if let Some(key) = store.cursors.key_of(&words[1], store.has_level_4()) {
+                        (words[0], words[1]) = ("_scan".into(), key);
+                    }
+                }
                 "eval" => words[0] = scripts::command(&scripts::load(&words.remove(1))?)?.into(),
                 "evalsha" => words[0] = scripts::command(&words.remove(1))?.into(),
                 _ => return Ok(Self { name, executor: Executor::Port, is_write: false, words }),

@@ -3,6 +3,8 @@
 //! Store commands that arrive together run as one batch. No later command starts before that batch
 //! completes.
 
+mod blocking;
+
 use std::pin::pin;
 use std::time::Duration;
 
@@ -11,15 +13,15 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::channels::{self, Channels};
+use super::channels::{self, Channels, Kind};
 use super::clients::Registered;
 use super::request::{Executor, Request};
 use super::shared::Shared;
 use super::socket::{Closed, Socket};
-use super::transaction::{Transaction, memory_of};
-use super::{clients, decoder, introspection, scripts, waiters};
+use super::transaction::Transaction;
+use super::{clients, decoder, info, introspection, replicas, scripts};
 use crate::kv::redis::args::Args;
-use crate::kv::redis::batch::{self, Batch, Blocked, End, Outcome};
+use crate::kv::redis::batch::{self, Batch, End, Outcome};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::port::caller::{Caller, Denied};
@@ -196,7 +198,7 @@ impl Session<'_> {
             && !name.ends_with("subscribe")
             && !matches!(name, "ping" | "quit" | "reset")
         {
-            let allowed = "only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
+            let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
             return Err(format!("ERR Can't execute '{name}': {allowed}").into());
         }
         if self.state.transaction.queued.is_some() && request.is_forbidden_in_transaction() {
@@ -226,14 +228,15 @@ impl Session<'_> {
                 // Box the future, or every idle connection would reserve memory for the largest
                 // command.
                 let answer = Box::pin(self.run(&request)).await?;
-                let is_write = request.is_write || matches!(request.name, "exec" | "publish");
+                let is_write =
+                    request.is_write || matches!(request.name, "exec" | "publish" | "spublish");
                 self.reply(request.name, is_write, answer, self.now() - started);
             }
             request => match request.and_then(|request| self.queue(request)) {
                 Ok(()) => self.write(&Reply::Status("QUEUED")),
                 Err(error) => {
                     self.state.transaction.has_failed |= is_queued;
-                    self.reply("invalid", false, Err(error), Duration::ZERO);
+                    self.reply(info::INVALID, false, Err(error), Duration::ZERO);
                 }
             },
         }
@@ -277,14 +280,13 @@ impl Session<'_> {
                 });
                 break;
             };
-            port.store.remember_cursors(&numbered);
+            port.store.cursors.remember(&numbered);
             let done = replies.len().min(requests.len());
             batch.commands.drain(..done);
             for (number, (request, reply)) in (1..).zip(requests.drain(..done).zip(replies)) {
                 let mut answer = Ok(Reply::Encoded(reply));
                 if let (End::Blocked(blocked), true) = (&end, number == done) {
-                    answer =
-                        Box::pin(self.wait(blocked, request.is_write)).await?.unwrap_or(answer);
+                    answer = Box::pin(self.wait(&request, blocked)).await?.unwrap_or(answer);
                     port.clients.lock().get(self.id).is_blocked = false;
                 }
                 self.reply(request.name, request.is_write, answer, took);
@@ -292,36 +294,6 @@ impl Session<'_> {
             self.flush_if_full().await?;
         }
         Ok(())
-    }
-
-    /// Retries a blocked command whenever its keys change. Returns `None` on timeout. A timeout or
-    /// disconnect never cancels an attempt that is already in flight.
-    async fn wait(&mut self, blocked: &Blocked, is_write: bool) -> Result<Option<Answer>, Closed> {
-        self.socket.flush().await?;
-        let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
-        let memory = memory_of(&blocked.words) + blocked.keys.len() * waiters::KEY_BYTES;
-        let _charge = match self.socket.park(memory) {
-            Ok(charge) => charge,
-            Err(problem) => return Ok(Some(Err(problem.into()))),
-        };
-        let (waiter, mut expired) =
-            (port.waiters.join(blocked), pin!(sleep(Duration::from_millis(blocked.millis))));
-        loop {
-            match self.store(&mut batch, is_write, None).await {
-                Ok(Outcome { end: End::Blocked(_), .. }) => {
-                    port.clients.lock().get(self.id).is_blocked = true
-                }
-                outcome => return Ok(Some(outcome.map(only_reply))),
-            }
-            tokio::select! {
-                biased;
-                closed = self.socket.closed() => return Err(closed),
-                _ = self.stop.changed() => return Err(Closed(None)),
-                () = &mut expired, if blocked.millis > 0 => return Ok(None),
-                () = waiter.woken.notified() => {}
-                error = port.waiters.failed() => return Ok(Some(Err(error))),
-            }
-        }
     }
 
     /// Runs a command that is not batched.
@@ -332,6 +304,14 @@ impl Session<'_> {
                 self.socket.flush().await?;
                 tokio::select! {
                     answer = self.port.topics.run(self.caller, name, args) => answer,
+                    closed = self.socket.closed() => return Err(closed),
+                    _ = self.stop.changed() => return Err(Closed(None)),
+                }
+            }
+            "wait" | "waitaof" => {
+                self.socket.flush().await?;
+                tokio::select! {
+                    answer = replicas::wait(&self.port.store, name, args, true) => answer,
                     closed = self.socket.closed() => return Err(closed),
                     _ = self.stop.changed() => return Err(Closed(None)),
                 }
@@ -358,18 +338,19 @@ impl Session<'_> {
             "command" => introspection::command(args),
             "config" => introspection::config(port, args).await,
             "hello" => self.hello(args),
-            "info" => Ok(introspection::info(port, self.caller.traffic(), args.rest()).await),
+            "info" => Ok(info::info(port, self.caller.traffic(), args.rest()).await),
             "ping" if args.len() > 1 => Err(args.wrong_number()),
             "ping" if self.is_only_subscriber() => {
                 Ok(Reply::pair("pong", args.word().cloned().unwrap_or_default()))
             }
             "ping" | "echo" => Ok(args.word().map_or(Reply::Status("PONG"), Reply::from)),
-            "publish" => channels::publish(&port.node, args).await,
+            "publish" => channels::publish(&port.node, Kind::Channel, args).await,
+            "spublish" => channels::publish(&port.node, Kind::Shard, args).await,
+            "wait" | "waitaof" => replicas::wait(&port.store, name, args, false).await,
             "pubsub" => channels::describe(&port.node, args),
             "reset" => {
                 self.state = State::default();
-                self.select(0);
-                port.clients.lock().get(self.id).name.clear();
+                port.clients.lock().get(self.id).reset();
                 Ok(Reply::Status("RESET"))
             }
             "script" => scripts::manage(args),
@@ -446,22 +427,18 @@ impl Session<'_> {
     /// Subscribes or unsubscribes. Each name gets a confirmation. The last confirmation is
     /// returned, and the earlier ones are written to the output buffer.
     async fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Answer {
-        let is_pattern = command.starts_with('p');
-        let names =
-            if names.is_empty() { self.state.channels.names(is_pattern) } else { names.to_vec() };
+        let kind = Kind::of(command);
+        let names = if names.is_empty() { self.state.channels.names(kind) } else { names.to_vec() };
         let confirmation = |name: Option<&Bytes>, channels: &Channels| {
-            Reply::Push(vec![command.into(), name.into(), channels.len().into()])
+            Reply::Push(vec![command.into(), name.into(), channels.count(kind).into()])
         };
         for (number, name) in (1..).zip(&names) {
+            let channels = &mut self.state.channels;
             match command.ends_with("unsubscribe") {
-                true => self.state.channels.unsubscribe(self.caller, is_pattern, name),
-                false => {
-                    self.state
-                        .channels
-                        .subscribe(&self.port.node, self.caller, is_pattern, name)
-                        .await?
-                }
+                true => channels.unsubscribe(self.caller, kind, name),
+                false => channels.subscribe(self.port, self.caller, kind, name).await?,
             }
+            self.port.clients.lock().get(self.id).is_subscribed = channels.len() > 0;
             if number < names.len() {
                 self.write(&confirmation(Some(name), &self.state.channels));
             }
@@ -514,7 +491,7 @@ impl Session<'_> {
                 .into());
             }
             End::Done | End::Writes | End::Again | End::Blocked(_) => {
-                self.port.store.remember_cursors(&outcome.numbered)
+                self.port.store.cursors.remember(&outcome.numbered)
             }
         }
         let (mut stored, mut replies) = (outcome.replies.into_iter(), Vec::new());

@@ -1,5 +1,7 @@
 //! Shell: The state shared by all connections of a Redis port.
 
+use std::sync::OnceLock;
+
 use parking_lot::Mutex;
 
 use super::clients::Clients;
@@ -20,12 +22,13 @@ pub(super) struct Shared {
     pub(super) topics: Topics,
     pub(super) waiters: Waiters,
     pub(super) clients: Mutex<Clients>,
+    pub(super) tcp_port: OnceLock<u16>,
 }
 
 impl Shared {
     pub(super) fn new(node: &Node, (kv, log): (Kv, Log)) -> Self {
         let (node, store, topics) = (node.clone(), Store::new(kv), Topics::new(log));
-        let (waiters, clients) = Default::default();
-        Self { node, store, topics, waiters, clients }
+        let (waiters, clients, tcp_port) = Default::default();
+        Self { node, store, topics, waiters, clients, tcp_port }
     }
 }

@@ -1,6 +1,5 @@
-//! Shell: Runs command batches on the store, and tracks `SCAN` cursors.
+//! Shell: Runs command batches on the store.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -9,18 +8,17 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::cursors::Cursors;
 use super::plain_reads;
+use super::requeue::scalars;
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::command::extension::LEVEL;
-use crate::kv::redis::args::parsed;
 use crate::kv::redis::batch::{Batch, End, Outcome};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
 use crate::port::problem::Problem;
 
-/// The maximum number of cursors kept. The oldest is evicted first.
-const CURSORS_MAX: usize = 4_096;
 /// The interval between sweeps for expired keys, below the feature level of the replicated clock.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry delays while the members of a new cluster agree on their feature level.
@@ -33,7 +31,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
-    cursors: Mutex<VecDeque<(u64, Bytes)>>,
+    pub(super) cursors: Cursors,
     /// Whether the members are known to have agreed on feature level 4.
     has_level_4: AtomicBool,
 }
@@ -68,8 +66,23 @@ impl Store {
     pub async fn run(
         &self,
         batch: &mut Batch,
+        is_write: bool,
+        cluster: Option<Uuid>,
+    ) -> Answer<Outcome> {
+        self.send(batch, is_write, cluster, true).await
+    }
+
+    /// Runs a batch as a query. It ends with [`End::Writes`] instead of writing.
+    pub(super) async fn probe(&self, batch: &mut Batch) -> Answer<Outcome> {
+        self.send(batch, false, None, false).await
+    }
+
+    async fn send(
+        &self,
+        batch: &mut Batch,
         mut is_write: bool,
         cluster: Option<Uuid>,
+        may_write: bool,
     ) -> Answer<Outcome> {
         let pinned = cluster.map(|cluster| self.kv.of_cluster(cluster));
         let client = pinned.as_ref().unwrap_or(&self.kv).client();
@@ -96,50 +109,31 @@ impl Store {
                     problem if has_started => problem.in_part(),
                     problem => problem,
                 })?;
-            let Ok(outcome) = Outcome::decode(applied.response) else {
+            let Ok(mut outcome) = Outcome::decode(applied.response) else {
                 let older = "ERR a member is of an earlier release, or has never started: see `zmesh status` (nothing was done)";
                 sleep(*pauses.next().ok_or(older)?).await;
                 continue;
             };
-            if !outcome.replies.is_empty() || !matches!(outcome.end, End::Writes | End::Again) {
+            if let End::Blocked(blocked) = &mut outcome.end {
+                blocked.index = applied.index;
+            }
+            let is_unfinished = matches!(outcome.end, End::Writes | End::Again);
+            if !(is_unfinished && outcome.replies.is_empty() && may_write) {
                 return Ok(outcome);
             }
             (is_write, has_started) = (true, outcome.end == End::Again);
         }
     }
 
-    pub(super) fn remember_cursors(&self, new: &[(u64, Bytes)]) {
-        for (cursor, key) in new {
-            let mut cursors = self.cursors.lock();
-            cursors.push_front((*cursor, Bytes::copy_from_slice(key)));
-            cursors.truncate(CURSORS_MAX);
+    /// Runs one command that the port itself needs, and returns the content of its reply, which is a
+    /// number or a string.
+    pub(super) async fn ask(&self, words: Vec<Bytes>) -> Answer<Bytes> {
+        let mut batch = Batch { commands: vec![words], ..Batch::default() };
+        let reply = self.run(&mut batch, false, None).await?.replies.pop().unwrap_or_default();
+        match reply.strip_prefix(b"-") {
+            Some(error) => Err(String::from_utf8_lossy(error.trim_ascii()).into_owned().into()),
+            None => Ok(scalars(reply).pop().unwrap_or_default()),
         }
-    }
-
-    /// Returns the key at which a scan resumes.
-    pub(super) fn key_of(&self, cursor: &[u8]) -> Answer<Bytes> {
-        let known =
-            |cursor| self.cursors.lock().iter().find(|it| it.0 == cursor).map(|it| it.1.clone());
-        match parsed(cursor) {
-            Some(0) => Ok(Bytes::new()),
-            cursor => Ok(cursor
-                .and_then(known)
-                .ok_or("ERR invalid cursor: it is too old, or of another node; begin at 0")?),
-        }
-    }
-
-    /// Runs a command without arguments and returns its integer reply.
-    pub(super) async fn number(&self, name: &'static str) -> Option<u64> {
-        let mut batch = Batch { commands: vec![vec![name.into()]], ..Batch::default() };
-        parsed(
-            self.run(&mut batch, false, None)
-                .await
-                .ok()?
-                .replies
-                .first()?
-                .strip_prefix(b":")?
-                .trim_ascii(),
-        )
     }
 
     /// Periodically deletes expired keys, including those that no client accesses. Writes nothing
@@ -148,7 +142,8 @@ impl Store {
     pub async fn sweep(&self) {
         loop {
             sleep(SWEEP_INTERVAL).await;
-            while self.kv.client().agreed_level() < LEVEL && self.number("_sweep").await == Some(1)
+            while self.kv.client().agreed_level() < LEVEL
+                && self.ask(vec!["_sweep".into()]).await.is_ok_and(|swept| swept == "1")
             {
             }
         }

@@ -1,11 +1,8 @@
-//! Shell: Blocked clients, and the single watch that wakes them.
-//!
-//! If several clients are blocked on the same command, a change wakes only the first. The next is
-//! woken when the first stops waiting. Pushing one job to a hundred blocked workers therefore
-//! causes only a few attempts, and the job goes to the worker that has waited longest.
+//! Shell: Blocked clients: the single watch that wakes them, and the announcements by which ports
+//! agree on [their order](super::lines).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, RandomState};
+use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,28 +12,29 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::lines::{self, Lines, Name, Ticket};
 use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;
 use crate::kv::redis::reply::Error;
 use crate::kv::{KeyRange, Kv};
+use crate::node::Node;
+use crate::publish::Bridge;
 
 /// The memory that a waiter needs for each of its keys, without the key itself.
-pub(super) const KEY_BYTES: usize = 384;
+pub(super) const KEY_BYTES: usize = 768;
 /// How long the watch stays open without any waiters.
 const LINGER: Duration = Duration::from_secs(10);
 /// The delay after the watch fails.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The waiters for one key in arrival order, each with the hash of its command.
-type Queue = BTreeMap<u64, (u64, Arc<Notify>)>;
-
 /// All blocked clients.
 #[derive(Default)]
 pub(super) struct Waiters {
-    by_key: Mutex<BTreeMap<Bytes, Queue>>,
+    lines: Mutex<Lines>,
     numbers: AtomicU64,
-    hasher: RandomState,
     joined: Notify,
+    /// Notified when there may be something to announce.
+    moved: Notify,
     /// Notified when the watch has found no replica that could report a change.
     unavailable: Notify,
 }
@@ -44,31 +42,69 @@ pub(super) struct Waiters {
 /// A blocked client. Dropping it unregisters the client.
 pub(super) struct Waiter<'a> {
     all: &'a Waiters,
-    keys: &'a [Bytes],
-    number: u64,
-    /// Notified when a key may have changed.
+    names: Vec<Name>,
+    ticket: Ticket,
+    /// The positions in `names` of the lines whose keys it has to look at.
+    changed: BTreeSet<usize>,
+    /// Notified when a key or the order may have changed.
     pub(super) woken: Arc<Notify>,
 }
 
 impl Waiters {
-    pub(super) fn join<'a>(&'a self, blocked: &'a Blocked) -> Waiter<'a> {
-        let (number, woken) = (self.numbers.fetch_add(1, Ordering::Relaxed), Arc::default());
-        let command = self.hasher.hash_one(&blocked.words);
-        for key in &blocked.keys {
-            self.by_key
-                .lock()
-                .entry(Bytes::copy_from_slice(key))
-                .or_default()
-                .insert(number, (command, Arc::clone(&woken)));
-        }
+    pub(super) fn join(&self, blocked: &Blocked) -> Waiter<'_> {
+        let ticket = (blocked.index, self.numbers.fetch_add(1, Ordering::Relaxed));
+        let (names, woken) = (lines::names(blocked, ticket), Arc::default());
+        let mut lines = self.lines.lock();
+        names.iter().for_each(|name| lines.join(name, ticket, &woken));
         self.joined.notify_one();
-        Waiter { all: self, keys: &blocked.keys, number, woken }
+        self.moved.notify_one();
+        Waiter { all: self, names, ticket, changed: BTreeSet::new(), woken }
+    }
+
+    /// The number of keys on which clients are blocked.
+    pub(super) fn keys(&self) -> usize {
+        self.lines.lock().keys()
+    }
+
+    /// Exchanges announcements with the other Redis ports.
+    pub(super) async fn coordinate(&self, node: &Node) {
+        let bridge = match Bridge::open(node, "redis") {
+            Ok(bridge) => Some(bridge),
+            Err(error) => {
+                tracing::warn!(%error, "blocked Redis clients are served in order only per node");
+                None
+            }
+        };
+        let send = async {
+            loop {
+                self.moved.notified().await;
+                while let Some(announcement) = self.announcement() {
+                    if let Some(bridge) = &bridge {
+                        let _may_be_lost = bridge.send(None, announcement).await;
+                    }
+                }
+            }
+        };
+        let receive = async {
+            let Some(bridge) = &bridge else { return };
+            while let Some(received) = poll_fn(|cx| bridge.poll(cx)).await {
+                if let Ok(message) = received {
+                    let _ignored = self.lines.lock().receive(message.from, message.payload);
+                    self.moved.notify_one();
+                }
+            }
+        };
+        tokio::join!(send, receive);
+    }
+
+    fn announcement(&self) -> Option<Bytes> {
+        self.lines.lock().announcement()
     }
 
     /// Watches all Redis keys for changes while any client is blocked.
     pub(super) async fn watch(&self, kv: &Kv) {
         loop {
-            while self.by_key.lock().is_empty() {
+            while self.lines.lock().is_empty() {
                 self.joined.notified().await;
             }
             tokio::select! {
@@ -91,47 +127,58 @@ impl Waiters {
     }
 
     async fn all_left(&self) {
-        while timeout(LINGER, self.joined.notified()).await.is_ok()
-            || !self.by_key.lock().is_empty()
-        {}
+        while timeout(LINGER, self.joined.notified()).await.is_ok() || !self.lines.lock().is_empty()
+        {
+        }
     }
 
     async fn follow(&self, kv: &Kv) -> Result<(), crate::kv::Error> {
         let mut watch = kv.rows().watch(KeyRange::prefix(HEADERS)).await?;
         // Changes may have been missed before the watch started.
-        self.by_key.lock().values().for_each(wake);
+        self.lines.lock().change_all();
         loop {
             let events = watch.next_batch().await?;
-            let by_key = self.by_key.lock();
-            events
-                .iter()
-                .filter_map(|event| by_key.get(event.key.strip_prefix(HEADERS)?))
-                .for_each(wake);
+            let mut lines = self.lines.lock();
+            for event in events.iter().filter(|event| event.key.starts_with(HEADERS)) {
+                lines.change(event.key.slice(HEADERS.len()..));
+            }
         }
     }
 }
 
-fn wake(queue: &Queue) {
-    let mut commands = BTreeSet::new();
-    queue
-        .values()
-        .filter(|(command, _)| commands.insert(*command))
-        .for_each(|(_, woken)| woken.notify_one());
+impl Waiter<'_> {
+    /// Whether a key may have changed, and this client is the first here to look at it.
+    pub(super) fn has_change(&mut self) -> bool {
+        let mut lines = self.all.lines.lock();
+        let names = self.names.iter().enumerate();
+        let changed = names.filter(|(_, name)| lines.take_change(name, self.ticket));
+        self.changed.extend(changed.map(|(at, _)| at));
+        !self.changed.is_empty()
+    }
+
+    /// Records that the keys had nothing to take.
+    pub(super) fn found_nothing(&mut self) {
+        self.changed.clear();
+    }
+
+    /// The log index of a client of another port that is served first, unless this client is the
+    /// oldest for one of its changed keys.
+    pub(super) fn ahead(&self) -> Option<u64> {
+        let lines = self.all.lines.lock();
+        self.changed.iter().map(|at| lines.ahead(&self.names[*at], self.ticket)).min()?
+    }
+
+    /// Stops deferring to the client that was [ahead](Self::ahead).
+    pub(super) fn overtake(&self, index: u64) {
+        let mut lines = self.all.lines.lock();
+        self.names.iter().for_each(|name| lines.overtake(name, index));
+    }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut by_key = self.all.by_key.lock();
-        for key in self.keys {
-            let Some(queue) = by_key.get_mut(key) else { continue };
-            let own = queue.remove(&self.number).map(|(command, _)| command);
-            queue
-                .values()
-                .find(|(command, _)| Some(*command) == own)
-                .inspect(|(_, next)| next.notify_one());
-            if queue.is_empty() {
-                by_key.remove(key);
-            }
-        }
+        let mut lines = self.all.lines.lock();
+        self.names.iter().for_each(|name| lines.leave(name, self.ticket));
+        self.all.moved.notify_one();
     }
 }

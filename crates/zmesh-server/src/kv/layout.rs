@@ -11,6 +11,8 @@
 //! r | id | part       a trim: the elements from this part up to the part in the value, exclusive,
 //!                     are deleted and still to be reclaimed
 //! t | expiry | key    an index of expiry times, which feature level 3 maintains
+//! v | number u32      a part of the keyspace notifications of the last revision that had any
+//! w                   the setting `notify-keyspace-events`
 //! ```
 //!
 //! The key `k` of the Redis database 1 is the key `\xffredis/~db1/k`, and so on. Those of database 0
@@ -35,6 +37,8 @@ pub const GARBAGE: &[u8] = b"\xffredis/g";
 pub const HEADERS: &[u8] = b"\xffredis/h";
 pub const TRIMS: &[u8] = b"\xffredis/r";
 pub const EXPIRIES: &[u8] = b"\xffredis/t";
+pub const NOTIFICATIONS: &[u8] = b"\xffredis/v";
+pub const NOTIFIED: &[u8] = b"\xffredis/w";
 
 /// The longest row name: the longest key or part, behind a prefix and an id.
 pub const ROW_BYTES_MAX: usize = ELEMENTS.len() + size_of::<u64>() + KEY_BYTES_MAX;

@@ -36,12 +36,15 @@ mod loading;
 mod merge;
 mod mirrors;
 mod moment;
+#[doc(hidden)]
+pub mod notifications;
 mod pages;
 mod pins;
 mod purge;
 mod queries;
 #[doc(hidden)]
 pub mod redis;
+mod scan_order;
 mod snapshot;
 mod store;
 mod timers;
@@ -58,6 +61,7 @@ use index::{Index, is_inner};
 use keyspace::Keyspace;
 use leases::{Leases, Timing};
 use moment::Moment;
+use notifications::GENERIC;
 use pins::Pins;
 use queries::Request;
 use redis::batch::{BATCH, Batch};
@@ -203,7 +207,7 @@ impl KvMachine {
         let added = value.as_ref().map_or(0, |value| cost(key.len(), value.len()));
         let has_header = self.index.headers > 0 && self.store.get(&header_row(&key)).is_some();
         // The common case needs no draft.
-        if !has_header && self.store.fits_quota(added, 0) {
+        if !has_header && !self.index.notified.is_on() && self.store.fits_quota(added, 0) {
             let new = value.map(|value| NewValue { value, lease: 0, is_new: false });
             self.commit(revision, [(key, new)], false);
             return Ok(());
@@ -265,9 +269,7 @@ impl KvMachine {
         }
         let moment = Moment::new(self.time, None);
         let mut keys = self.keyspace(&moment, Access::Upkeep);
-        for key in &attached {
-            keys.delete(key);
-        }
+        keys.delete_leased(&attached, GENERIC, "del");
         let drafted = keys.draft.finish();
         self.commit_draft(revision, drafted);
         Ok(())
@@ -314,6 +316,7 @@ impl KvMachine {
         if let Some(purge) = drafted.purge {
             self.purge(revision, purge);
         }
+        self.gauge.expired += drafted.expired;
         self.gauge.evicted += drafted.evicted;
         if drafted.was_rejected {
             self.gauge.reject(&self.store);

@@ -10,8 +10,8 @@
 //! query     13 | events query without its number         ROW EVENTS of the keys in its range
 //!           14                                           USAGE
 //! response  13 | revision u64 | clock                    pinned
-//!           14 | clock | expiring u64 | leases u64 | evicted u64 | reserve u64 | is full u8
-//!              | eviction u8 | response to STATE         usage
+//!           14 | clock | expiring u64 | leases u64 | evicted u64 | expired u64 | reserve u64
+//!              | is full u8 | eviction u8 | response to STATE        usage
 //!           15 | ceiling | configured limits | usage     usage under a ceiling
 //! ceiling   0 none, 1, or 2 explicit: u64 | bytes u64
 //! ```
@@ -85,6 +85,10 @@ pub struct Usage {
     pub leases: u64,
     /// The number of keys that the responding replica has evicted since it started.
     pub evicted: u64,
+    /// The number of expired keys that the responding replica has deleted since it started.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub expired: u64,
     /// The bytes beyond the limit that only locks, leased keys and queue consumers may use.
     pub reserve_bytes: u64,
     /// Whether the store rejects ordinary writes for lack of space, or is about to.
@@ -211,7 +215,7 @@ impl Usage {
         }
         out.put_u8(USAGE);
         self.time.write(&mut out);
-        for number in [self.expiring, self.leases, self.evicted, self.reserve_bytes] {
+        for number in [self.expiring, self.leases, self.evicted, self.expired, self.reserve_bytes] {
             out.put_u64_le(number);
         }
         out.put_slice(&[u8::from(self.is_full), self.eviction as u8]);
@@ -233,7 +237,8 @@ impl Usage {
             input.u8()?;
             usage.time = LogTime::read(&mut input)?;
             (usage.expiring, usage.leases) = (input.u64()?, input.u64()?);
-            (usage.evicted, usage.reserve_bytes) = (input.u64()?, input.u64()?);
+            (usage.evicted, usage.expired) = (input.u64()?, input.u64()?);
+            usage.reserve_bytes = input.u64()?;
             (usage.is_full, usage.eviction) = (input.flag()?, Eviction::from_number(input.u8()?)?);
         }
         let Response::State(state) = Response::decode(&input)? else { return Err(InvalidResponse) };

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::draft::Access;
 use super::keyspace::Keyspace;
+use super::notifications::EVICTED;
 use super::store::Store;
 use crate::kv::command::{Limits, is_internal};
 use crate::kv::layout::header_row;
@@ -41,6 +42,7 @@ pub(super) struct Gauge {
     /// The size and the limit when a write was last rejected for lack of space.
     rejected_at: Option<(u64, u64)>,
     pub(super) evicted: u64,
+    pub(super) expired: u64,
     pub(super) is_full: bool,
 }
 
@@ -146,6 +148,7 @@ impl Keyspace<'_> {
             let Some(object) = self.stored_header(&key) else { continue };
             let mark = self.draft.mark();
             self.discard(&object);
+            self.draft.notify(EVICTED, "evicted", &key);
             freed -= self.draft.growth_since(mark);
             // The elements of a large collection have become garbage.
             freed += self.reclaim_bytes(needed - freed);

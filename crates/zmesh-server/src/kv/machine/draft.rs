@@ -22,12 +22,16 @@ use super::index::{Index, is_garbage};
 use super::key::Key;
 use super::merge::{directed, merged};
 use super::mirrors;
+use super::notifications::Notification;
 use super::store::{NewValue, Store};
 use super::version::{Version, cost};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
 use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row, header_row, stored_key};
 
+mod notices;
 mod trims;
+
+pub(super) use notices::KeyChange;
 
 /// The work budget of a batch. It is limited because a running batch blocks the replica. One byte
 /// counts as one unit.
@@ -66,6 +70,8 @@ pub(super) struct Draft<'a> {
     pub(super) ended: BTreeSet<Bytes>,
     /// The evicted keys, each with the mark after its eviction.
     evicted: Vec<(usize, (u64, Key))>,
+    /// The keyspace notifications, each with the mark after its change.
+    notices: Vec<(usize, Notification)>,
     /// The ids of the mirrored collections that were opened.
     pub(super) mirrored: BTreeSet<u64>,
     /// A purge that follows the changes. No command may run on the draft after it.
@@ -130,6 +136,7 @@ impl<'a> Draft<'a> {
             has_trims: has_clock && index.trims > 0,
             ended: BTreeSet::new(),
             evicted: Vec::new(),
+            notices: Vec::new(),
             mirrored: BTreeSet::new(),
             purge: None,
         }
@@ -353,6 +360,7 @@ impl<'a> Draft<'a> {
             };
         }
         self.evicted.retain(|(after, _)| *after <= mark);
+        self.notices.truncate(self.notices.partition_point(|(after, _)| *after <= mark));
         if self.measured.0 > mark {
             self.measured = (0, 0);
         }
@@ -366,10 +374,15 @@ impl<'a> Draft<'a> {
         self.evicted.last().map(|(_, candidate)| candidate.clone())
     }
 
-    pub(super) fn finish(self) -> Drafted {
+    pub(super) fn finish(mut self) -> Drafted {
+        self.write_notices();
         let was_rejected = self.limit() == Some(Limit::Full);
         let evicted = self.evicted.len() as u64;
-        Drafted { changes: self.changes, purge: self.purge, evicted, was_rejected }
+        let is_ended = |row: &&Bytes| {
+            matches!(Row::of(row), Row::Header { .. }) && self.changes.contains_key(*row)
+        };
+        let expired = (self.ended.iter().filter(is_ended).count() as u64).saturating_sub(evicted);
+        Drafted { changes: self.changes, purge: self.purge, evicted, expired, was_rejected }
     }
 }
 
@@ -379,6 +392,7 @@ pub(super) struct Drafted {
     pub(super) changes: Changes,
     pub(super) purge: Option<Purge>,
     pub(super) evicted: u64,
+    pub(super) expired: u64,
     /// Whether a write was rejected for lack of space.
     pub(super) was_rejected: bool,
 }

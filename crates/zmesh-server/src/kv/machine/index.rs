@@ -7,12 +7,14 @@ use std::collections::BTreeSet;
 
 use super::key::Key;
 use super::moment::Moment;
+use super::notifications::Flags;
+use super::scan_order::ScanOrder;
 use super::store::Store;
 use super::timers::{Timer, Timers};
 use super::version::Version;
 use crate::kv::command::{Eviction, KeyRange, Kind, RESERVED, is_internal};
 use crate::kv::layout::{
-    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, Row, TRIMS, split_key,
+    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, split_key,
 };
 
 /// Counts and orders of the rows with the reserved prefix.
@@ -29,6 +31,9 @@ pub(super) struct Index {
     /// The number of keys outside Redis database 0.
     pub(super) foreign_keys: usize,
     pub(super) databases: [Tally; DATABASE_COUNT as usize],
+    /// Which keyspace notifications are on.
+    pub(super) notified: Flags,
+    pub(super) scan_order: ScanOrder,
     pub(super) timers: Timers,
     /// If eviction is on, the keys that have an expiry, by the revision of their header.
     pub(super) evictable: Option<BTreeSet<(u64, Key)>>,
@@ -62,8 +67,12 @@ impl Index {
     /// Updates the index when a row gets a new version.
     pub(super) fn replaced(&mut self, before: Option<&Version>, after: &Version) {
         let name = after.key();
+        self.scan_order.replaced(after);
         if !name.starts_with(RESERVED) {
             return;
+        }
+        if name == NOTIFIED {
+            self.notified = Flags::parse(after.value()).unwrap_or_default();
         }
         let after = Some(after).filter(|after| !after.is_clear());
         let count = |count: &mut usize, counts: &dyn Fn(&Version) -> bool| {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::draft::{Access, Draft, Limit};
 use super::moment::Moment;
+use super::notifications::{EXPIRED, Flags};
 use crate::kv::command::{KeyRange, Kind, RESERVED};
 use crate::kv::layout::{ELEMENTS, EXPIRIES, GARBAGE, Header, element_row, header_row};
 use crate::kv::mirror;
@@ -83,6 +84,7 @@ impl<'a> Keyspace<'a> {
         let object = self.stored_header(key)?;
         if self.moment.is_past(object.expiry) {
             self.discard(&object);
+            self.draft.notify(EXPIRED, "expired", key);
             return None;
         }
         if object.is_collection() && self.draft.is_mirrored(key) {
@@ -139,6 +141,15 @@ impl<'a> Keyspace<'a> {
     /// Deletes a key. Returns whether it existed.
     pub(super) fn delete(&mut self, key: &Bytes) -> bool {
         self.find(key).inspect(|object| self.remove(object)).is_some()
+    }
+
+    /// Deletes the keys of a lease that has ended, and reports each with this event.
+    pub(super) fn delete_leased(&mut self, keys: &[Bytes], class: Flags, event: &'static str) {
+        for key in keys {
+            if self.delete(key) {
+                self.draft.notify(class, event, key);
+            }
+        }
     }
 
     /// Deletes a key that has expired or is evicted.

@@ -81,6 +81,7 @@ impl KvMachine {
         let mut usage = Usage::default();
         (usage.state, usage.time) = (self.state(moment), moment.time);
         usage.expiring = (self.index.timers.keys() - self.index.expired(moment).count()) as u64;
+        usage.expired = self.gauge.expired;
         usage.leases = self.leases.open.len() as u64;
         (usage.evicted, usage.is_full) = (self.gauge.evicted, self.gauge.is_full);
         usage.reserve_bytes =

@@ -37,6 +37,7 @@ const FLUSH_TOO_LARGE: Error =
 /// Runs a batch. Unless `may_write` is set, stops before the first command that writes.
 pub(super) fn run(keyspace: Keyspace<'_>, batch: &Batch, may_write: bool) -> (Drafted, Outcome) {
     let mut db = Db::new(keyspace, batch.seed);
+    db.is_query = !may_write;
     db.draft.database = batch.database.unwrap_or(0);
     let mut replies = Replies { is_resp3: batch.is_resp3, ..Replies::default() };
     let end = match &batch.watched {
@@ -66,7 +67,10 @@ fn pipeline(
         let reply = call(db, words);
         if !may_write && db.draft.has_written_since(mark) {
             db.draft.roll_back(mark);
-            return End::Writes;
+            // A waiting `XREADGROUP` would only record that its consumer was seen.
+            if !(db.draft.has_clock && matches!(db.end, End::Blocked(_))) {
+                return End::Writes;
+            }
         }
         if db.end == End::Again && reply.is_ok() {
             return match (db.draft.has_clock, may_write) {
@@ -134,7 +138,9 @@ fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
             return Err(commands::unknown(words));
         }
         db.draft.spend(words.len() * draft::STEP);
-        (command.run)(db, &mut Args::new(words))
+        let reply = (command.run)(db, &mut Args::new(words))?;
+        commands::events::notify(&mut db.draft, mark, command.name, words);
+        Ok(reply)
     });
     if reply.is_err() {
         db.draft.roll_back(mark);

@@ -18,10 +18,13 @@ use model::Model;
 use steps::{Step, range, step};
 
 mod capacity;
+mod databases;
 mod expiry;
 mod keys;
 mod model;
+mod notifications;
 mod revision_jump;
+mod scan;
 mod steps;
 mod timed;
 

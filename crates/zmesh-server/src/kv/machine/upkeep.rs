@@ -11,6 +11,7 @@ use super::KvMachine;
 use super::draft::Access;
 use super::leases::Timing;
 use super::moment::Moment;
+use super::notifications::EXPIRED;
 use super::timers::Timer;
 use super::view::Found;
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange};
@@ -69,9 +70,7 @@ impl KvMachine {
         }
         let moment = Moment::new(self.time, None);
         let mut keys = self.keyspace(&moment, Access::Upkeep);
-        for key in &leased {
-            keys.delete(key);
-        }
+        keys.delete_leased(&leased, EXPIRED, "expired");
         self.store.prefetch(expired.iter().flat_map(|key| [key.clone(), header_row(key)]));
         for key in &expired {
             if keys.draft.mark() < TICK_ROWS {

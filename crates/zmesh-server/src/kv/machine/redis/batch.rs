@@ -43,8 +43,8 @@ pub struct Outcome {
     /// The RESP replies, one for each command that ran. Any later commands of the batch have not
     /// run.
     pub replies: Vec<Bytes>,
-    /// State for the Redis port (the RESP listener) to keep: `WATCH` versions or `SCAN` cursors,
-    /// each with its key.
+    /// State for the Redis port (the RESP listener) to keep: `WATCH` versions or, at feature level
+    /// 3, `SCAN` cursors, each with its key.
     pub numbered: Vec<(u64, Bytes)>,
     pub end: End,
 }
@@ -77,6 +77,8 @@ pub struct Blocked {
     pub keys: Vec<Bytes>,
     /// The command to retry when one of the keys changes.
     pub words: Vec<Bytes>,
+    /// The log index at which the command blocked. It is not encoded: the Redis port fills it in.
+    pub index: u64,
 }
 
 impl Batch {
@@ -123,7 +125,7 @@ impl Outcome {
                 out.put_u8(4);
                 out.put_value(error.text().as_bytes());
             }
-            End::Blocked(Blocked { millis, keys, words }) => {
+            End::Blocked(Blocked { millis, keys, words, .. }) => {
                 out.put_u8(5);
                 out.put_u64_le(*millis);
                 put_words(&mut out, keys);
@@ -146,6 +148,7 @@ impl Outcome {
                 millis: input.u64()?,
                 keys: words(&mut input)?,
                 words: words(&mut input)?,
+                index: 0,
             }),
             _ => return Err(Malformed),
         };

@@ -6,6 +6,7 @@ mod bits;
 mod command;
 mod databases;
 mod dump;
+pub(super) mod events;
 mod expiry;
 mod groups;
 mod hashes;
@@ -16,6 +17,7 @@ mod locks;
 mod members;
 mod pops;
 mod rdb;
+mod scan;
 mod scores;
 mod sets;
 mod sort;
@@ -42,6 +44,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         bits::COMMANDS,
         databases::COMMANDS,
         dump::COMMANDS,
+        events::COMMANDS,
         expiry::COMMANDS,
         groups::COMMANDS,
         hashes::COMMANDS,
@@ -49,6 +52,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         keys::COMMANDS,
         lists::COMMANDS,
         locks::COMMANDS,
+        scan::COMMANDS,
         sets::COMMANDS,
         sort::COMMANDS,
         sorted_sets::COMMANDS,

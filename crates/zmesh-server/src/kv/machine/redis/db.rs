@@ -39,6 +39,8 @@ pub(crate) struct Db<'a> {
     pub(super) priority: Priority,
     pub(super) numbered: Vec<(u64, Bytes)>,
     pub(super) end: End,
+    /// Whether only one replica runs the batch.
+    pub(super) is_query: bool,
     /// The database of a flush that has ended with [`End::Again`], unless it is of all databases.
     pub(super) flushed: Option<u8>,
 }
@@ -51,6 +53,7 @@ impl<'a> Db<'a> {
             priority: Priority::Ordinary,
             numbered: Vec::new(),
             end: End::Done,
+            is_query: false,
             flushed: None,
         }
     }
@@ -101,7 +104,7 @@ impl<'a> Db<'a> {
             return self.draft.fail(Limit::BlockedSize);
         }
         let keys = keys.iter().map(|key| self.draft.scoped(key.clone())).collect();
-        self.end = End::Blocked(Blocked { millis, keys, words: words.to_vec() });
+        self.end = End::Blocked(Blocked { millis, keys, words: words.to_vec(), index: 0 });
     }
 
     pub(super) fn existing(&mut self, key: &Bytes, kind: Kind) -> Answer<Option<Object>> {

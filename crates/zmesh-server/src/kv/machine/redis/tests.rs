@@ -148,8 +148,10 @@ fn restored_key_has_the_same_payload_and_expires() {
 fn any_command(rng: &mut fastrand::Rng) -> String {
     const WORDS: &str = "k h l s z x a a a 0 0 1 1 1 2 -1 -1 9223372036854775807 -9223372036854775808 \
         18446744073709551615 inf -inf 1e308 - + * $ > (1 [a left min count limit rank px bit i64 incrby streams";
-    let (all, words): (Vec<_>, Vec<_>) =
-        (commands::all().collect(), WORDS.split_whitespace().collect());
+    let (all, words): (Vec<_>, Vec<_>) = (
+        commands::all().filter(|it| it.name != "_notify.set").collect(),
+        WORDS.split_whitespace().collect(),
+    );
     let command = rng.choice(all).unwrap();
     let count = command.arity.unsigned_abs() + if command.arity < 0 { rng.u8(..3) } else { 0 };
     let own = Some(&command.name[..1]).filter(|letter| "hlszx".contains(letter)).unwrap_or("k");

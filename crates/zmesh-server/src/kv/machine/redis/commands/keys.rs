@@ -10,7 +10,6 @@ use super::super::glob::Glob;
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::databases::{OUT_OF_RANGE, SAME_KEY, database};
-use super::members::Scan;
 use crate::kv::command::KeyRange;
 use crate::kv::machine::version::cost;
 
@@ -28,7 +27,6 @@ pub(super) const COMMANDS: &[Command] = &[
     read("keys", 2, keys),
     read("memory", -2, memory),
     read("randomkey", 1, random),
-    read("_scan", -2, scan),
     read("_watch", -2, watch),
 ];
 
@@ -138,25 +136,6 @@ pub(super) fn visible(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
 fn random(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
     let keys: Vec<Bytes> = visible(db).take(KEYS_MAX).collect();
     Ok(keys.get(db.random_below(keys.len())).into())
-}
-
-/// Runs `SCAN`, but takes the key to resume from instead of a numeric cursor. The Redis port
-/// translates the client's cursor to that key.
-fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (from, scan) = (args.word()?, Scan::read(args, "TYPE")?);
-    let mut range = KeyRange::prefix(scan.glob.prefix());
-    range.start = range.start.max(from.clone());
-    let mut keys = db.keys(&range);
-    let found = keys.by_ref().take(scan.count).filter(|(key, kind)| {
-        kind.is_some_and(|kind| scan.kind.is_none_or(|name| name == kind.name()))
-            && db.matches(&scan.glob, key)
-    });
-    let found = Reply::array(found.map(|(key, _)| key));
-    let next = { keys }.next().map(|(key, _)| Bytes::copy_from_slice(key));
-    // Some clients store the cursor in a double, so it must fit in 53 bits.
-    let cursor = next.as_ref().map_or(0, |_| (db.random() >> 12) + 1);
-    db.numbered.extend(next.map(|key| (cursor, key)));
-    Ok(Reply::pair(cursor.to_string(), found))
 }
 
 fn watch(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {

@@ -1,0 +1,184 @@
+//! Shell: `INFO`. A field of Redis that has no true value here is left out.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::channels::Census;
+use super::introspection::{REDIS_VERSION, policy};
+use super::replicas;
+use super::shared::{CONNECTIONS_MAX, Shared};
+use crate::kv::Usage;
+use crate::kv::redis::reply::Reply;
+use crate::port::traffic::Traffic;
+
+/// How long `INFO` waits for the store. Clients send `INFO` when they connect, and connecting must
+/// work without a quorum.
+const STORE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The one section that is not shown by default.
+const COMMANDS: &str = "Commandstats";
+const SECTIONS: [&str; 9] = [
+    "Server",
+    "Clients",
+    "Memory",
+    "Persistence",
+    "Stats",
+    "Replication",
+    COMMANDS,
+    "Cluster",
+    "Keyspace",
+];
+
+/// The name under which commands are counted that were rejected before they ran.
+pub(super) const INVALID: &str = "invalid";
+
+/// The totals of one command on this port.
+#[derive(Default)]
+struct Calls {
+    all: u64,
+    failed: u64,
+    seconds: f64,
+}
+
+pub(super) async fn info(port: &Shared, traffic: &Traffic, requested: &[Bytes]) -> Reply {
+    let names = |name: &str| requested.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let is_shown = |name: &str| {
+        let is_default = (requested.is_empty() || names("default")) && name != COMMANDS;
+        is_default || names(name) || names("all") || names("everything")
+    };
+    let usage = async {
+        let is_needed = is_shown("Memory") || is_shown("Stats");
+        timeout(STORE_TIMEOUT, is_needed.then(|| port.store.kv.usage())?).await.ok()?.ok()
+    };
+    let keyspace =
+        async { timeout(STORE_TIMEOUT, is_shown("Keyspace").then(|| keyspace(port))?).await.ok()? };
+    let (usage, keyspace) = tokio::join!(usage, keyspace);
+    let sections = SECTIONS.into_iter().filter(|name| is_shown(name)).map(|name| {
+        let lines = match name {
+            "Server" => server(port),
+            "Clients" => clients(port, traffic),
+            "Memory" => usage.as_ref().map(memory).unwrap_or_default(),
+            "Persistence" => lines(&[("loading", &0), ("async_loading", &0)]),
+            "Stats" => stats(port, traffic, usage.as_ref()),
+            // Every node accepts writes, so clients need not know the other nodes.
+            "Replication" => lines(&[
+                ("role", &"master"),
+                ("connected_slaves", &replicas::connected(&port.store)),
+            ]),
+            COMMANDS => commands(traffic),
+            "Cluster" => lines(&[("cluster_enabled", &0)]),
+            _ => keyspace.clone().unwrap_or_default(),
+        };
+        format!("# {name}\n{lines}")
+    });
+    sections.collect::<Vec<_>>().join("\n").replace('\n', "\r\n").into()
+}
+
+fn lines(fields: &[(&str, &dyn Display)]) -> String {
+    fields.iter().map(|(name, value)| format!("{name}:{value}\n")).collect()
+}
+
+fn server(port: &Shared) -> String {
+    let uptime = port.node.clock().now().since_start().as_secs();
+    lines(&[
+        ("redis_version", &REDIS_VERSION),
+        ("redis_mode", &"standalone"),
+        ("server_name", &"zmesh"),
+        ("zmesh_version", &env!("CARGO_PKG_VERSION")),
+        ("zmesh_node", port.node.id()),
+        ("os", &format!("{} {}", std::env::consts::OS, std::env::consts::ARCH)),
+        ("arch_bits", &usize::BITS),
+        ("process_id", &std::process::id()),
+        ("run_id", &port.node.incarnation()),
+        ("tcp_port", port.tcp_port.get().unwrap_or(&0)),
+        ("server_time_usec", &port.node.wall().unix_ms().saturating_mul(1_000)),
+        ("uptime_in_seconds", &uptime),
+        ("uptime_in_days", &(uptime / 86_400)),
+    ])
+}
+
+fn clients(port: &Shared, traffic: &Traffic) -> String {
+    let (keys, clients) = (port.waiters.keys(), port.clients.lock());
+    lines(&[
+        ("connected_clients", &traffic.connections()),
+        ("maxclients", &CONNECTIONS_MAX),
+        ("blocked_clients", &clients.count(|client| client.is_blocked)),
+        ("tracking_clients", &0),
+        ("pubsub_clients", &clients.count(|client| client.is_subscribed)),
+        ("total_blocking_keys", &keys),
+    ])
+}
+
+fn memory(usage: &Usage) -> String {
+    let (used, most) = (usage.state.bytes, usage.state.limits.bytes_max);
+    lines(&[
+        ("used_memory", &used),
+        ("used_memory_human", &human(used)),
+        ("used_memory_dataset", &used),
+        ("maxmemory", &most),
+        ("maxmemory_human", &human(most)),
+        ("maxmemory_policy", &policy(usage)),
+    ])
+}
+
+/// Formats a size as Redis does.
+fn human(bytes: u64) -> String {
+    match [(30, 'G'), (20, 'M'), (10, 'K')].into_iter().find(|(shift, _)| bytes >> shift > 0) {
+        Some((shift, unit)) => format!("{:.2}{unit}", bytes as f64 / (1_u64 << shift) as f64),
+        None => format!("{bytes}B"),
+    }
+}
+
+fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {
+    let (calls, census) = (calls(traffic), Census::of(&port.node));
+    let run = calls.iter().filter(|(name, _)| **name != INVALID);
+    let of_store =
+        usage.map(|it| lines(&[("expired_keys", &it.expired), ("evicted_keys", &it.evicted)]));
+    let connections = port.clients.lock().total;
+    lines(&[
+        ("total_connections_received", &connections),
+        ("total_commands_processed", &run.map(|(_, it)| it.all).sum::<u64>()),
+        ("rejected_connections", &traffic.refused()),
+        ("pubsub_channels", &census.channels.len()),
+        ("pubsub_patterns", &census.patterns.len()),
+        ("pubsubshard_channels", &census.shards.len()),
+        ("total_error_replies", &calls.values().map(|it| it.failed).sum::<u64>()),
+    ]) + &of_store.unwrap_or_default()
+}
+
+fn commands(traffic: &Traffic) -> String {
+    let line = |(name, Calls { all, failed, seconds }): (&str, Calls)| {
+        let (micros, mean) = (seconds * 1e6, seconds * 1e6 / all.max(1) as f64);
+        format!(
+            "cmdstat_{name}:calls={all},usec={micros:.0},usec_per_call={mean:.2},\
+             failed_calls={failed}\n"
+        )
+    };
+    calls(traffic).into_iter().filter(|(name, _)| *name != INVALID).map(line).collect()
+}
+
+fn calls(traffic: &Traffic) -> BTreeMap<&'static str, Calls> {
+    let mut by_name = BTreeMap::<_, Calls>::new();
+    for ((name, outcome), durations) in traffic.requests() {
+        let (calls, count) =
+            (by_name.entry(name).or_default(), durations.counts.iter().sum::<u64>());
+        calls.all += count;
+        calls.failed += if outcome == "ok" { 0 } else { count };
+        calls.seconds += durations.sum;
+    }
+    by_name
+}
+
+async fn keyspace(port: &Shared) -> Option<String> {
+    let store = &port.store;
+    let text = |bytes: Bytes| String::from_utf8_lossy(&bytes).into_owned();
+    if store.has_level_4() {
+        return store.ask(vec!["_keyspace".into()]).await.ok().map(text);
+    }
+    // Such members have one database, and do not know the average TTL, for which Redis reports 0.
+    let (keys, usage) = tokio::join!(store.ask(vec!["dbsize".into()]), store.kv.usage());
+    Some(format!("db0:keys={},expires={},avg_ttl=0\n", text(keys.ok()?), usage.ok()?.expiring))
+}

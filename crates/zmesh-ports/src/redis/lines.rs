@@ -1,0 +1,214 @@
+//! The order in which blocked clients are served.
+//!
+//! Clients that compete for the same elements stand in one *line*, in the order of the log entries
+//! at which they blocked. Only the first of a line reacts to a change of its key, so a change costs
+//! the same with any number of clients. Each port announces the first of its own lines to the other
+//! ports, and defers to an older one.
+//!
+//! The announcements only decide the order. A lost one delays a client, and loses no element.
+//!
+//! ```text
+//! announcement    key: value | class: value | log index u64, 0 none | asks for a reply u8
+//! ```
+//!
+//! Pure. Invariant: whenever a client becomes the first of a line, the line counts as changed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use tokio::sync::Notify;
+
+use crate::codec::{Malformed, Reader, Writer};
+use crate::id::NodeId;
+use crate::kv::redis::args::Args;
+use crate::kv::redis::batch::Blocked;
+use crate::kv::redis::commands::stream_id::Reading;
+
+/// The class of a client that takes nothing, and so has a line of its own.
+const READER: &[u8] = b"r";
+
+/// A key, and what the clients in the line take from it.
+pub(super) type Name = (Bytes, Bytes);
+/// A client's place: the log index at which it blocked, and a number that is unique in this port.
+pub(super) type Ticket = (u64, u64);
+
+/// The lines of one port.
+#[derive(Default)]
+pub(super) struct Lines {
+    all: BTreeMap<Name, Line>,
+    /// The lines to announce, and whether to ask the other ports for theirs.
+    unannounced: BTreeMap<Name, bool>,
+}
+
+#[derive(Default)]
+struct Line {
+    clients: BTreeMap<Ticket, Arc<Notify>>,
+    /// Whether the key may have changed since the first client looked.
+    is_changed: bool,
+    /// The log index of the first client of each other port.
+    remote: BTreeMap<NodeId, u64>,
+}
+
+/// The lines in which a blocked command stands.
+pub(super) fn names(blocked: &Blocked, (_, number): Ticket) -> Vec<Name> {
+    let command = blocked.words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+    let class = match &command[..] {
+        [b'x', ..] => {
+            match Reading::read(&mut Args::new(&blocked.words)).ok().and_then(|it| it.group) {
+                Some((group, _)) => [b"g", &group[..]].concat(),
+                None => [READER, &number.to_be_bytes()].concat(),
+            }
+        }
+        [b'b', b'z', ..] => b"z".to_vec(),
+        _ => b"l".to_vec(),
+    };
+    let class = Bytes::from(class);
+    blocked.keys.iter().map(|key| (Bytes::copy_from_slice(key), class.clone())).collect()
+}
+
+impl Lines {
+    pub(super) fn join(&mut self, name: &Name, ticket: Ticket, woken: &Arc<Notify>) {
+        let line = self.all.entry(name.clone()).or_default();
+        let is_new = line.clients.is_empty();
+        line.clients.insert(ticket, Arc::clone(woken));
+        if line.is_first(ticket) {
+            line.change();
+            self.announce(name, is_new);
+        }
+    }
+
+    pub(super) fn leave(&mut self, name: &Name, ticket: Ticket) {
+        let Some(line) = self.all.get_mut(name) else { return };
+        let was_first = line.is_first(ticket);
+        line.clients.remove(&ticket);
+        if was_first {
+            line.change();
+            if line.clients.is_empty() {
+                self.all.remove(name);
+            }
+            self.announce(name, false);
+        }
+    }
+
+    /// Wakes the first client of each line of a key.
+    pub(super) fn change(&mut self, key: Bytes) {
+        let lines = self.all.range_mut((key.clone(), Bytes::new())..);
+        lines.take_while(|(name, _)| name.0 == key).for_each(|(_, line)| line.change());
+    }
+
+    pub(super) fn change_all(&mut self) {
+        self.all.values_mut().for_each(Line::change);
+    }
+
+    /// Whether a client is the first of a changed line. It then has to look at the key.
+    pub(super) fn take_change(&mut self, name: &Name, ticket: Ticket) -> bool {
+        let line = self.all.get_mut(name).filter(|line| line.is_first(ticket));
+        line.is_some_and(|line| std::mem::take(&mut line.is_changed))
+    }
+
+    /// The log index of the oldest client of another port, if it is ahead of this one.
+    pub(super) fn ahead(&self, name: &Name, (index, _): Ticket) -> Option<u64> {
+        self.all.get(name)?.remote.values().copied().min().filter(|oldest| *oldest < index)
+    }
+
+    /// Stops deferring to the remote client with this log index.
+    pub(super) fn overtake(&mut self, name: &Name, index: u64) {
+        self.all.get_mut(name).into_iter().for_each(|it| it.remote.retain(|_, at| *at != index));
+    }
+
+    /// Takes the next announcement to send.
+    pub(super) fn announcement(&mut self) -> Option<Bytes> {
+        let (name, asks) = self.unannounced.pop_first()?;
+        let first = self.all.get(&name).and_then(|line| line.clients.first_key_value());
+        let mut out = BytesMut::new();
+        out.put_value(&name.0);
+        out.put_value(&name.1);
+        out.put_u64_le(first.map_or(0, |((index, _), _)| *index));
+        out.put_u8(asks.into());
+        Some(out.freeze())
+    }
+
+    /// Applies the announcement of another port.
+    pub(super) fn receive(&mut self, from: NodeId, mut input: Bytes) -> Result<(), Malformed> {
+        let (name, index, asks) = ((input.value()?, input.value()?), input.u64()?, input.flag()?);
+        let Some(line) = self.all.get_mut(&name) else { return Ok(()) };
+        match index {
+            0 => line.remote.remove(&from),
+            _ => line.remote.insert(from, index),
+        };
+        line.wake();
+        if asks {
+            self.announce(&name, false);
+        }
+        Ok(())
+    }
+
+    /// The number of keys on which clients are blocked.
+    pub(super) fn keys(&self) -> usize {
+        let mut last = None;
+        self.all.keys().filter(|(key, _)| last.replace(key) != Some(key)).count()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    fn announce(&mut self, name: &Name, asks: bool) {
+        if !name.1.starts_with(READER) {
+            *self.unannounced.entry(name.clone()).or_default() |= asks;
+        }
+    }
+}
+
+impl Line {
+    fn is_first(&self, ticket: Ticket) -> bool {
+        self.clients.first_key_value().is_some_and(|(first, _)| *first == ticket)
+    }
+
+    fn change(&mut self) {
+        self.is_changed = true;
+        self.wake();
+    }
+
+    fn wake(&self) {
+        self.clients.values().take(1).for_each(|woken| woken.notify_one());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JOBS: Name = (Bytes::from_static(b"jobs"), Bytes::from_static(b"l"));
+
+    fn deliver(from: &mut Lines, name: &str, to: &mut Lines) {
+        while let Some(announcement) = from.announcement() {
+            to.receive(name.parse().unwrap(), announcement).unwrap();
+        }
+    }
+
+    #[test]
+    fn change_passes_to_the_next_client_when_the_first_leaves() {
+        let mut lines = Lines::default();
+        (1..4).for_each(|index| lines.join(&JOBS, (index, 0), &Arc::default()));
+        let looks = |lines: &mut Lines| [1, 2, 3].map(|index| lines.take_change(&JOBS, (index, 0)));
+        assert_eq!([looks(&mut lines), looks(&mut lines)], [[true, false, false], [false; 3]]);
+        lines.leave(&JOBS, (1, 0));
+        assert_eq!(looks(&mut lines), [false, true, false]);
+    }
+
+    #[test]
+    fn client_defers_to_an_older_one_of_another_port_until_it_leaves() {
+        let (mut one, mut other) = (Lines::default(), Lines::default());
+        one.join(&JOBS, (5, 0), &Arc::default());
+        deliver(&mut one, "one", &mut other);
+        other.join(&JOBS, (7, 0), &Arc::default());
+        deliver(&mut other, "other", &mut one);
+        deliver(&mut one, "one", &mut other);
+        assert_eq!((one.ahead(&JOBS, (5, 0)), other.ahead(&JOBS, (7, 0))), (None, Some(5)));
+        one.leave(&JOBS, (5, 0));
+        deliver(&mut one, "one", &mut other);
+        assert_eq!(other.ahead(&JOBS, (7, 0)), None);
+    }
+}

@@ -1,0 +1,109 @@
+//! Shell: The wait of a blocked command.
+//!
+//! A woken client first looks at its keys with a query, and writes only if there is something to
+//! take. Idle clients therefore cause no log entries.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::super::request::Request;
+use super::super::socket::Closed;
+use super::super::transaction::memory_of;
+use super::super::{requeue, waiters};
+use super::{Session, only_reply};
+use crate::kv::redis::batch::{Batch, Blocked, End, Outcome};
+use crate::kv::redis::reply::Answer;
+use crate::replica::until_caller_leaves;
+
+/// How long an element is left for an older client of another node, which may have failed.
+const TURN_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Session<'_> {
+    /// Retries a blocked command when it is its turn. Returns `None` on timeout. A timeout never
+    /// cancels an attempt that is already in flight.
+    pub(super) async fn wait(
+        &mut self,
+        request: &Request,
+        blocked: &Blocked,
+    ) -> Result<Option<Answer>, Closed> {
+        self.socket.flush().await?;
+        let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
+        let memory = memory_of(&blocked.words) + blocked.keys.len() * waiters::KEY_BYTES;
+        let _charge = match self.socket.park(memory) {
+            Ok(charge) => charge,
+            Err(problem) => return Ok(Some(Err(problem.into()))),
+        };
+        let mut waiter = port.waiters.join(blocked);
+        let woken = Arc::clone(&waiter.woken);
+        port.clients.lock().get(self.id).is_blocked = true;
+        let mut expired = pin!(sleep(Duration::from_millis(blocked.millis)));
+        let (mut ahead, mut turn) = (None, pin!(sleep(TURN_TIMEOUT)));
+        loop {
+            tokio::select! {
+                biased;
+                closed = self.socket.closed() => return Err(closed),
+                _ = self.stop.changed() => return Err(Closed(None)),
+                () = &mut expired, if blocked.millis > 0 => return Ok(None),
+                () = &mut turn, if ahead.is_some() => {
+                    ahead.take().into_iter().for_each(|index| waiter.overtake(index));
+                }
+                () = woken.notified() => {}
+                error = port.waiters.failed() => return Ok(Some(Err(error))),
+            }
+            if !waiter.has_change() {
+                continue;
+            }
+            let mut outcome = {
+                let probe = pin!(port.store.probe(&mut batch));
+                until_caller_leaves(self.socket.closed(), probe).await
+            };
+            if outcome.as_ref().is_ok_and(|it| it.end == End::Writes) {
+                let former = std::mem::replace(&mut ahead, waiter.ahead());
+                if ahead.is_some() {
+                    if ahead != former {
+                        turn.set(sleep(TURN_TIMEOUT));
+                    }
+                    continue;
+                }
+                outcome = self.take(request.name, &mut batch).await?;
+            }
+            match outcome {
+                Ok(Outcome { end: End::Blocked(_), .. }) => waiter.found_nothing(),
+                outcome => return Ok(Some(outcome.map(only_reply))),
+            }
+            ahead = None;
+        }
+    }
+
+    /// Runs the blocked command as a write. If the client disconnects before a pop has completed,
+    /// the elements are put back.
+    async fn take(&mut self, name: &str, batch: &mut Batch) -> Result<Answer<Outcome>, Closed> {
+        self.check_open().await?;
+        if !requeue::is_pop(name) {
+            return Ok(self.store(batch, true, None).await);
+        }
+        // This is retried even without a client, because only the reply tells what to put back.
+        let outcome = self.port.store.run(batch, true, None).await;
+        let Err(closed) = self.check_open().await else { return Ok(outcome) };
+        let reply = outcome.ok().and_then(|mut outcome| outcome.replies.pop());
+        if let Some(words) = reply.and_then(|it| requeue::command(name, &batch.commands[0], it)) {
+            let outcome = self.port.store.run(&mut self.batch_of(vec![words]), true, None).await;
+            if !outcome.is_ok_and(|it| it.replies.iter().all(|reply| reply.starts_with(b":"))) {
+                tracing::warn!(command = name, "a client left, and its element was not put back");
+            }
+        }
+        Err(closed)
+    }
+
+    /// Fails if the client has disconnected.
+    async fn check_open(&mut self) -> Result<(), Closed> {
+        tokio::select! {
+            biased;
+            closed = self.socket.closed() => Err(closed),
+            () = std::future::ready(()) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! `SCAN`, which visits keys in the [order of their hashes](crate::kv::machine::scan_order).
+//!
+//! Pure.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::super::args::{Args, parsed};
+use super::super::db::{Db, Kind};
+use super::super::reply::{Answer, Reply};
+use super::command::{Command, read};
+use super::members::Scan;
+use crate::kv::command::KeyRange;
+use crate::kv::machine::draft::STEP;
+use crate::kv::machine::scan_order::Place;
+use crate::kv::mirror::is_of_system;
+
+pub(super) const COMMANDS: &[Command] =
+    &[read("scan", -2, scan).since_level_4(), read("_scan", -2, scan_from_key)];
+
+/// The number of rows that one query adds to an incomplete index.
+const INDEXED_MAX: usize = 16_384;
+/// The number of keys up to which those with a pattern's literal prefix are returned in one step.
+const FEW: usize = 1_000;
+
+fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let cursor: u32 = parsed(args.word()?).ok_or("ERR invalid cursor")?;
+    let scan = Scan::read(args, "TYPE")?;
+    if cursor == 0
+        && let Some(all) = all_of_few(db, &scan)
+    {
+        return Ok(Reply::pair("0", all));
+    }
+    let (order, from) =
+        (&db.draft.index.scan_order, Place { database: db.draft.database, cursor: cursor.max(1) });
+    // The reply to a replicated command must not depend on the replica's progress with the index.
+    if !order.build(db.draft.store, if db.is_query { INDEXED_MAX } else { usize::MAX }) {
+        return Ok(Reply::pair(from.cursor.to_string(), Reply::Array(Vec::new())));
+    }
+    let (stored, next) = order.page(from, scan.count);
+    db.draft.spend(db.draft.changes.len() * STEP);
+    let drafted = db.draft.changes.keys().filter_map(|row| Place::of(row)).filter(|(place, _)| {
+        place.database == from.database && *place >= from && next.is_none_or(|it| place.cursor < it)
+    });
+    let mut keys: BTreeSet<Bytes> =
+        drafted.map(|(_, key)| Bytes::copy_from_slice(key)).chain(stored).collect();
+    keys.retain(|key| {
+        let kind = if from.database == 0 && is_of_system(key) { None } else { db.find(key) };
+        is_wanted(db, &scan, key, kind.map(|it| it.kind))
+    });
+    Ok(Reply::pair(next.unwrap_or(0).to_string(), Reply::array(keys)))
+}
+
+/// The whole result, if the pattern's literal prefix leaves few keys to examine.
+fn all_of_few(db: &Db<'_>, scan: &Scan) -> Option<Reply> {
+    let prefix = scan.glob.prefix();
+    let few = if prefix.is_empty() { scan.count.min(FEW) } else { FEW };
+    let keys: Vec<_> = db.keys(&KeyRange::prefix(prefix)).take(few + 1).collect();
+    let wanted = keys.iter().filter(|(key, kind)| is_wanted(db, scan, key, *kind));
+    (keys.len() <= few).then(|| Reply::array(wanted.map(|(key, _)| *key)))
+}
+
+fn is_wanted(db: &Db<'_>, scan: &Scan, key: &[u8], kind: Option<Kind>) -> bool {
+    kind.is_some_and(|kind| scan.kind.is_none_or(|name| name == kind.name()))
+        && db.matches(&scan.glob, key)
+}
+
+/// The `SCAN` of feature level 3, which takes the key to resume from. The Redis port translates the
+/// client's cursor to that key.
+fn scan_from_key(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (from, scan) = (args.word()?, Scan::read(args, "TYPE")?);
+    let mut range = KeyRange::prefix(scan.glob.prefix());
+    range.start = range.start.max(from.clone());
+    let mut keys = db.keys(&range);
+    let found = keys.by_ref().take(scan.count);
+    let found = found.filter(|(key, kind)| is_wanted(db, &scan, key, *kind));
+    let found = Reply::array(found.map(|(key, _)| key));
+    let next = { keys }.next().map(|(key, _)| Bytes::copy_from_slice(key));
+    // Some clients store the cursor in a double, so it must fit in 53 bits.
+    let cursor = next.as_ref().map_or(0, |_| (db.random() >> 12) + 1);
+    db.numbered.extend(next.map(|key| (cursor, key)));
+    Ok(Reply::pair(cursor.to_string(), found))
+}

@@ -1,0 +1,194 @@
+//! What the Redis ports of several members do together.
+#![cfg(all(feature = "tcp", feature = "testing"))]
+
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use zmesh::tcp::Server;
+use zmesh::testing::TestCluster;
+use zmesh_testkit::waiting::{DEADLINE, until};
+
+/// Three members, each with a Redis port.
+struct Mesh {
+    cluster: TestCluster,
+    ports: Vec<Server>,
+}
+
+struct Client(BufReader<TcpStream>);
+
+impl Mesh {
+    async fn start() -> Self {
+        let cluster = TestCluster::builder(3).memory_disks().start().await.unwrap();
+        cluster.kv().with_timeout(DEADLINE).require_level().await.unwrap();
+        let address = "tcp://127.0.0.1:0".parse().unwrap();
+        let port = |at| Server::redis(cluster.node(at), Some(cluster.host(at)), &address, None);
+        let ports = (0..3).map(|at| port(at).unwrap()).collect();
+        Self { cluster, ports }
+    }
+
+    async fn client(&self, at: usize) -> Client {
+        Client(BufReader::new(TcpStream::connect(self.ports[at % 3].address()).await.unwrap()))
+    }
+
+    /// Sends a command from a new client, and waits until it blocks.
+    async fn blocked(&self, at: usize, command: &str) -> Client {
+        let mut client = self.client(at).await;
+        let id = client.call("CLIENT ID").await;
+        client.send(command).await;
+        until("the client blocks", async || {
+            let list = self.client(at).await.call("CLIENT LIST").await;
+            let own = list.split(&format!("id={id} ")).nth(1)?;
+            own.split(" db=").next()?.ends_with("flags=b").then_some(())
+        })
+        .await;
+        client
+    }
+
+    async fn entries(&self) -> u64 {
+        let client = self.cluster.kv().with_timeout(DEADLINE);
+        client.set("probe", "").await.unwrap().revision
+    }
+}
+
+impl Client {
+    async fn send(&mut self, command: &str) {
+        self.0.write_all(format!("{command}\r\n").as_bytes()).await.unwrap();
+    }
+
+    async fn line(&mut self) -> String {
+        let mut line = String::new();
+        while !line.ends_with("\r\n") {
+            let read = timeout(DEADLINE, self.0.read_line(&mut line)).await.unwrap().unwrap();
+            assert!(read > 0, "the connection has ended");
+        }
+        line.trim_end_matches("\r\n").to_owned()
+    }
+
+    /// The values in the next reply, separated by spaces.
+    async fn read(&mut self) -> String {
+        let (mut left, mut values) = (1, Vec::new());
+        while left > 0 {
+            let line = self.line().await;
+            match (line.split_at(1), line.ends_with("-1")) {
+                (("$" | "*", _), true) => values.push("nil".to_owned()),
+                (("*", count), _) => left += count.parse::<usize>().unwrap(),
+                (("$", _), _) => values.push(self.line().await),
+                ((_, value), _) => values.push(value.to_owned()),
+            }
+            left -= 1;
+        }
+        values.join(" ")
+    }
+
+    /// Runs commands, separated by semicolons, and returns the last reply.
+    async fn call(&mut self, commands: &str) -> String {
+        let mut reply = String::new();
+        for command in commands.split("; ") {
+            self.send(command).await;
+            reply = self.read().await;
+        }
+        reply
+    }
+}
+
+#[tokio::test]
+async fn each_job_goes_to_the_oldest_worker_of_any_member_and_wakes_no_other() {
+    let mesh = Mesh::start().await;
+    let mut producer = mesh.client(0).await;
+    producer.call("XGROUP CREATE stream g $ MKSTREAM").await;
+    for (wait, push) in [
+        ("BLMOVE list own:N LEFT LEFT 0", "RPUSH list jobN"),
+        ("BZPOPMIN other set 0", "ZADD set 1 jobN"),
+        ("XREADGROUP GROUP g cN BLOCK 0 STREAMS stream >", "XADD stream * f jobN"),
+    ] {
+        let numbered = |text: &str, number: usize| {
+            text.replace(":N", &format!(":{number}"))
+                .replace("cN", &format!("c{number}"))
+                .replace("jobN", &format!("job{number}"))
+        };
+        let mut workers = Vec::new();
+        for number in 0..12 {
+            workers.push(mesh.blocked(number + number / 4, &numbered(wait, number)).await);
+        }
+        let before = mesh.entries().await;
+        for (number, worker) in workers.iter_mut().enumerate().take(6) {
+            producer.call(&numbered(push, number)).await;
+            assert!(worker.read().await.contains(&format!("job{number}")), "{wait}");
+        }
+        let entries = mesh.entries().await - before;
+        assert!(entries <= 6 * 4, "{entries} entries for {wait}");
+    }
+}
+
+#[tokio::test]
+async fn job_passes_over_workers_that_have_left_or_whose_member_has_failed() {
+    let mut mesh = Mesh::start().await;
+    let leader = mesh.cluster.leader().await.unwrap();
+    let _stranded = mesh.blocked(leader, "BLPOP jobs 0").await;
+    let gone = mesh.blocked(leader + 1, "BLPOP jobs 0").await;
+    let mut last = mesh.blocked(leader + 2, "BLPOP jobs 0").await;
+    assert_eq!(mesh.client(leader + 2).await.call("BLPOP jobs 0.01").await, "nil");
+    mesh.cluster.kill(leader);
+    drop(gone);
+    assert_eq!(mesh.client(leader + 1).await.call("RPUSH jobs one").await, "1");
+    assert_eq!(last.read().await, "jobs one");
+}
+
+#[tokio::test]
+async fn database_is_kept_by_transactions_and_by_blocked_commands() {
+    let mesh = Mesh::start().await;
+    let (mut client, mut worker) = (mesh.client(0).await, mesh.client(1).await);
+    worker.call("SELECT 2").await;
+    worker.send("BLPOP jobs 0").await;
+    let both = client.call("MULTI; RPUSH jobs a; SELECT 2; RPUSH jobs b; SET k v; EXEC").await;
+    assert_eq!((both.as_str(), worker.read().await.as_str()), ("1 OK 1 OK", "jobs b"));
+    assert_eq!(client.call("KEYS *").await, "k");
+    let stored = mesh.cluster.kv().get(&b"\xffredis/~db2/k"[..]).await.unwrap();
+    assert_eq!(stored.unwrap().value, "v");
+}
+
+#[tokio::test]
+async fn notifications_of_all_members_arrive_once_and_in_order_through_a_failover() {
+    let mut mesh = Mesh::start().await;
+    let leader = mesh.cluster.leader().await.unwrap();
+    let (mut subscriber, mut writer) =
+        (mesh.client(leader + 1).await, mesh.client(leader + 2).await);
+    subscriber.call("PSUBSCRIBE __keyspace@0__:*").await;
+    let mut first = mesh.client(leader).await;
+    assert_eq!(first.call("CONFIG SET notify-keyspace-events KA; SET k 1").await, "OK");
+    assert_eq!(writer.call("CONFIG GET notify-keyspace-events").await, "notify-keyspace-events AK");
+    mesh.cluster.kv().with_timeout(DEADLINE).clear("k").await.unwrap();
+    mesh.cluster.kill(leader);
+    writer.call("PSETEX k 1 v").await;
+    for event in ["set", "del", "set", "expire", "expired"] {
+        let expected = format!("pmessage __keyspace@0__:* __keyspace@0__:k {event}");
+        assert_eq!(subscriber.read().await, expected);
+    }
+}
+
+#[tokio::test]
+async fn shard_channels_are_apart_from_channels_and_patterns() {
+    let mesh = Mesh::start().await;
+    let (mut subscriber, mut publisher) = (mesh.client(0).await, mesh.client(1).await);
+    assert_eq!(publisher.call("PUBLISH news early").await, "0");
+    assert_eq!(subscriber.call("PSUBSCRIBE n*; SSUBSCRIBE news").await, "ssubscribe news 1");
+    until("both subscriptions", async || {
+        (publisher.call("PUBSUB SHARDNUMSUB news").await == "news 1").then_some(())
+    })
+    .await;
+    assert_eq!(publisher.call("SPUBLISH news a").await, "1");
+    assert_eq!(publisher.call("PUBLISH news b; PUBSUB CHANNELS").await, "");
+    assert_eq!(subscriber.read().await, "smessage news a");
+    assert_eq!(subscriber.read().await, "pmessage n* news b");
+}
+
+#[tokio::test]
+async fn wait_counts_only_the_replicas_that_have_the_write() {
+    let mut mesh = Mesh::start().await;
+    let leader = mesh.cluster.leader().await.unwrap();
+    let mut client = mesh.client(leader).await;
+    assert_eq!(client.call("SET k 1; WAIT 2 0").await, "2");
+    mesh.cluster.kill((leader + 1) % 3);
+    assert_eq!(client.call("SET k 2; WAITAOF 1 1 0").await, "1 1");
+    assert_ne!(client.call("WAIT 2 50").await, "2");
+}
