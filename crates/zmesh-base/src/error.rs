@@ -31,7 +31,7 @@ macro_rules! error_codes {
             /// Whether the operation definitely took effect, although not every requested guarantee
             /// was met. It must not be retried.
             pub const fn is_applied(self) -> bool {
-                matches!(self, Self::NotOnAll)
+                matches!(self, Self::NotOnAll | Self::NotRelayed)
             }
 
             /// Every code defined in this version, in numeric order.
@@ -226,6 +226,8 @@ error_codes! {
     WrongType = 82, "WRONG_TYPE", None, false;
     /// A member runs an earlier release that lacks the feature.
     Outdated = 83, "OUTDATED", None, false;
+    /// The transaction is committed, but the offsets of its records are not known.
+    NotRelayed = 88, "NOT_RELAYED", Unknown, false;
 }
 
 impl fmt::Display for ErrorCode {
@@ -247,11 +249,11 @@ impl serde::Serialize for ErrorCode {
 mod tests {
     use super::*;
 
-    /// Only a committed write that missed its acknowledgement level is known to have been applied.
+    /// Only a committed write that missed what its caller waited for is known to have been applied.
     #[test]
-    fn only_one_error_means_the_write_was_applied() {
+    fn only_two_errors_mean_the_write_was_applied() {
         let applied: Vec<_> = ErrorCode::ALL.iter().filter(|code| code.is_applied()).collect();
-        assert_eq!(applied, [&ErrorCode::NotOnAll]);
+        assert_eq!(applied, [&ErrorCode::NotOnAll, &ErrorCode::NotRelayed]);
     }
 
     /// Other languages depend on these numbers: each is unique and round-trips.

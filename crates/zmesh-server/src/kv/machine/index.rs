@@ -5,9 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use super::feeds::Feeds;
 use super::key::Key;
 use super::moment::Moment;
 use super::notifications::Flags;
+use super::outbox::Backlogs;
 use super::scan_order::ScanOrder;
 use super::store::Store;
 use super::timers::{Timer, Timers};
@@ -16,6 +18,7 @@ use crate::kv::command::{Eviction, KeyRange, Kind, RESERVED, is_internal};
 use crate::kv::layout::{
     DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, split_key,
 };
+use crate::kv::outbox::OUTBOX;
 
 /// Counts and orders of the rows with the reserved prefix.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -35,6 +38,8 @@ pub(super) struct Index {
     pub(super) notified: Flags,
     pub(super) scan_order: ScanOrder,
     pub(super) timers: Timers,
+    pub(super) backlogs: Backlogs,
+    pub(super) feeds: Feeds,
     /// If eviction is on, the keys that have an expiry, by the revision of their header.
     pub(super) evictable: Option<BTreeSet<(u64, Key)>>,
 }
@@ -75,6 +80,10 @@ impl Index {
             self.notified = Flags::parse(after.value()).unwrap_or_default();
         }
         let after = Some(after).filter(|after| !after.is_clear());
+        if name.starts_with(OUTBOX) {
+            self.backlogs.replaced(name, before, after);
+            self.feeds.replaced(name, after);
+        }
         let count = |count: &mut usize, counts: &dyn Fn(&Version) -> bool| {
             *count += usize::from(after.is_some_and(counts));
             *count -= usize::from(before.is_some_and(counts));

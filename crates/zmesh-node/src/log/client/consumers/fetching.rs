@@ -43,6 +43,7 @@ pub(super) fn start(
     let alive = keep_alive(group.clone(), Arc::clone(&consumer), options);
     let alive = node.spawn(node.internal(alive)).abort_handle();
     let settled = node.spawn(node.internal(send_settlements(group.clone(), requests)));
+    let group = Arc::new(group);
     Task { group, name, options, prefetch, consumer, settler, settled, alive, out }.run()
 }
 
@@ -64,7 +65,7 @@ async fn keep_alive(group: Group, consumer: Arc<Consumer>, options: GroupOptions
 
 /// The task that fetches records until it is stopped, and then leaves the consumer group.
 struct Task {
-    group: Group,
+    group: Arc<Group>,
     name: String,
     options: GroupOptions,
     prefetch: u32,
@@ -172,12 +173,12 @@ impl Task {
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
             let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset));
             let limits = ReadLimits { records, ..ReadLimits::default() };
-            let (records, headers, gaps) =
+            let (origin, records, headers, gaps) =
                 match self.group.topic().read_of(None, from, limits).await {
                     // The topic, and so the consumer group, was recreated after this consumer
                     // joined.
                     Ok((origin, ..)) if origin.id > member => return Err(Refusal::NotMember.into()),
-                    Ok((_, found, headers)) => (found.records, headers, found.gaps),
+                    Ok((origin, found, headers)) => (origin, found.records, headers, found.gaps),
                     Err(Error::Refused(log::Refusal::OffsetTooOld { first })) if first > from => {
                         // Retention removed these records; the consumer group will drop them too.
                         fetched.retain(|(delivered, _)| delivered.offset >= first);
@@ -198,7 +199,13 @@ impl Task {
                 if fetched.front().is_some_and(is_next)
                     && let Some((delivered, ticket)) = fetched.pop_front()
                 {
-                    let delivery = Delivery::new(stored, headers, delivered.tries, ticket);
+                    let delivery = Delivery::new(
+                        stored,
+                        headers,
+                        delivered.tries,
+                        ticket,
+                        (Arc::clone(&self.group), origin),
+                    );
                     // If the consumer was dropped, this releases the record.
                     self.buffer(Ok(delivery)).await;
                 }
