@@ -15,6 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use zmesh::config::Period;
+use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 
@@ -34,7 +35,8 @@ since 1970), ZMESH_KEY if the record has a key, and ZMESH_HEADERS (JSON) if it h
 
 Exit code 0 acknowledges the record. After any other exit code the record is redelivered, and it \
 becomes a dead letter when it reaches the consumer group's delivery limit: see `zmesh log groups \
-dead`. A record can be delivered more than once, so the command must be idempotent.";
+dead`. A record can be delivered more than once, so the command must be idempotent, or \
+acknowledge ZMESH_DELIVERY in a transaction: see `zmesh kv txn --help`.";
 
 /// Arguments of `zmesh log consume`.
 #[derive(Debug, clap::Args)]
@@ -53,12 +55,14 @@ pub(in crate::cli) struct Args {
     /// Exit when the consumer group has no records left.
     #[arg(long)]
     until_empty: bool,
-    /// Maximum number of concurrent commands; with more than one, order is not preserved.
+    /// Maximum number of concurrent commands; with more than one, only --ordered-by-key of the
+    /// consumer group preserves order.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: u16,
-    /// Delay before a record is redelivered after its command has failed.
-    #[arg(long, value_name = "DURATION", default_value = "1s")]
-    retry_after: Period,
+    /// Delay before a record is redelivered after its command has failed [default: the consumer
+    /// group's backoff].
+    #[arg(long, value_name = "DURATION")]
+    retry_after: Option<Period>,
     /// Command to run for each record, with its arguments [default: print the records].
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -81,9 +85,10 @@ async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Fail
     let name = args.member.clone().unwrap_or_else(|| session.client.node.id().to_string());
     let (fatal, mut failures) = mpsc::channel(1);
     let handler = Arc::new(Handler {
+        kv: Kv::new(&session.client.node).with_timeout(within),
         topic: args.topic.clone(),
         command: args.command.clone(),
-        retry_after: args.retry_after.0,
+        retry_after: args.retry_after.map(|period| period.0),
         out,
         started: AtomicU64::new(0),
         fatal,
@@ -120,7 +125,7 @@ async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Fail
 
 /// Waits until the consumer group has no records left.
 async fn empty(group: &Group) {
-    while !group.status().await.is_ok_and(|status| status.lag == 0) {
+    while !is_drained(group).await.unwrap_or(false) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -151,6 +156,13 @@ async fn drain(
     }
 }
 
+/// Whether every record is done, is a dead letter, or waits behind one.
+async fn is_drained(group: &Group) -> Result<bool, GroupError> {
+    let status = group.status().await?;
+    let may_block = status.lag > 0 && status.dead > 0 && status.in_flight + status.delayed == 0;
+    Ok(status.lag == if may_block { group.policy_status().await?.blocked_records } else { 0 })
+}
+
 fn interrupted_early() -> Failure {
     Failure::new(Exit::Refused, "interrupted before completion; in-flight records were finished")
 }
@@ -162,9 +174,11 @@ fn killed() -> Failure {
 /// Processes records.
 #[derive(Debug)]
 struct Handler {
+    kv: Kv,
     topic: String,
     command: Vec<OsString>,
-    retry_after: Duration,
+    /// `None` stands for the consumer group's backoff.
+    retry_after: Option<Duration>,
     out: Output,
     /// The number of jobs that have started.
     started: AtomicU64,
@@ -182,14 +196,26 @@ impl Handler {
             None => self.print(&delivery).map(|()| true),
         };
         let settled = match processed {
-            Ok(true) => delivery.ack().await,
-            Ok(false) => delivery.nack(self.retry_after).await,
+            Ok(true) => self.ack(delivery).await,
+            Ok(false) => match self.retry_after {
+                Some(after) => delivery.nack(after).await,
+                None => delivery.retry().await,
+            },
             Err(failure) => {
                 let _not_the_first = self.fatal.try_send(failure);
                 delivery.nack(Duration::ZERO).await
             }
         };
         settled.map_err(|error| format!("the record may be redelivered: {error}").into())
+    }
+
+    /// Acknowledges a record, unless a transaction of the command has done that.
+    async fn ack(&self, delivery: Delivery) -> Result<(), GroupError> {
+        // Without conditions, this branch never runs, so the transaction changes no key.
+        let probe = OutboxTxn::from(self.kv.txn()).otherwise_ack(&delivery);
+        let acked = delivery.ack().await;
+        let is_stale = matches!(acked, Err(GroupError::Stale { .. }));
+        if is_stale && probe.await.is_ok_and(|it| it.was_processed) { Ok(()) } else { acked }
     }
 
     /// The result of `consume` if it is interrupted now.
@@ -215,6 +241,7 @@ impl Handler {
         let mut command = Command::new(program);
         command.args(arguments).kill_on_drop(true).stdin(Stdio::piped());
         command.env("ZMESH_TOPIC", &self.topic).env("ZMESH_OFFSET", offset.to_string());
+        command.env("ZMESH_DELIVERY", delivery.path());
         command.env("ZMESH_TRIES", delivery.tries.to_string());
         command.env("ZMESH_TIMESTAMP", delivery.timestamp.to_string());
         match &delivery.record.key {

@@ -38,6 +38,8 @@ mod loading;
 mod merge;
 mod mirrors;
 mod moment;
+#[doc(hidden)]
+pub mod notifications;
 mod outbox;
 mod pages;
 mod pins;
@@ -45,6 +47,7 @@ mod purge;
 mod queries;
 #[doc(hidden)]
 pub mod redis;
+mod scan_order;
 mod snapshot;
 mod store;
 mod timers;
@@ -61,6 +64,7 @@ use index::{Index, is_inner};
 use keyspace::Keyspace;
 use leases::{Leases, Timing};
 use moment::Moment;
+use notifications::GENERIC;
 use outbox::Outputs;
 use pins::Pins;
 use queries::Request;
@@ -207,7 +211,7 @@ impl KvMachine {
         let added = value.as_ref().map_or(0, |value| cost(key.len(), value.len()));
         let has_header = self.index.headers > 0 && self.store.get(&header_row(&key)).is_some();
         // The common case needs no draft.
-        if !has_header && self.store.fits_quota(added, 0) {
+        if !has_header && !self.index.notified.is_on() && self.store.fits_quota(added, 0) {
             let new = value.map(|value| NewValue { value, lease: 0, is_new: false });
             self.commit(revision, [(key, new)], false);
             return Ok(());
@@ -279,9 +283,7 @@ impl KvMachine {
         }
         let moment = Moment::new(self.time, None);
         let mut keys = self.keyspace(&moment, Access::Upkeep);
-        for key in &attached {
-            keys.delete(key);
-        }
+        keys.delete_leased(&attached, GENERIC, "del");
         let drafted = keys.draft.finish();
         self.commit_draft(revision, drafted);
         Ok(())
@@ -328,6 +330,7 @@ impl KvMachine {
         if let Some(purge) = drafted.purge {
             self.purge(revision, purge);
         }
+        self.gauge.expired += drafted.expired;
         self.gauge.evicted += drafted.evicted;
         if drafted.was_rejected {
             self.gauge.reject(&self.store);

@@ -8,13 +8,15 @@ use std::collections::BTreeSet;
 use super::feeds::Feeds;
 use super::key::Key;
 use super::moment::Moment;
+use super::notifications::Flags;
 use super::outbox::Backlogs;
+use super::scan_order::ScanOrder;
 use super::store::Store;
 use super::timers::{Timer, Timers};
 use super::version::Version;
 use crate::kv::command::{Eviction, KeyRange, Kind, RESERVED, is_internal};
 use crate::kv::layout::{
-    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, Row, TRIMS, split_key,
+    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, split_key,
 };
 use crate::kv::outbox::OUTBOX;
 
@@ -32,6 +34,9 @@ pub(super) struct Index {
     /// The number of keys outside Redis database 0.
     pub(super) foreign_keys: usize,
     pub(super) databases: [Tally; DATABASE_COUNT as usize],
+    /// Which keyspace notifications are on.
+    pub(super) notified: Flags,
+    pub(super) scan_order: ScanOrder,
     pub(super) timers: Timers,
     pub(super) backlogs: Backlogs,
     pub(super) feeds: Feeds,
@@ -67,8 +72,12 @@ impl Index {
     /// Updates the index when a row gets a new version.
     pub(super) fn replaced(&mut self, before: Option<&Version>, after: &Version) {
         let name = after.key();
+        self.scan_order.replaced(after);
         if !name.starts_with(RESERVED) {
             return;
+        }
+        if name == NOTIFIED {
+            self.notified = Flags::parse(after.value()).unwrap_or_default();
         }
         let after = Some(after).filter(|after| !after.is_clear());
         if name.starts_with(OUTBOX) {
