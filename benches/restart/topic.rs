@@ -7,7 +7,7 @@ use bytes::Bytes;
 use zmesh::Node;
 use zmesh::log::{Append, Command, Log, ReadLimits, Record, Upkeep};
 use zmesh::replica::session::Submission;
-use zmesh::replica::{FEATURE_LEVEL, Status};
+use zmesh::status::Running;
 use zmesh::wal::{Entry, EntryKind, HardState, Options, RealDisk, Wal};
 use zmesh_testkit::bench::usage::memory;
 use zmesh_testkit::files::bytes_of;
@@ -76,7 +76,6 @@ impl Member {
         let node = member.process.client("client", 0).await;
         let topic = Log::new(&node).with_timeout(DEADLINE).topic(TOPIC);
         topic.create(Default::default()).await.unwrap();
-        member.until(&node, |status| status.feature_level == FEATURE_LEVEL).await;
         member.process.stop(0).await;
         member
     }
@@ -108,13 +107,13 @@ impl Member {
         loop {
             let applied = status.applied;
             tokio::time::sleep(Upkeep::default().every + Duration::from_secs(1)).await;
-            status = self.until(&node, |status| !status.snapshots.writing).await;
+            status = self.until(&node, |status| !status.snapshot_writing).await;
             if status.applied == applied {
                 break;
             }
         }
         self.process.stop(0).await;
-        status.applied - status.snapshots.index.unwrap_or(0)
+        status.applied - status.snapshot_index.unwrap_or(0)
     }
 
     /// Appends committed entries directly, which is much faster than a client. Returns the last
@@ -162,7 +161,7 @@ impl Member {
     }
 
     /// Waits until the status of the topic's replica satisfies `holds`.
-    async fn until(&self, node: &Node, holds: impl Fn(&Status) -> bool) -> Status {
+    async fn until(&self, node: &Node, holds: impl Fn(&Running) -> bool) -> Running {
         loop {
             let status = fetch_status(node, self.process.id(0)).await;
             let running = status.as_ref().and_then(|status| status.log.first()?.running());
