@@ -12,6 +12,7 @@
 //!   order per handle. [`append_at`](Topic::append_at) appends at the expected offset or not at
 //!   all; [`append_with`](Topic::append_with) gives the guarantees of the requested acknowledgement
 //!   level.
+//! - A [scheduled](Scheduling) record is appended exactly once when it is due, and never early.
 //! - [`Topic::read`], [`view`](Topic::view), [`offset_at`](Topic::offset_at) and [`Cursor::load`]
 //!   return after a quorum has confirmed the leader, so they see every previously acknowledged
 //!   write.
@@ -70,6 +71,7 @@ pub use zmesh_node::log::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
 pub use zmesh_node::log::{Append, Command, Expected, InvalidCommand};
+pub use zmesh_node::log::{Appending, Scheduled, ScheduledRecord, Scheduling};
 pub use zmesh_node::log::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
     WithHeaders,
@@ -78,6 +80,7 @@ pub use zmesh_node::log::{Bookmark, InvalidBookmark};
 pub use zmesh_node::log::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 pub use zmesh_node::log::{NAME_BYTES_MAX, is_name};
 pub use zmesh_node::log::{PAGE_ROWS_MAX, Query, Read};
+pub use zmesh_node::log::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};
 #[cfg(feature = "replica")]
 pub use zmesh_server::log::{
     CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPIC_CURSORS_MAX, TOPICS_MAX,

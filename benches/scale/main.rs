@@ -5,8 +5,8 @@
 //! node or the node dials them, and the only traffic is pings. It reports memory and file
 //! descriptors per peer, the CPU time of the idle node, and the round-trip time from one peer.
 //!
-//! `state`: the memory of a single member with many keys, and with many topics of one record each.
-//! Snapshots and the WAL use the default settings.
+//! `state`: the memory of a single member with many keys, with many topics of one record each, and
+//! with many scheduled records. Snapshots and the WAL use the default settings.
 //!
 //! ```text
 //! cargo bench --bench scale                                a few minutes

@@ -1,6 +1,6 @@
-//! A member's memory by number of keys and topics.
+//! A member's memory by number of keys, topics and scheduled records.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::task::JoinSet;
@@ -26,6 +26,7 @@ pub(crate) async fn run(options: &Options) {
     for count in counts {
         topics(options, *count).await;
     }
+    scheduled(options, if options.test { 300 } else { 1_000_000 }).await;
 }
 
 /// Compares a member's memory after writing `count` keys with that after repeatedly writing one
@@ -78,6 +79,36 @@ async fn topics(options: &Options, count: u64) {
         ("bytes_per_topic", (many - one) * 1_048_576.0 / count as f64),
     ];
     print(options, &format!("{count} topics"), &figures);
+}
+
+/// Compares a member's memory after scheduling `count` records with that after appending them.
+async fn scheduled(options: &Options, count: u64) {
+    let cluster = Processes::start(1).await;
+    let node = cluster.client("client", 0).await;
+    let log = Log::new(&node).with_timeout(DEADLINE);
+    let write = |number: u64, is_scheduled: bool| {
+        let topic = log.topic("jobs");
+        // Scattered due times are the worse case for the queue.
+        let delay = Duration::from_millis(3_600_000 + number * 2_654_435_761 % 86_400_000);
+        async move {
+            let append = topic.append(Record::new(VALUE));
+            match is_scheduled {
+                true => _ = append.deliver_after(delay).await.unwrap(),
+                false => _ = append.await.unwrap(),
+            }
+        }
+    };
+    run_concurrently(count, |number| write(number, false)).await;
+    let appended = memory(cluster.pid(0), "VmRSS").unwrap();
+    let micros = run_concurrently(count, |number| write(number, true)).await;
+    let pending = memory(cluster.pid(0), "VmRSS").unwrap();
+    let figures = [
+        ("resident_mib", pending),
+        ("appended_mib", appended),
+        ("us_per_record", micros),
+        ("bytes_per_record", (pending - appended) * 1_048_576.0 / count as f64),
+    ];
+    print(options, &format!("{count} scheduled records"), &figures);
 }
 
 /// Runs `work` `count` times with bounded concurrency. Returns the microseconds per call.

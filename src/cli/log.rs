@@ -22,6 +22,7 @@ mod groups;
 mod input;
 mod print;
 mod read;
+mod scheduled;
 mod topics;
 
 /// The suggested next step when the outcome of a change is unknown.
@@ -44,7 +45,7 @@ pub(super) enum Command {
     Create(topics::CreateArgs),
     /// Replace all options of a topic; omitted options are reset to their defaults.
     Configure(discard::ConfigureArgs),
-    /// Delete a topic with its records, cursors and consumer groups.
+    /// Delete a topic with its records, scheduled records, cursors and consumer groups.
     Delete(discard::DeleteArgs),
     /// Remove the records before an offset.
     Trim(discard::TrimArgs),
@@ -54,6 +55,9 @@ pub(super) enum Command {
     /// Manage consumer groups, which share the records of a topic between consumers.
     #[command(subcommand)]
     Groups(groups::Command),
+    /// List and cancel the records that wait for their time; see `append --deliver-after`.
+    #[command(subcommand)]
+    Scheduled(scheduled::Command),
 }
 
 /// Runs `zmesh log`.
@@ -67,6 +71,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Delete(args) => discard::delete(args, context).await,
         Command::Groups(command) => groups::run(command, context).await,
         Command::Read(args) => read::read(args, context).await.map_err(Failure::unread),
+        Command::Scheduled(command) => scheduled::run(command, context).await,
         Command::Tail(args) => read::tail(args, context).await.map_err(Failure::unread),
         Command::Topics(args) => topics::list(args, context).await.map_err(Failure::unread),
         Command::Trim(args) => discard::trim(args, context).await,

@@ -148,6 +148,12 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
     lines.push(match (what, position) {
         (What::Keys(_), None) => "the first copy was not complete: keys may be missing".to_owned(),
         (What::Topic(_), None) => "it is not known how much was copied".to_owned(),
+        (What::Topic(_), _) if promotion.is_incomplete && not_copied.is_empty() => {
+            "not copied: the latest changes to the scheduled records".to_owned()
+        }
+        (What::Topic(_), _) if promotion.is_incomplete => format!(
+            "not copied: offsets {first} to {last}, and the latest changes to the scheduled records"
+        ),
         _ if promotion.is_incomplete => "the copy was not complete: keys may be missing or \
             outdated (the mirror was interrupted, or its release copies no collections and expiry \
             times)"

@@ -26,6 +26,7 @@ mod conditions;
 mod framing;
 mod keys;
 mod memory;
+mod scheduled;
 mod streams;
 mod workers;
 

@@ -34,6 +34,7 @@ mod publish_outages;
 mod raft_groups;
 mod rebuilt;
 mod replica;
+mod scheduled;
 mod sessions;
 mod sites;
 mod storage;

@@ -12,6 +12,7 @@ pub mod text;
 #[doc(hidden)]
 pub mod tier;
 pub mod time;
+pub mod timestamp;
 
 pub use error::{Effect, ErrorCode};
 pub use id::{Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId};

@@ -12,6 +12,8 @@ pub mod placement;
 pub mod record;
 #[doc(hidden)]
 pub mod relayed;
+#[doc(hidden)]
+pub mod schedule;
 
 pub use batch::Batch;
 pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
@@ -42,6 +44,7 @@ pub use client::relayed::decode_reply;
 pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
+pub use client::{Appending, Scheduled, ScheduledRecord, Scheduling};
 #[doc(hidden)]
 pub use client::{decode_answer, unexpected_answer};
 pub use command::query::{PAGE_ROWS_MAX, Query, Read};
@@ -56,3 +59,4 @@ pub use record::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
     WithHeaders,
 };
+pub use schedule::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};

@@ -34,8 +34,9 @@ pub use writer::Writer;
 
 /// The format version of a dump that consists of [`Item`]s. Every release reads it.
 pub const VERSION: u32 = 1;
-/// The newest format version that can be read. It adds lines for collections and expiry times, and
-/// [`Export`] writes it only if it needs them and the cluster has feature level 4.
+/// The newest format version that can be read. It adds lines for collections, expiry times and
+/// scheduled records, and [`Export`] writes it only if it needs them and the cluster has feature
+/// level 4.
 pub const VERSION_MAX: u32 = 2;
 
 /// The first line of a dump.
@@ -119,7 +120,7 @@ pub struct Counts {
     pub leased: u64,
     /// Topics.
     pub topics: u64,
-    /// Records of all topics.
+    /// Records of all topics, including scheduled ones.
     pub records: u64,
 }
 

@@ -9,8 +9,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use zmesh::Headers;
 use zmesh::log::{
-    Accepted, Error, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record, Refusal, Topic,
-    WithHeaders,
+    Accepted, Error, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record, Refusal, Scheduling,
+    Topic, WithHeaders,
 };
 use zmesh::replica::Acks;
 
@@ -18,6 +18,7 @@ use super::super::failure::{Exit, Failure};
 use super::super::headers::HeaderArgs;
 use super::super::{Connect, Context, interrupted};
 use super::input::{Format, Found, Reader};
+use super::scheduled::{self, When};
 use super::{LogError, Session, change_interrupted};
 
 /// Maximum records and bytes per batch. A single larger record forms its own batch.
@@ -55,6 +56,8 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "LEVEL", conflicts_with = "expected")]
     acks: Option<Acks>,
     #[command(flatten)]
+    when: When,
+    #[command(flatten)]
     format: Format,
     #[command(flatten)]
     connect: Connect,
@@ -74,7 +77,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let topic = log.topic(args.topic.clone());
     let topic = if args.existing { topic.existing() } else { topic };
     let within = session.client.timeout();
-    let mut writer = Writer { topic, args, headers, within, count: 0, ends: None };
+    let mut writer = Writer { topic, args, context, headers, within, count: 0, ends: None };
     let result = match is_stdin {
         true => writer.append_input().await,
         false => writer.append_values().await,
@@ -82,9 +85,12 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let Writer { count, ends, .. } = writer;
     session.client.close().await;
     match result {
+        // Scheduled records were printed batch by batch.
+        Ok(()) if count > 0 && ends.is_none() => Ok(()),
         Ok(()) => print(args, count, ends, context),
         Err(failure) if count > 0 => {
-            Err(failure.adding(&format!("{count} earlier records were appended")))
+            let done = if ends.is_some() { "appended" } else { "scheduled" };
+            Err(failure.adding(&format!("{count} earlier records were {done}")))
         }
         Err(failure) => Err(failure),
     }
@@ -94,6 +100,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 struct Writer<'a> {
     topic: Topic,
     args: &'a Args,
+    context: &'a Context,
     /// The headers of every record.
     headers: Headers,
     within: Duration,
@@ -185,6 +192,10 @@ impl Writer<'_> {
     /// Appends one batch atomically. The outer error reports an interrupt, the inner one a failed
     /// append.
     async fn append(&mut self, records: &[WithHeaders]) -> Result<Result<(), Error>, Failure> {
+        if let Some(scheduling) = self.args.when.apply(|| self.topic.append_batch(records.to_vec()))
+        {
+            return self.schedule(scheduling.acks(self.args.acks.unwrap_or_default())).await;
+        }
         let expected = self.args.expected.map(|first| first + self.count);
         let appending = async {
             match (expected, self.args.acks) {
@@ -203,6 +214,20 @@ impl Writer<'_> {
             let first = self.ends.map_or(appended, |(first, _)| first);
             self.ends = Some((first, appended));
         }))
+    }
+
+    /// Schedules one batch and prints its ids. The errors are as in [`append`](Self::append).
+    async fn schedule(&mut self, scheduling: Scheduling) -> Result<Result<(), Error>, Failure> {
+        let scheduled = tokio::select! {
+            biased;
+            scheduled = scheduling.into_future() => scheduled,
+            () = interrupted() => return Err(change_interrupted()),
+        };
+        if let Ok(batch) = &scheduled {
+            self.count += batch.count;
+            scheduled::print(&self.args.topic, batch, self.context)?;
+        }
+        Ok(scheduled.map(drop))
     }
 
     fn failed(&self, error: Error) -> Failure {

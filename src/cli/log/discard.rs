@@ -82,8 +82,9 @@ pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result
 pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), Failure> {
     let session = Session::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
-    let (session, view) = session.check(find(&topic)).await?;
-    let loss = Loss { topic: &args.topic, parts: view.as_ref().map(whole).unwrap_or_default() };
+    let (session, found) = session.check(find(&topic)).await?;
+    let parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();
+    let loss = Loss { topic: &args.topic, parts };
     if args.dry_run {
         return loss.preview(session, context).await;
     }
@@ -122,8 +123,9 @@ pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failu
     }
 }
 
-async fn find(topic: &Topic) -> Result<Option<TopicView>, Error> {
-    match topic.view().await {
+/// Returns the topic and its number of scheduled records, if it exists.
+async fn find(topic: &Topic) -> Result<Option<(TopicView, u64)>, Error> {
+    match tokio::try_join!(topic.view(), topic.scheduled_count()) {
         Err(error) if error.code() == ErrorCode::TopicUnknown => Ok(None),
         found => found.map(Some),
     }
@@ -164,9 +166,10 @@ fn records(view: &TopicView, before: u64) -> Option<String> {
 }
 
 /// Describes everything in a topic.
-fn whole(view: &TopicView) -> Vec<String> {
+fn whole(view: &TopicView, scheduled: u64) -> Vec<String> {
     let rest = "its options, cursors and consumer groups".to_owned();
-    records(view, view.next).into_iter().chain([rest]).collect()
+    let scheduled = (scheduled > 0).then(|| format!("{scheduled} scheduled records"));
+    records(view, view.next).into_iter().chain(scheduled).chain([rest]).collect()
 }
 
 /// Describes the existing records that `new` retains less well than the topic's current options.

@@ -1,10 +1,11 @@
 //! Parses the start position in a topic, as given to `--from`.
 
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use zmesh::config::Period;
 use zmesh::log::{Bookmark, Error, ReadLimits, Start, Topic};
+use zmesh_base::timestamp::parse_timestamp;
 
 use super::count;
 
@@ -91,25 +92,6 @@ impl FromStr for Position {
             }
         }
     }
-}
-
-/// Parses a timestamp, in UTC unless it has a zone offset. A date without a time means midnight.
-fn parse_timestamp(text: &str) -> Option<SystemTime> {
-    const DAY: usize = "2026-01-31".len();
-    if text.len() == DAY {
-        return humantime::parse_rfc3339_weak(&format!("{text}T00:00:00")).ok();
-    }
-    let zone = text.get(DAY..)?.rfind(['+', '-']).map(|at| at + DAY);
-    let Some(zone) = zone else { return humantime::parse_rfc3339_weak(text).ok() };
-    let (time, offset) = text.split_at(zone);
-    let (hours, minutes) = match offset[1..].split_once(':') {
-        Some(parts) => parts,
-        None => offset[1..].split_at_checked(2)?,
-    };
-    let (hours, minutes): (u64, u64) = (hours.parse().ok()?, minutes.parse().ok()?);
-    let offset_by = Duration::from_secs((hours * 60 + minutes) * 60);
-    let time = humantime::parse_rfc3339_weak(time.trim_end()).ok()?;
-    if offset.starts_with('+') { time.checked_sub(offset_by) } else { time.checked_add(offset_by) }
 }
 
 #[cfg(test)]

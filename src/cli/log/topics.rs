@@ -73,6 +73,10 @@ pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failu
 
 async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmesh::log::Error> {
     let mut rows = all_rows(log, prefix).await?;
+    let scheduled = log.scheduled_counts().await?;
+    for row in &mut rows {
+        row.scheduled = Some(scheduled.get(&row.topic).copied().unwrap_or(0));
+    }
     // Count concurrently, so that a large topic does not use up the others' time.
     let mut counting = tokio::task::JoinSet::new();
     for (number, row) in
@@ -188,17 +192,25 @@ pub(super) struct Row {
     /// The number of records; in a compacted topic, fewer than the number of offsets.
     #[serde(skip)]
     records: Count,
+    /// The number of pending scheduled records, if it was read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scheduled: Option<u64>,
 }
 
 impl Row {
     pub(super) fn new(topic: String, view: TopicView) -> Self {
-        Self { topic, view, records: Count { records: view.next - view.first, is_limit: false } }
+        Self {
+            topic,
+            view,
+            records: Count { records: view.next - view.first, is_limit: false },
+            scheduled: None,
+        }
     }
 }
 
 impl Record for Row {
     const COLUMNS: &'static [&'static str] =
-        &["topic", "records", "first", "next", "bytes", "keeps", "cursors"];
+        &["topic", "records", "first", "next", "bytes", "keeps", "cursors", "scheduled"];
 
     fn cells(&self) -> Vec<String> {
         let view = &self.view;
@@ -210,6 +222,7 @@ impl Record for Row {
             view.bytes.to_string(),
             retention(&view.options),
             view.cursors.to_string(),
+            self.scheduled.unwrap_or(0).to_string(),
         ]
     }
 }

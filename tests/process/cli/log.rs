@@ -94,6 +94,22 @@ fn records_are_appended_read_and_trimmed() {
     assert_eq!(run(&["read", "jobs", "--from", "0"]), failed(1, old));
 }
 
+#[test]
+fn records_are_scheduled_listed_and_cancelled() {
+    let served = serve();
+    let run = |args: &[&str]| served.run(&[&["log"], args].concat());
+    assert_eq!(run(&["append", "t", "x", "--deliver-at", "4102444800"]).exit, 2, "in seconds");
+    assert_eq!(run(&["append", "t", "x", "--deliver-after", "1h", "--expected", "0"]).exit, 2);
+    let added = served.json(&["log", "append", "t", "x", "--deliver-at", "2100-01-01"]);
+    let listed = lines(&served, &["log", "scheduled", "list", "t", "--records"]);
+    assert_eq!((&listed[0]["id"], &listed[0]["value"]), (&added["id"], &json!("x")));
+    assert_eq!(listed[0]["due"], 4_102_444_800_000_u64);
+    assert_eq!(served.json(&["log", "topics"])["scheduled"], 1);
+    assert!(run(&["delete", "t", "--dry-run"]).stdout.contains("1 scheduled records"));
+    let cancel = || run(&["scheduled", "cancel", "t", &added["id"].to_string()]).exit;
+    assert_eq!([cancel(), cancel()], [0, 1]);
+}
+
 /// Covers topic options and missing topics.
 #[test]
 fn topics_are_created_listed_configured_and_deleted() {
@@ -119,8 +135,11 @@ fn topics_are_created_listed_configured_and_deleted() {
 
     let table = run(&["topics"]).stdout;
     let rows: Vec<Vec<&str>> = table.lines().map(|row| row.split_whitespace().collect()).collect();
-    assert_eq!(rows[0], ["TOPIC", "RECORDS", "FIRST", "NEXT", "BYTES", "KEEPS", "CURSORS"]);
-    assert_eq!(rows[1], ["events", "0", "0", "0", "0", "10", "records", "0"]);
+    assert_eq!(
+        rows[0],
+        ["TOPIC", "RECORDS", "FIRST", "NEXT", "BYTES", "KEEPS", "CURSORS", "SCHEDULED"]
+    );
+    assert_eq!(rows[1], ["events", "0", "0", "0", "0", "10", "records", "0", "0"]);
     assert_eq!(rows[2][..4], ["orders", "1", "0", "1"]);
     assert_eq!(rows[3][5..9], ["last", "of", "each", "key"]);
     let prices = &lines(&served, &["log", "topics", "prices"])[0]["options"]["compaction"];

@@ -17,6 +17,7 @@ use crate::node::route::Filter;
 use crate::replica::{Acks, Client, ClientError, Replica};
 
 mod appended;
+mod appending;
 mod batch;
 pub(super) mod consumers;
 mod cursor;
@@ -24,13 +25,16 @@ mod known_topic;
 mod lag;
 mod lookup;
 pub(super) mod relayed;
+mod schedule;
 mod tail;
 mod topic;
 mod typed;
 
 pub use appended::{Accepted, Appended};
+pub use appending::Appending;
 pub use cursor::Cursor;
 pub use lag::{Lag, OnLag};
+pub use schedule::{Scheduled, ScheduledRecord, Scheduling};
 pub use tail::Tail;
 pub use topic::{ReadLimits, Records, Stored, Topic};
 

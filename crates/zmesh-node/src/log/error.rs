@@ -48,6 +48,11 @@ pub enum Error {
         /// timestamp.
         age: Duration,
     },
+    /// A replica runs an older release that does not support scheduled records. Nothing was sent.
+    #[error(
+        "scheduled records need feature level 4: upgrade the members that run an earlier release"
+    )]
+    NoSchedule,
 }
 
 impl Error {
@@ -55,7 +60,7 @@ impl Error {
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::Client(error) => error.code(),
-            Self::GroupsDiffer { .. } | Self::NoHeaders => ErrorCode::Refused,
+            Self::GroupsDiffer { .. } | Self::NoHeaders | Self::NoSchedule => ErrorCode::Refused,
             Self::InvalidCommand(_) => ErrorCode::InvalidPayload,
             Self::InvalidRecord(InvalidRecord::TooLarge) => ErrorCode::PayloadTooLarge,
             Self::InvalidRecord(_) => ErrorCode::InvalidPayload,
@@ -72,6 +77,7 @@ impl Error {
             | Self::InvalidCommand(_)
             | Self::InvalidRecord(_)
             | Self::NoHeaders
+            | Self::NoSchedule
             | Self::Refused(_)
             | Self::TooSlow { .. } => Effect::None,
         }
@@ -86,6 +92,7 @@ impl Error {
             | Self::InvalidCommand(_)
             | Self::InvalidRecord(_)
             | Self::NoHeaders
+            | Self::NoSchedule
             | Self::TooSlow { .. } => false,
         }
     }
@@ -105,7 +112,7 @@ mod tests {
     /// Callers can retry safely only if a refusal has no effect.
     #[test]
     fn only_a_lost_answer_leaves_the_outcome_unknown() {
-        for number in 1..=19 {
+        for number in 1..=22 {
             let refusal = Refusal::from_parts(number, 7).unwrap();
             assert_eq!(refusal.code().effect(), Effect::None, "{refusal}");
             assert_eq!(Error::from(refusal).effect(), Effect::None);

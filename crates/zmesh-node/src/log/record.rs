@@ -219,6 +219,12 @@ pub(super) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, Inva
     Ok(records)
 }
 
+/// Decodes the record at the start of `bytes`.
+#[doc(hidden)]
+pub fn first(bytes: &Bytes) -> Result<WithHeaders, InvalidRecord> {
+    WithHeaders::take(&mut bytes.clone(), HEADERS_LEVEL)
+}
+
 /// The encoded size of the first `count` records and whether any has headers, or `None` if the
 /// input is too short. Contents are not validated.
 pub(super) fn length(bytes: &[u8], count: u32, level: u32) -> Option<(usize, bool)> {

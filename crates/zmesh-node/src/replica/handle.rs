@@ -433,6 +433,14 @@ impl WeakReplica {
     pub fn upgrade(&self) -> Option<Replica> {
         self.0.upgrade().map(|handle| Replica { handle })
     }
+
+    /// Like [`Replica::wait`], but does not keep the replica running.
+    #[doc(hidden)]
+    pub async fn wait(&self, query: Bytes, timeout: Duration) -> Reply {
+        let shared = self.0.upgrade().map(|handle| Arc::clone(&handle.shared));
+        let shared = shared.ok_or(ReplicaError::Stopped)?;
+        shared.wait(query, shared.clock.now() + timeout).await
+    }
 }
 
 /// Marks the replica as stopped if its task panics.

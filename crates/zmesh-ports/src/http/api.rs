@@ -21,6 +21,7 @@ mod keys;
 mod leases;
 mod messages;
 mod publications;
+mod scheduled;
 mod status;
 mod topics;
 mod ttl;
@@ -81,6 +82,8 @@ pub(super) async fn handle(
         Route::Record { topic, offset } => topics::record(mesh, request, topic, offset).await,
         Route::Records { topic } => topics::records(mesh, request, topic).await,
         Route::Request { subject } => messages::request(mesh, request, subject).await,
+        Route::Schedule { topic } => scheduled::list(mesh, request, topic).await,
+        Route::Scheduled { topic, id } => scheduled::cancel(mesh, topic, id).await,
         Route::Status => status::status(mesh, request).await,
         Route::Tick { subject } => messages::tick(mesh, request, subject),
         Route::Topic { topic } => topics::one(mesh, topic).await,

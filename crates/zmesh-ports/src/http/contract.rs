@@ -83,10 +83,12 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
         Route::Record { .. } | Route::Topic { .. } => vec![get(&[])],
         Route::Records { .. } => vec![
             get(&["from", "limit"]).stream(&["from"]),
-            post(&["key", "at"]).guards(IDEMPOTENT).body(),
+            post(&["key", "at", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
         ],
         Route::Call { .. } => vec![post(&["idempotent", "timeout"]).body()],
         Route::Request { .. } => vec![post(&["to", "any", "timeout"]).body()],
+        Route::Schedule { .. } => vec![get(&["after", "limit", "records"])],
+        Route::Scheduled { .. } => vec![delete(&[])],
         Route::Status => vec![get(&["all"])],
         Route::Tick { .. } => vec![post(&["to", "any", "all"]).body()],
         Route::Topics => vec![get(&["prefix", "after", "limit"])],

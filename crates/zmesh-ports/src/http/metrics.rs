@@ -176,7 +176,7 @@ impl Numbers {
     }
 
     fn consumers(&self, text: &mut Text) {
-        let Consumers { topics, groups, cursors, is_cut } = &self.consumers;
+        let Consumers { topics, groups, cursors, scheduled, is_cut } = &self.consumers;
         if self.status.log.is_empty() {
             return;
         }
@@ -193,6 +193,11 @@ impl Numbers {
         let mut bytes = text.gauge("zmesh_topic_bytes", "Bytes of retained records.");
         for (topic, view) in topics {
             bytes.with(&[("topic", topic)], view.bytes);
+        }
+        let mut pending =
+            text.gauge("zmesh_topic_scheduled_records", "Scheduled records that are pending.");
+        for (topic, _) in topics {
+            pending.with(&[("topic", topic)], scheduled.get(topic).copied().unwrap_or(0));
         }
         let mut lag = text.gauge("zmesh_cursor_lag_records", "Lag of a cursor in records.");
         for (topic, cursor, records) in cursors {

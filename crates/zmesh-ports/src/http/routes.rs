@@ -29,6 +29,8 @@ pub(super) enum Route<'a> {
     Record { topic: &'a str, offset: &'a str },
     Records { topic: &'a str },
     Request { subject: &'a str },
+    Schedule { topic: &'a str },
+    Scheduled { topic: &'a str, id: &'a str },
     Status,
     Tick { subject: &'a str },
     Topic { topic: &'a str },
@@ -71,6 +73,8 @@ impl<'a> Route<'a> {
             ["v1", "topics", topic] => Self::Topic { topic },
             ["v1", "topics", topic, "records"] => Self::Records { topic },
             ["v1", "topics", topic, "records", offset] => Self::Record { topic, offset },
+            ["v1", "topics", topic, "scheduled"] => Self::Schedule { topic },
+            ["v1", "topics", topic, "scheduled", id] => Self::Scheduled { topic, id },
             ["v1", "topics", topic, "groups", group, "dead"] => Self::DeadLetters { topic, group },
             ["v1", "topics", topic, "groups", group, "dead", offset] => {
                 Self::DeadLetter { topic, group, offset }
@@ -112,6 +116,8 @@ impl<'a> Route<'a> {
             Self::Record { .. } => "/v1/topics/{topic}/records/{offset}",
             Self::Records { .. } => "/v1/topics/{topic}/records",
             Self::Request { .. } => "/v1/requests/{subject}",
+            Self::Schedule { .. } => "/v1/topics/{topic}/scheduled",
+            Self::Scheduled { .. } => "/v1/topics/{topic}/scheduled/{id}",
             Self::Status => "/v1/status",
             Self::Tick { .. } => "/v1/ticks/{subject}",
             Self::Topic { .. } => "/v1/topics/{topic}",

@@ -4,6 +4,8 @@
 //! oldest record to the end offset that it has when its export starts. If retention removes records
 //! before they are read, they are counted, and the export continues once to the topic's new end.
 
+mod scheduled;
+
 use std::io::{self, Write};
 use std::ops::Range;
 use std::time::Duration;
@@ -20,6 +22,7 @@ use crate::log::copy::MARK;
 use crate::log::groups::GroupError;
 use crate::log::{self, Log, PAGE_ROWS_MAX, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
 use crate::node::Node;
+use crate::protocol::headers::Headers;
 use crate::service::Service;
 
 /// The timeout for one operation.
@@ -163,15 +166,19 @@ impl Export {
         out: W,
         progress: Progress<'_>,
     ) -> Result<Report, ExportError> {
+        let has_scheduled = match &self.log {
+            Some(log) => !log.scheduled_counts().await?.is_empty(),
+            None => false,
+        };
         let (view, pin) = View::pinned(&self.kv).await?;
-        let writer = self.keys(view, out, progress).await;
+        let writer = self.keys(view, has_scheduled, out, progress).await;
         pin.release().await;
         let (mut writer, mut report) = (writer?, Report::default());
         // One pass exports the topics of all Raft groups, so list the log service only once.
         for service in Service::all(1) {
             match (service, &self.log) {
                 (Service::Log(_), Some(log)) => {
-                    topics(log, &mut writer, &mut report, progress).await?;
+                    topics(log, has_scheduled, &mut writer, &mut report, progress).await?;
                 }
                 (Service::Log(_), None) | (Service::Store, _) => {}
             }
@@ -183,6 +190,7 @@ impl Export {
     async fn keys<W: Write>(
         &self,
         mut view: View,
+        has_scheduled: bool,
         out: W,
         progress: Progress<'_>,
     ) -> Result<Writer<W>, ExportError> {
@@ -193,7 +201,7 @@ impl Export {
         // The members' own release must be able to restore the dump, and it knows only rows.
         let as_rows = self.kv.client().agreed_level() < LEVEL;
         let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
-        let version = if is_typed { VERSION_MAX } else { VERSION };
+        let version = if is_typed || has_scheduled { VERSION_MAX } else { VERSION };
         let (cluster, revision) = (self.cluster.clone(), view.revision.number);
         let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
@@ -275,8 +283,11 @@ async fn write_rows<W: Write>(
     Ok(writer.write_rows(builder.finish(), id)?)
 }
 
+/// Writes the topics. Without `has_scheduled`, the dump's version may lack scheduled records, and
+/// any that exist were scheduled after the export began.
 async fn topics<W: Write>(
     log: &Log,
+    has_scheduled: bool,
     writer: &mut Writer<W>,
     report: &mut Report,
     progress: Progress<'_>,
@@ -289,8 +300,19 @@ async fn topics<W: Write>(
         for (name, view) in topics {
             writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
             let (topic, before) = (log.topic(name), writer.counts().records);
-            let removed = records(&topic, &view, writer, progress).await?;
-            let is_whole = removed == 0 && writer.counts().records - before == view.next;
+            let (mut removed, mut end) = records(&topic, &view, writer, progress).await?;
+            let pending = match has_scheduled {
+                true => scheduled::page(&topic, view.id, 0).await?,
+                false => None,
+            };
+            if let Some(pending) = &pending {
+                removed += records_in(&topic, end..pending.end, writer, progress).await?;
+                end = pending.end;
+            }
+            let is_whole = removed == 0 && writer.counts().records - before == end;
+            if let Some(pending) = pending {
+                removed += scheduled::write(&topic, pending, writer).await?;
+            }
             report.removed_records += removed;
             report.renumbered_topics += u64::from(!is_whole);
             match count_positions(&topic, &view, report).await {
@@ -321,13 +343,13 @@ async fn count_positions(
 }
 
 /// Writes the records that the topic had when the view `seen` was taken. Returns how many were
-/// removed before they could be read.
+/// removed before they could be read, and the offset up to which it has read.
 async fn records<W: Write>(
     topic: &Topic,
     seen: &TopicView,
     writer: &mut Writer<W>,
     progress: Progress<'_>,
-) -> Result<u64, ExportError> {
+) -> Result<(u64, u64), ExportError> {
     let mut removed = records_in(topic, seen.first..seen.next, writer, progress).await?;
     // Retention makes room for newer records, so those are now the content of the topic. One more
     // pass ends however fast producers append.
@@ -336,8 +358,9 @@ async fn records<W: Write>(
     {
         removed += records_in(topic, seen.next..end, writer, progress).await?;
         current_end(topic, seen).await?;
+        return Ok((removed, end));
     }
-    Ok(removed)
+    Ok((removed, seen.next))
 }
 
 /// Returns the topic's end offset, or `None` if it was deleted. Fails if it was recreated, because
@@ -354,9 +377,23 @@ async fn current_end(topic: &Topic, seen: &TopicView) -> Result<Option<u64>, Exp
 /// Writes the records in a range of offsets, and returns how many the topic no longer has.
 async fn records_in<W: Write>(
     topic: &Topic,
-    Range { start, end }: Range<u64>,
+    offsets: Range<u64>,
     writer: &mut Writer<W>,
     progress: Progress<'_>,
+) -> Result<u64, ExportError> {
+    let write = |stored: Stored, headers: &Headers| {
+        let Record { key, value } = stored.record;
+        writer.write_with(&Item::Record { key, value }, headers)
+    };
+    read_range(topic, offsets, progress, write).await
+}
+
+/// Visits the records in a range of offsets, and returns how many the topic no longer has.
+async fn read_range(
+    topic: &Topic,
+    Range { start, end }: Range<u64>,
+    progress: Progress<'_>,
+    mut visit: impl FnMut(Stored, &Headers) -> io::Result<()>,
 ) -> Result<u64, ExportError> {
     let what = format!("records of {}", topic.name());
     let (mut offset, mut removed) = (start, 0);
@@ -375,9 +412,8 @@ async fn records_in<W: Write>(
         let Some(last) = read.last() else { break };
         offset = last.offset + 1;
         let read = read.into_iter().take_while(|it| it.offset < end);
-        for (Stored { record, .. }, headers) in read.zip(&headers) {
-            let Record { key, value } = record;
-            writer.write_with(&Item::Record { key, value }, headers)?;
+        for (stored, headers) in read.zip(&headers) {
+            visit(stored, headers)?;
         }
     }
     Ok(removed)

@@ -99,7 +99,7 @@ impl Import {
     }
 
     /// Returns how many records of the dump a merge did not restore, because their topics had
-    /// already passed their offsets and no longer have them.
+    /// already passed their offsets, or their ids if they are scheduled, and no longer have them.
     pub fn removed_records(&self) -> u64 {
         self.removed_records
     }
@@ -228,6 +228,10 @@ impl Import {
                     let record = record.with_headers(pieces.reader().headers().clone());
                     self.written.records += topic.add(record).await?;
                 }
+                Piece::Scheduled(item) => {
+                    let topic = topic.as_mut().expect("the reader rejects records before a topic");
+                    self.written.records += topic.schedule(item).await?;
+                }
                 Piece::String { key, value, expires_at } => {
                     let expires_at = expires_at.or_else(|| self.expiries.get(&key).copied());
                     let mut steps = Vec::from_iter(documents.step_with(&key));
@@ -251,9 +255,9 @@ impl Import {
     }
 
     async fn end(&mut self, topic: Option<Restored>) -> Result<(), ImportError> {
-        if let Some(topic) = topic {
-            self.removed_records += topic.removed;
+        if let Some(mut topic) = topic {
             self.written.records += topic.finish().await?;
+            self.removed_records += topic.removed;
             self.written.topics += 1;
         }
         Ok(())

@@ -65,6 +65,11 @@ pub(super) enum Line {
     },
     Topic(TopicLine),
     Record(RecordLine),
+    Scheduled {
+        id: u64,
+        due: u64,
+        record: RecordLine,
+    },
     End(End),
 }
 

@@ -9,7 +9,7 @@ use crate::kv::Kind;
 use crate::kv::command::edit::Shape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
 use crate::kv::whole::Part;
-use crate::log::{Record, TopicOptions};
+use crate::log::{Batch, Record, TopicOptions};
 
 /// Like an [`Item`], with types and expiry times. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -27,6 +27,8 @@ pub(super) enum Piece {
         expires_at: u64,
     },
     Record(Record),
+    /// A pending scheduled record, as an item of the log's commands.
+    Scheduled(Batch),
     String {
         key: Bytes,
         value: Bytes,
@@ -43,7 +45,11 @@ impl Piece {
     pub(super) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Collection { key, .. } | Self::String { key, .. } => Some(key),
-            Self::Element(_) | Self::Expiry { .. } | Self::Record(_) | Self::Topic { .. } => None,
+            Self::Element(_)
+            | Self::Expiry { .. }
+            | Self::Record(_)
+            | Self::Scheduled(_)
+            | Self::Topic { .. } => None,
         }
     }
 
@@ -61,6 +67,7 @@ impl Piece {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
             Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
+            Self::Scheduled(_) => Vec::new(),
             Self::String { key, value, expires_at } => {
                 let expiry =
                     expires_at.map(|expires_at| Self::Expiry { key: key.clone(), expires_at });

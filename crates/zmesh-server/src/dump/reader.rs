@@ -15,7 +15,8 @@ use super::{Counts, DumpError, Header, Item, VERSION_MAX};
 use crate::kv::InvalidCommand;
 use crate::kv::command::is_internal;
 use crate::kv::layout::mixed;
-use crate::log::{Compaction, Record, TopicOptions};
+use crate::log::schedule::{NUMBER_MAX, payloads};
+use crate::log::{Batch, Compaction, Record, TopicOptions};
 use crate::protocol::headers::Headers;
 
 /// The maximum line length when reading: an 8 MiB value with every byte escaped to six, plus a key
@@ -54,6 +55,8 @@ pub struct Reader<R> {
     items: VecDeque<Item>,
     /// The id in the rows of the current collection.
     rows_id: Option<u64>,
+    /// The id of the current topic's last scheduled record, or 0.
+    scheduled: u64,
     has_ended: bool,
 }
 
@@ -76,6 +79,7 @@ impl<R: BufRead> Reader<R> {
             pieces: VecDeque::new(),
             items: VecDeque::new(),
             rows_id: None,
+            scheduled: 0,
             has_ended: false,
         };
         let (line, _) = reader.line()?.ok_or(DumpError::Cut)?;
@@ -133,11 +137,15 @@ impl<R: BufRead> Reader<R> {
     ///
     /// # Errors
     ///
-    /// Returns a [`DumpError`] if the dump is unreadable, invalid, truncated or modified.
+    /// Returns a [`DumpError`] if the dump is unreadable, invalid, truncated or modified, or has a
+    /// scheduled record, which no [`Item`] can represent.
     #[expect(clippy::should_implement_trait, reason = "an iterator would continue after an error")]
     pub fn next(&mut self) -> Result<Option<Item>, DumpError> {
         while self.items.is_empty() {
             let Some(piece) = self.piece()? else { break };
+            if matches!(piece, Piece::Scheduled(_)) {
+                return Err(self.wrong("a scheduled record is no `Item`: use `Import`"));
+            }
             // The checksum makes it unlikely that two dumps use the same id.
             let seed = u64::from(self.checksum) << 32 ^ self.line;
             let id = *self.rows_id.get_or_insert_with(|| mixed(seed));
@@ -194,18 +202,14 @@ impl<R: BufRead> Reader<R> {
                 self.tally.add_key(&key, &value);
                 Piece::String { key, value, expires_at }
             }
-            Line::Record(_) if self.tally.counts.topics == 0 => {
-                return Err("a record before the first topic".to_owned());
+            Line::Record(_) if self.scheduled > 0 => {
+                return Err("a record after the scheduled records of its topic".to_owned());
             }
-            Line::Record(RecordLine { key, value, headers }) => {
-                self.tally.counts.records += 1;
-                self.headers = headers;
-                let (key, value) = (key.map(Blob::bytes).transpose()?, value.bytes()?);
-                Item::Record { key: key.clone(), value: value.clone() }.check()?;
-                Piece::Record(Record { key, value })
-            }
+            Line::Record(record) => Piece::Record(self.record(record)?),
+            Line::Scheduled { id, due, record } => self.scheduled(id, due, record)?,
             Line::Topic(topic) => {
                 self.tally.counts.topics += 1;
+                self.scheduled = 0;
                 let options = TopicOptions {
                     age: topic.age_seconds.map(Duration::from_secs),
                     bytes: topic.bytes,
@@ -220,6 +224,31 @@ impl<R: BufRead> Reader<R> {
         self.close_collection();
         self.pieces.push_back(piece);
         Ok(())
+    }
+
+    /// Checks and counts a record, and keeps its headers.
+    fn record(&mut self, RecordLine { key, value, headers }: RecordLine) -> Result<Record, String> {
+        if self.tally.counts.topics == 0 {
+            return Err("a record before the first topic".to_owned());
+        }
+        self.tally.counts.records += 1;
+        self.headers = headers;
+        let (key, value) = (key.map(Blob::bytes).transpose()?, value.bytes()?);
+        Item::Record { key: key.clone(), value: value.clone() }.check()?;
+        Ok(Record { key, value })
+    }
+
+    fn scheduled(&mut self, id: u64, due: u64, record: RecordLine) -> Result<Piece, String> {
+        if self.header.version < VERSION_MAX {
+            return Err(format!("scheduled records need version {VERSION_MAX}"));
+        }
+        if id <= self.scheduled || id.max(due) >= NUMBER_MAX {
+            return Err("ids must ascend from 1, and ids and due times be below 2^60".to_owned());
+        }
+        self.scheduled = id;
+        let record = self.record(record)?.with_headers(self.headers.clone());
+        let records = payloads::delivered(record, id).map_err(|refusal| refusal.to_string())?;
+        Ok(Piece::Scheduled(Batch { base: id, timestamp: due, count: 1, records }))
     }
 
     fn close_collection(&mut self) {

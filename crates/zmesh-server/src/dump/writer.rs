@@ -11,6 +11,7 @@ use super::piece::Piece;
 use super::{Counts, Header, Item};
 use crate::kv::Kind;
 use crate::kv::layout::mixed;
+use crate::log::{Record, WithHeaders};
 use crate::protocol::headers::Headers;
 
 /// Writes a dump.
@@ -118,6 +119,20 @@ impl<W: Write> Writer<W> {
         self.tally.counts.keys += 1;
         let (key, r#type) = (Blob::of(key), kind.name().to_owned());
         self.line(&Line::Collection(CollectionLine { key, r#type, expires_at }))
+    }
+
+    /// Writes a pending scheduled record of the current topic. It needs version 2.
+    pub(super) fn write_scheduled(
+        &mut self,
+        id: u64,
+        due: u64,
+        record: &WithHeaders,
+    ) -> io::Result<()> {
+        self.tally.counts.records += 1;
+        let WithHeaders { record: Record { key, value }, headers } = record;
+        let (key, value) = (key.as_deref().map(Blob::of), Blob::of(value));
+        let record = RecordLine { key, value, headers: headers.clone() };
+        self.line(&Line::Scheduled { id, due, record })
     }
 
     /// An id for the rows of the next collection. The checksum makes it unlikely that a store or

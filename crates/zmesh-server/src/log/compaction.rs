@@ -28,6 +28,7 @@ use crate::log::copy::Copy;
 use crate::log::index::points::{self, POINT_BYTES, Point};
 use crate::log::name::{put_name, take_name};
 use crate::log::record;
+use crate::log::schedule::release::RELEASE;
 
 /// Maximum number of points that one command replaces.
 pub(crate) const SOURCES_MAX: usize = 512;
@@ -156,6 +157,8 @@ pub(super) enum Moved {
     Compacted(Compact),
     /// Records appended by a mirror.
     Copied(Copy),
+    /// The parts of a release of scheduled records.
+    Released(Bytes),
 }
 
 impl Moved {
@@ -164,6 +167,7 @@ impl Moved {
         match command.first() {
             Some(&CARRY) => Some(Self::Carried(command.slice(1..))),
             Some(&COMPACT) => Compact::take(command.slice(1..)).map(Self::Compacted),
+            Some(&RELEASE) => Some(Self::Released(command.slice(1..))),
             Some(_) | None => Copy::peek(command).map(Self::Copied),
         }
     }

@@ -25,12 +25,14 @@ use super::index::ages::Ages;
 use super::index::extent::Extent;
 use super::options::TopicOptions;
 use super::relayed::{LEVEL as RELAY_LEVEL, RelayCommand, RelayQuery, Reply};
+use super::schedule::{ScheduleQuery, release};
 use crate::log::batch::Batch;
 use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
 use part::Part;
 use relayed::Relayed;
 use rewrite::Relocation;
+use schedule::Schedules;
 use timers::Timers;
 use topic::{Location, Topic};
 
@@ -41,6 +43,7 @@ mod relayed;
 pub(crate) mod rewrite;
 mod rounds;
 pub(crate) mod scan;
+mod schedule;
 mod snapshot;
 mod timers;
 pub(crate) mod topic;
@@ -66,6 +69,7 @@ pub struct LogMachine {
     time: Logged,
     timers: Timers,
     relayed: Relayed,
+    schedules: Schedules,
     /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(super) clock: u32,
     /// Tracks the total size of all commands.
@@ -118,8 +122,11 @@ impl LogMachine {
         topics.iter().for_each(|(name, topic)| ages.set(name, topic.options.shortest_seconds()));
         let cursors = topics.values().map(|topic| topic.cursors.len()).sum();
         let consumer_groups = topics.values().map(|topic| topic.groups.len()).sum();
+        let mut schedules = Schedules::default();
+        topics.values().for_each(|topic| schedules.add(&topic.schedule));
         Self {
             topics,
+            schedules,
             clock,
             extent,
             low_water_marks,
@@ -238,6 +245,7 @@ impl LogMachine {
                 self.low_water_marks.remove(&(floor, topic.id));
             }
             self.bytes = self.bytes.saturating_sub(topic.bytes);
+            self.schedules.remove(&topic.schedule);
             self.cursors -= topic.cursors.len();
             self.consumer_groups -= topic.groups.len();
             topic.groups.alarms().for_each(|alarm| effects.clear_alarm(alarm.id));
@@ -371,7 +379,12 @@ impl LogMachine {
 
     /// Updates the index for relocated records.
     fn carry(&mut self, index: u64, parts: &Bytes) -> Answer {
-        for part in Part::all(parts.clone()) {
+        let mut rest = parts.clone();
+        while let Some(part) = Part::take(&mut rest) {
+            if part.index == release::SCHEDULED {
+                self.relocate_scheduled(index, &part, rest.len());
+                continue;
+            }
             let topic = self.topics.get(&part.topic);
             if let Some(name) = topic.filter(|topic| part.is_next_of(topic)).map(|_| &part.topic) {
                 self.with(name, |topic| topic.carry(index)).ok();
@@ -383,13 +396,14 @@ impl LogMachine {
     /// Collects the records to relocate: those whose old entries keep the Raft log from being
     /// truncated to its target size.
     fn spare(&self, slack: u64, past: &dyn AppliedLog) -> Changed {
-        let wanted = self.bytes.saturating_mul(2).saturating_add(slack);
+        let retained = self.bytes.saturating_add(self.schedules.bytes());
+        let wanted = retained.saturating_mul(2).saturating_add(slack);
         let mut carry = Relocation::new(past);
         if self.log_floor().is_some_and(|floor| self.extent.since(floor) > wanted) {
             let end = self.extent.last(wanted);
             for name in self.low_water_marks.range(..(end, 0)).map(|(_, name)| name) {
                 if let Some(topic) = self.topics.get(name) {
-                    carry.add(name, topic)?;
+                    carry.add_below(name, topic, end)?;
                 }
                 if carry.is_full() {
                     break;
@@ -494,6 +508,10 @@ impl Machine for LogMachine {
             self.extent.add(index, command.len(), self.log_floor());
             return reply;
         }
+        if let Some(response) = self.apply_to_schedule(index, command) {
+            self.extent.add(index, command.len(), self.log_floor());
+            return response;
+        }
         let decoded = match effects.level() {
             ..TOPIC_ID_LEVEL => Command::decode(command).map(|command| (command, None)),
             level @ TOPIC_ID_LEVEL.. => Command::decode_with_id(command, level),
@@ -529,6 +547,9 @@ impl Machine for LogMachine {
         if let Some(query) = RelayQuery::peek(query) {
             return self.answer_relayed(&query).encode();
         }
+        if let Some(query) = ScheduleQuery::peek(query) {
+            return self.query_schedule(query, past);
+        }
         let answer = match Query::decode_with_headers(query) {
             Ok((query, with_headers)) => self.answer(query, with_headers, past),
             Err(invalid) => Err(invalid.into()),
@@ -541,6 +562,9 @@ impl Machine for LogMachine {
     }
 
     fn may_answer(&self, query: &Bytes, _: u64) -> bool {
+        if let Some(ScheduleQuery::Due { .. }) = ScheduleQuery::peek(query) {
+            return self.due_topics().next().is_some();
+        }
         match Query::decode_with_headers(query) {
             Ok((Query::Read(read), _)) => !self.is_ahead(&read),
             Ok((Query::Group { topic, query }, _)) => !self.is_early(&topic, &query),

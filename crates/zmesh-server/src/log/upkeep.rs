@@ -5,6 +5,7 @@
 //! pass.
 
 pub(super) mod cleaner;
+mod releaser;
 
 use std::collections::hash_map::RandomState;
 use std::sync::Arc;
@@ -97,8 +98,9 @@ pub fn try_start_on(
 }
 
 /// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is
-/// dropped. The task compacts topics, and relocates old retained records that keep the Raft log
-/// from being truncated; see [`Command::Carry`]. [`start`] already calls this function.
+/// dropped. The task appends scheduled records, compacts topics, and relocates old retained records
+/// that keep the Raft log from being truncated; see [`Command::Carry`]. [`start`] already calls
+/// this function.
 ///
 /// # Panics
 ///
@@ -108,6 +110,7 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
 }
 
 fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
+    tokio::spawn(releaser::run(replica.downgrade(), replica.leadership()));
     let (weak, mut leadership) = (replica.downgrade(), replica.leadership());
     tokio::spawn(async move {
         loop {

@@ -126,6 +126,9 @@ pub(super) async fn describe(
         let (from, to) = (copied.max(view.first), view.next - 1);
         text = format!("{text}, of which offsets {from} to {to} never reached the other cluster");
     }
+    if let scheduled @ 1.. = topic.scheduled_count().await? {
+        text = format!("{text}; {scheduled} scheduled records");
+    }
     let (cursors, groups) = (target::cursors(topic).await?, target::groups(topic).await?);
     let cursors = list(cursors.iter().map(|(name, offset)| format!("{name} at {offset}")));
     let groups = list(groups.iter().map(|group| format!("{} at {}", group.name, group.floor)));

@@ -46,6 +46,9 @@ pub(super) struct Checkpoint {
     /// Whether the source was seen behind the copy. It may have reused those positions since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_rewound: bool,
+    /// Whether the source has scheduled or cancelled records that the copy does not know yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) lacks_scheduled: bool,
     /// The time until the next report is due, in milliseconds.
     #[serde(default = "former_interval_ms")]
     pub(super) interval_ms: u64,
@@ -59,7 +62,7 @@ pub(super) struct Promoted {
     /// The last known end of the source, and below when it was read.
     pub(super) end: u64,
     pub(super) told: u64,
-    /// Whether keys may be missing or outdated even as of `position`.
+    /// Whether keys or scheduled records may be missing or outdated even as of `position`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_partial: bool,
     /// Whether an undo ended the mirror, and may therefore be repeated.
@@ -92,6 +95,7 @@ impl Default for Checkpoint {
             is_whole: false,
             is_catching_up: false,
             is_rewound: false,
+            lacks_scheduled: false,
             interval_ms,
         }
     }
@@ -109,11 +113,12 @@ impl Promoted {
 
     /// The outcome of promoting a mirror at this checkpoint.
     pub(super) fn at(what: &What, checkpoint: Checkpoint) -> Self {
-        let Checkpoint { position, end, told, is_whole, is_catching_up, .. } = checkpoint;
+        let Checkpoint { position, end, told, is_whole, is_catching_up, lacks_scheduled, .. } =
+            checkpoint;
         let is_partial = match what {
             // Earlier releases copy collections and expiry times only if the prefix is empty.
             What::Keys(prefix) => is_catching_up || !(is_whole || prefix.is_empty()),
-            What::Topic(_) => false,
+            What::Topic(_) => lacks_scheduled,
         };
         Self { position, end, told, is_partial, is_undo: false }
     }

@@ -69,8 +69,7 @@ pub(super) async fn has_data(node: &Node, what: &What) -> Result<bool, MirrorErr
     let prefix = match what {
         What::Keys(prefix) => KeyRange::prefix(prefix.clone()),
         What::Topic(name) => {
-            let view = target::view(&target::topic(node, name)).await?;
-            return Ok(view.is_some_and(|view| view.next > 0));
+            return Ok(target::used(&target::topic(node, name)).await?.is_some());
         }
     };
     let mut pages = Kv::new(node).with_timeout(OPERATION_TIMEOUT).list(prefix).keys_only().pages();

@@ -32,7 +32,8 @@ pub struct Promotion {
     /// accepted more after the last contact.
     pub not_copied: Range<u64>,
     /// Whether more may be missing or outdated than that: a comparison of all keys had not finished,
-    /// or the mirror was run by a release that copies no collections and expiry times.
+    /// the mirror was run by a release that copies no collections and expiry times, or changes to a
+    /// topic's scheduled records had not been copied.
     pub is_incomplete: bool,
     /// The offset that a topic gives to its next record. It follows [`not_copied`](Self::not_copied)
     /// unless a member runs a release that cannot skip offsets.

@@ -79,6 +79,7 @@ impl Report {
     fn of_mirror(what: What, checkpoint: Checkpoint, now: u64) -> Self {
         let silent_max = checkpoint.interval().saturating_mul(INTERVALS_MISSED_MAX);
         let is_copying = checkpoint.is_catching_up || checkpoint.position.is_none();
+        let lacks_scheduled = checkpoint.lacks_scheduled;
         let record = Promoted::at(&what, checkpoint);
         let status = progress(what, record, now);
         let state = match status.silent > silent_max {
@@ -87,7 +88,7 @@ impl Report {
             false => State::Following,
         };
         // Scripts and alerts take a lag of 0 as proof that the copy is complete.
-        let lag = status.lag.max(u64::from(state != State::Following));
+        let lag = status.lag.max(u64::from(state != State::Following || lacks_scheduled));
         Self { state, status: Status { lag, ..status }, is_incomplete: false }
     }
 

@@ -68,6 +68,12 @@ pub(super) async fn view(topic: &Topic) -> Result<Option<TopicView>, Error> {
     }
 }
 
+/// Returns the state of a topic that has had a record, or has a scheduled one.
+pub(super) async fn used(topic: &Topic) -> Result<Option<TopicView>, Error> {
+    let Some(view) = view(topic).await? else { return Ok(None) };
+    Ok((view.next > 0 || topic.scheduled_count().await? > 0).then_some(view))
+}
+
 /// Lists all cursors but the mark.
 pub(super) async fn cursors(topic: &Topic) -> Result<Vec<(String, u64)>, Error> {
     let mut all = Vec::<(String, u64)>::new();

@@ -1,4 +1,5 @@
-//! Shell: Mirrors the records of a topic, preserving their offsets, and the positions of its readers.
+//! Shell: Mirrors the records of a topic, preserving their offsets, its scheduled records and the
+//! positions of its readers.
 //!
 //! The target's end offset is the mirror's position. The checkpoint identifies the source topic, and
 //! holds its last known end for the status and for a promotion.
@@ -6,6 +7,8 @@
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use tokio::sync::watch;
 
 use super::checkpoint::{self, Checkpoint};
 use super::positions::{Positions, Sender};
@@ -16,8 +19,10 @@ use crate::log::control::Action;
 use crate::log::{Bookmark, Error, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
 use crate::protocol::headers::Headers;
 
+mod scheduled;
 mod start;
 
+use scheduled::{Follower, Version};
 pub(super) use start::check_can_begin;
 
 /// The maximum number of records, and below of bytes, per step. A single record may be larger.
@@ -42,6 +47,9 @@ struct Records<'a> {
     next: AtomicU64,
     /// The last known end offset of the source.
     end: AtomicU64,
+    /// The last known version of the source's schedule, and below the one that the copy has.
+    schedule: watch::Sender<Version>,
+    copied_schedule: watch::Sender<Version>,
 }
 
 /// Copies until an error occurs.
@@ -55,7 +63,20 @@ pub(super) async fn copy(
     mirror.stop_replacing();
     let (origin, source_id, id) = (started.origin, started.source.id, started.copy.id);
     let (next, end) = (started.copy.next.into(), started.source.next.into());
-    let records = Records { mirror, store, source, target, origin, source_id, id, next, end };
+    let (schedule, copied_schedule) = Default::default();
+    let records = Records {
+        mirror,
+        store,
+        source,
+        target,
+        origin,
+        source_id,
+        id,
+        next,
+        end,
+        schedule,
+        copied_schedule,
+    };
     let Err(error) = tokio::select! {
         stopped = records.follow() => stopped,
         stopped = records.report() => stopped,
@@ -78,27 +99,54 @@ pub(super) async fn copy(
 }
 
 impl Records<'_> {
-    /// Copies the records.
+    /// Copies the records and the scheduled records.
     async fn follow(&self) -> Result<Infallible, MirrorError> {
         let mut tombstones = Tombstones::default();
         let mut tail = self.source.tail_at(&self.origin.at(self.next()));
+        let (mut follower, mut schedule) = (Follower::new(), self.schedule.subscribe());
+        let mut is_busy = false;
         loop {
-            let resume_at = match tokio::time::timeout(POLL_INTERVAL, tail.next()).await {
-                Ok(Ok(first)) => {
+            let wait = if is_busy { Duration::ZERO } else { POLL_INTERVAL };
+            let next = tokio::select! {
+                biased;
+                _ = schedule.changed() => {
+                    is_busy = true;
+                    None
+                }
+                next = tokio::time::timeout(wait, tail.next()) => next.ok(),
+            };
+            let resume_at = match next {
+                Some(Ok(first)) => {
                     let step = gather(&mut tail, first).await;
                     self.write_with_gaps(step, &mut tombstones).await?
                 }
-                Ok(Err(Error::Refused(Refusal::OffsetTooOld { first }))) => {
+                Some(Err(Error::Refused(Refusal::OffsetTooOld { first }))) => {
                     self.skip_dropped(first).await?;
                     Some(first)
                 }
-                Ok(Err(error)) => return Err(error.into()),
-                Err(_idle) => self.skip_unused().await?,
+                Some(Err(error)) => return Err(error.into()),
+                None => self.skip_unused().await?,
             };
             if let Some(offset) = resume_at {
                 tail = self.source.tail_at(&self.origin.at(offset));
+                follower.note_gap();
+            }
+            if is_busy {
+                is_busy = self.follow_schedule(&mut follower).await?;
             }
         }
+    }
+
+    /// Copies a part of the changes to the scheduled records. Returns whether more are ready.
+    async fn follow_schedule(&self, follower: &mut Follower) -> Result<bool, Error> {
+        let version = *self.schedule.borrow();
+        if !follower.is_behind(version) || !target::has_controls(&self.target).await? {
+            return Ok(false);
+        }
+        let (source, target) = ((&self.source, self.source_id), (&self.target, self.id));
+        let has_more = follower.step(source, target, self.next()).await?;
+        self.copied_schedule.send_replace(follower.reached);
+        Ok(has_more)
     }
 
     /// Copies a step, and the missed tombstones that belong in its gaps. At a gap that was not
@@ -192,12 +240,13 @@ impl Records<'_> {
                 (None | Some(false), true) => start::guard(&self.target).await?,
                 (None, false) => tracing::warn!(
                     what = %self.mirror.what,
-                    "cursors and consumer groups are not copied until the target is upgraded"
+                    "cursors, consumer groups and scheduled records are not copied until the \
+                     target is upgraded"
                 ),
                 (Some(_), _) => {}
             }
             positions.update(&self.source).await?;
-            let copied = self.next();
+            let (schedule, copied) = (Version::of(&self.source).await?, self.next());
             // Read last, which proves that the positions belong to the same topic.
             let (view, told) = (self.source_view().await?, self.mirror.now());
             if view.next < copied {
@@ -205,13 +254,16 @@ impl Records<'_> {
                 return Err(self.mirror.rewound());
             }
             self.end.store(view.next, Ordering::Relaxed);
+            let lacks_scheduled = !self.copied_schedule.borrow().includes(schedule);
+            self.schedule.send_replace(schedule);
             let next = self.next();
             if has_controls {
                 sender.send(&positions, (&self.target, self.id), next).await?;
             }
             let position = Some(self.origin.at(next).to_string());
             let (end, is_catching_up) = (view.next, next < initial_end);
-            let latest = Checkpoint { position, end, is_catching_up, ..stored.clone() };
+            let latest =
+                Checkpoint { position, end, is_catching_up, lacks_scheduled, ..stored.clone() };
             let is_due = Duration::from_millis(told.abs_diff(stored.told)) >= REPORT_INTERVAL;
             if is_due || latest != stored {
                 stored = Checkpoint { told, ..latest };

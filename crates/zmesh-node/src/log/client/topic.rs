@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::appended::{Accepted, Appended};
+use super::appending::Appending;
 use super::batch::{Appender, Batcher};
 use super::known_topic::KnownTopic;
 use super::{Log, decode_answer, unexpected_answer};
@@ -25,8 +26,8 @@ use crate::replica::session::IdempotencyKey;
 use crate::replica::{Acknowledged, Acks, Applied, Client, ClientError, delegate};
 use crate::time::Clock;
 
-/// How long an append with headers waits for the replicas to agree on a feature level that supports
-/// them. New members agree shortly after joining.
+/// How long an operation waits for the replicas to agree on a feature level that supports it. New
+/// members agree shortly after joining.
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks of the feature level.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -133,7 +134,7 @@ impl Topic {
     // ---- appending -------------------------------------------------------------------------
 
     /// Appends a record, optionally [with headers](Record::with_headers). Returns its offset once
-    /// it is durable on a quorum.
+    /// it is durable on a quorum. To append it later, see [`Appending::deliver_after`].
     ///
     /// The record is appended exactly once, regardless of retries. Appends through this handle and
     /// its clones preserve call order. While a batch is in flight, further records are queued and
@@ -149,8 +150,11 @@ impl Topic {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the append.
-    pub async fn append(&self, record: impl Into<WithHeaders>) -> Result<Appended, Error> {
-        self.append_batch(vec![record]).await
+    pub fn append(
+        &self,
+        record: impl Into<WithHeaders>,
+    ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>> {
+        Appending::new(self, vec![record.into()], Self::append_now)
     }
 
     /// Appends records atomically, at consecutive offsets. Otherwise like [`append`](Self::append).
@@ -163,11 +167,17 @@ impl Topic {
     /// # Cancel safety
     ///
     /// As [`append`](Self::append).
-    pub async fn append_batch<R>(&self, records: Vec<R>) -> Result<Appended, Error>
+    pub fn append_batch<R>(
+        &self,
+        records: Vec<R>,
+    ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>>
     where
         R: Into<WithHeaders>,
     {
-        let records: Vec<WithHeaders> = records.into_iter().map(Into::into).collect();
+        Appending::new(self, records.into_iter().map(Into::into).collect(), Self::append_now)
+    }
+
+    async fn append_now(&self, records: Vec<WithHeaders>) -> Result<Appended, Error> {
         let node = &self.log.node;
         let pending = node.admit_write().ok_or(ClientError::Stopped { effect: Effect::None })?;
         let bytes = self.check_records(&records).await?;
@@ -279,17 +289,23 @@ impl Topic {
     /// Checks that the records form a valid batch that the replicas support, and returns its size.
     async fn check_records(&self, records: &[WithHeaders]) -> Result<usize, Error> {
         let bytes = check(records)?;
+        let has_headers = records.iter().any(|record| !record.headers.is_empty());
+        if has_headers && !self.gains_level(HEADERS_LEVEL).await? {
+            return Err(Error::NoHeaders);
+        }
+        Ok(bytes)
+    }
+
+    /// Whether the replicas have agreed on a feature level, or do so shortly.
+    pub(super) async fn gains_level(&self, level: u32) -> Result<bool, Error> {
         let began = self.clock().now();
-        while records.iter().any(|record| !record.headers.is_empty()) {
-            if self.client_of(None, began).await?.agreed_level() >= HEADERS_LEVEL {
-                break;
-            }
+        while self.client_of(None, began).await?.agreed_level() < level {
             if self.clock().now().saturating_since(began) >= FEATURE_LEVEL_TIMEOUT {
-                return Err(Error::NoHeaders);
+                return Ok(false);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(bytes)
+        Ok(true)
     }
 
     /// Whether all members support record headers.
@@ -464,8 +480,8 @@ impl Topic {
         self.change_topic(&Command::Configure { topic: self.name_bytes(), options }).await
     }
 
-    /// Deletes the topic with all its records, cursors and consumer groups. Succeeds if it does not
-    /// exist. Its tails fail, and a new topic of the same name starts at offset 0.
+    /// Deletes the topic with its records, scheduled records, cursors and consumer groups. Succeeds
+    /// if it does not exist. Its tails fail, and a new topic of the same name starts at offset 0.
     ///
     /// # Errors
     ///

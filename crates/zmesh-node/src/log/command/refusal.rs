@@ -108,6 +108,18 @@ pub enum Refusal {
         /// The maximum record size, in bytes.
         limit: u64,
     },
+    /// The Raft group has reached the limit of pending scheduled records.
+    #[error("the limit of {limit} scheduled records in this Raft group is reached")]
+    ScheduleFull {
+        /// The limit.
+        limit: u64,
+    },
+    /// The due time is beyond [`SCHEDULE_DELAY_MAX`](crate::log::SCHEDULE_DELAY_MAX).
+    #[error("a record can be scheduled at most 100 years ahead: check the unit of the time")]
+    ScheduleTooFar,
+    /// A scheduled record cannot take [the header with its id](crate::log::SCHEDULED_HEADER).
+    #[error("a scheduled record gets one more header, which would exceed the limits for headers")]
+    HeadersFull,
 }
 
 impl Refusal {
@@ -120,6 +132,7 @@ impl Refusal {
                 ErrorCode::LogLimit
             }
             Self::Damaged => ErrorCode::Corrupt,
+            Self::HeadersFull | Self::ScheduleTooFar => ErrorCode::InvalidPayload,
             Self::Invalid
             | Self::KeyMissing
             | Self::Name
@@ -129,6 +142,7 @@ impl Refusal {
             Self::Mirror => ErrorCode::Refused,
             Self::OffsetMismatch { .. } => ErrorCode::OffsetMismatch,
             Self::OffsetTooOld { .. } => ErrorCode::OffsetTooOld,
+            Self::ScheduleFull { .. } => ErrorCode::LogLimit,
             Self::TopicExists => ErrorCode::TopicExists,
             Self::TopicRemade { .. } => ErrorCode::TopicRemade,
             Self::TopicUnknown => ErrorCode::TopicUnknown,
@@ -179,6 +193,9 @@ impl Refusal {
             Self::KeyMissing => (17, 0),
             Self::RoundOver => (18, 0),
             Self::TopicRemade { is, .. } => (19, is),
+            Self::ScheduleFull { limit } => (20, limit),
+            Self::ScheduleTooFar => (21, 0),
+            Self::HeadersFull => (22, 0),
         }
     }
 
@@ -204,6 +221,9 @@ impl Refusal {
             17 => Self::KeyMissing,
             18 => Self::RoundOver,
             19 => Self::TopicRemade { was: 0, is: detail },
+            20 => Self::ScheduleFull { limit: detail },
+            21 => Self::ScheduleTooFar,
+            22 => Self::HeadersFull,
             _ => return None,
         };
         Some(refusal)

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::events::{self, EventSender, event, last_event_id};
 use super::idempotency;
+use super::scheduled::{self, When};
 use crate::error::{Effect, ErrorCode};
 use crate::http::input;
 use crate::http::mesh::Mesh;
@@ -52,6 +53,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
 pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, Problem> {
     let topic = mesh.log.topic(decode_text(name)?);
     let mut found = view(topic.name(), &topic.view().await?);
+    found["scheduled"] = topic.scheduled_count().await?.into();
     let cursors = topic.cursors("", PAGE_ROWS_MAX).await?;
     let cursors =
         cursors.into_iter().map(|(name, offset)| json!({ "name": name, "offset": offset }));
@@ -119,6 +121,9 @@ async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Prob
         false => request.message_headers()?,
     };
     let records = input::records(request, headers)?;
+    if let Some(when) = When::of(request)? {
+        return scheduled::add(request, topic, records, when).await;
+    }
     let appended = match (idempotency::key(request)?, parameters.parsed("at")?) {
         (Some(key), at) => topic.append_once(key, at, &records).await?,
         (None, Some(at)) => topic.append_at(at, &records).await?,

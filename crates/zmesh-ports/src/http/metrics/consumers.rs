@@ -3,9 +3,12 @@
 //! A node reports only the topics that it leads, so each topic appears once in the whole mesh. No
 //! other node is queried.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
+use crate::log::schedule::ScheduleQuery;
 use crate::log::{Answer, PAGE_ROWS_MAX, Query, TopicView};
 use crate::replica::Replica;
 
@@ -21,6 +24,8 @@ pub(super) struct Consumers {
     pub(super) groups: Vec<(String, GroupStatus)>,
     /// The topic name, cursor name and lag in records.
     pub(super) cursors: Vec<(String, String, u64)>,
+    /// The number of pending scheduled records of the topics that have any.
+    pub(super) scheduled: BTreeMap<String, u64>,
     /// Whether any topic, consumer group or cursor was omitted because of [`ROWS_MAX`].
     pub(super) is_cut: bool,
 }
@@ -31,6 +36,7 @@ impl Consumers {
         let mut all = Self::default();
         for replica in leaders {
             all.add_topics(replica).await;
+            all.add_scheduled(replica).await;
         }
         all
     }
@@ -55,6 +61,15 @@ impl Consumers {
             if !more {
                 return;
             }
+        }
+    }
+
+    /// One page covers every topic that has a series.
+    async fn add_scheduled(&mut self, replica: &Replica) {
+        let Ok(query) = (ScheduleQuery::Counts { after: Bytes::new() }).encode() else { return };
+        let Ok(applied) = replica.read_stale(query).await else { return };
+        if let Ok(Answer::Cursors { cursors: counts, .. }) = Answer::decode(&applied.response) {
+            self.scheduled.extend(counts.iter().map(|(topic, count)| (text(topic), *count)));
         }
     }
 

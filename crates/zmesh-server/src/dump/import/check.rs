@@ -30,7 +30,8 @@ struct Needs {
     bytes: u64,
     /// The bytes of the elements since the last key.
     element_bytes: u64,
-    has_attributes: bool,
+    /// Whether the dump needs feature level 4.
+    level: bool,
     expiries: BTreeMap<Bytes, u64>,
 }
 
@@ -72,7 +73,7 @@ pub(super) async fn check<R: BufRead>(
         }
     }
     drop(pieces);
-    if needs.has_attributes {
+    if needs.level {
         kv.require_level().await?;
     }
     let (free, mut bytes) = (state.limits.bytes_max.saturating_sub(state.bytes), needs.bytes);
@@ -93,7 +94,7 @@ impl Needs {
     fn add(&mut self, piece: &Piece, time: LogTime) {
         let (bytes, expires_at) = match piece {
             Piece::Collection { key, expires_at, .. } => {
-                self.has_attributes = true;
+                self.level = true;
                 (collection_cost(key.len()) + std::mem::take(&mut self.element_bytes), *expires_at)
             }
             Piece::Element(element) => return self.element_bytes += element_cost(element),
@@ -102,12 +103,13 @@ impl Needs {
                 (collection_cost(key.len()), Some(*expires_at))
             }
             Piece::Record(_) | Piece::Topic { .. } => return,
+            Piece::Scheduled(_) => return self.level = true,
             Piece::String { key, value, expires_at } => {
                 (string_cost(key.len(), value.len(), expires_at.is_some()), *expires_at)
             }
         };
         self.keys += u64::from(piece.key().is_some());
-        self.has_attributes |= expires_at.is_some();
+        self.level |= expires_at.is_some();
         if expires_at.is_none_or(|at| !time.is_past(time.to_log(at))) {
             self.bytes += bytes;
         }

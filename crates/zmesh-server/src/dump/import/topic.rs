@@ -5,10 +5,12 @@
 //!
 //! Invariant: until a topic has all of the dump's records, its options accept any record and drop
 //! none. The options from the dump are applied last, because they might reject some of the records.
+//! Scheduled records follow that, because one that is due takes the next offset.
 
 use std::collections::VecDeque;
 
 use super::error::ImportError;
+use crate::log::schedule::ScheduleCommand;
 use crate::log::{
     self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders,
 };
@@ -18,6 +20,9 @@ use crate::protocol::headers::Headers;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of records per batch.
 const BATCH_RECORDS_MAX: usize = 1_000;
+/// The maximum size of a command with more than one scheduled record. The whole command is read
+/// whenever one of them is due.
+const SCHEDULED_BYTES_MAX: usize = 64 << 10;
 
 /// Returns topic options that accept every record and drop none.
 fn any_record() -> TopicOptions {
@@ -54,6 +59,7 @@ impl Batch {
 #[derive(Debug)]
 pub(super) struct Restored {
     topic: Topic,
+    id: u64,
     /// The options from the dump. `present` holds the topic's current options.
     options: TopicOptions,
     present: TopicOptions,
@@ -66,6 +72,9 @@ pub(super) struct Restored {
     found_to: u64,
     /// The records waiting to be appended.
     batch: Batch,
+    /// The scheduled records waiting to be written, and below their size.
+    scheduled: Vec<log::Batch>,
+    scheduled_bytes: usize,
     /// The records of the dump, so far, that the topic no longer has.
     pub(super) removed: u64,
 }
@@ -83,7 +92,7 @@ impl Restored {
         }
         let topic = log.topic(name);
         let view = topic.create(any_record()).await?;
-        Self::new(topic, &view, options, is_merge)
+        Ok(Self::new(topic, &view, options))
     }
 
     /// Continues the topic if it exists. Writes nothing.
@@ -94,23 +103,20 @@ impl Restored {
         is_merge: bool,
     ) -> Result<Option<Self>, ImportError> {
         let topic = log.topic(name);
-        match topic.view().await {
-            Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(None),
-            view => Self::new(topic, &view?, options, is_merge).map(Some),
-        }
-    }
-
-    fn new(
-        topic: Topic,
-        view: &TopicView,
-        options: TopicOptions,
-        is_merge: bool,
-    ) -> Result<Self, ImportError> {
-        if view.next > 0 && !is_merge {
+        let view = match topic.view().await {
+            Err(log::Error::Refused(Refusal::TopicUnknown)) => return Ok(None),
+            view => view?,
+        };
+        if !is_merge && (view.next > 0 || topic.list_schedule(0, 0, false).await?.next_id > 0) {
             return Err(ImportError::TopicInUse { topic: topic.name().to_owned() });
         }
-        Ok(Self {
+        Ok(Some(Self::new(topic, &view, options)))
+    }
+
+    fn new(topic: Topic, view: &TopicView, options: TopicOptions) -> Self {
+        Self {
             topic,
+            id: view.id,
             options,
             present: view.options,
             place: 0,
@@ -118,8 +124,10 @@ impl Restored {
             found: VecDeque::new(),
             found_to: view.first,
             batch: Batch::default(),
+            scheduled: Vec::new(),
+            scheduled_bytes: 0,
             removed: 0,
-        })
+        }
     }
 
     /// Compares the next record with the topic's, and returns whether the topic reaches that far.
@@ -144,6 +152,15 @@ impl Restored {
         let appended = if self.batch.has_room(bytes) { 0 } else { self.flush().await? };
         self.batch.push(record, bytes);
         Ok(appended)
+    }
+
+    /// Adds a scheduled record. Returns how many more records are now known to be in the topic.
+    pub(super) async fn schedule(&mut self, item: log::Batch) -> Result<u64, ImportError> {
+        let is_full = self.scheduled_bytes + item.encoded_bytes() > SCHEDULED_BYTES_MAX;
+        let written = if is_full { self.finish().await? } else { 0 };
+        self.scheduled_bytes += item.encoded_bytes();
+        self.scheduled.push(item);
+        Ok(written)
     }
 
     /// Fails if the topic has a different record at this offset. A missing record is not a
@@ -191,13 +208,22 @@ impl Restored {
         Ok(count)
     }
 
-    /// Writes the remaining records and applies the options from the dump. The options are left
-    /// unchanged if the topic already had more records than the dump.
-    pub(super) async fn finish(mut self) -> Result<u64, ImportError> {
+    /// Writes the remaining records, the options from the dump and the waiting scheduled records.
+    /// The options are left unchanged if the topic already had more records than the dump.
+    pub(super) async fn finish(&mut self) -> Result<u64, ImportError> {
         let appended = self.flush().await?;
         if self.place >= self.end && self.present != self.options {
             self.topic.configure(self.options).await?;
+            self.present = self.options;
         }
-        Ok(appended)
+        let items = std::mem::take(&mut self.scheduled);
+        let count = items.len() as u64;
+        self.scheduled_bytes = 0;
+        if count > 0 {
+            let (topic, id) = (self.topic.name_bytes(), self.id);
+            let copy = ScheduleCommand::Copy { topic, id, mirror_end: None, items };
+            self.removed += self.topic.change_schedule(&copy).await?;
+        }
+        Ok(appended + count)
     }
 }

@@ -51,13 +51,16 @@ impl LogMachine {
         for timer in Vec::from_iter(self.timers.due(self.time.time).take(TICK_TIMERS).cloned()) {
             match timer {
                 Timer::Age => self.age_by(self.step().unwrap_or(0), effects),
+                Timer::Scheduled(topic) => self.mark_due(&topic),
             }
         }
     }
 
     /// Derives the timers of a topic from its state, or cancels them if it does not exist. Call it
     /// after a change that may have moved one.
-    pub(super) fn update_timers(&mut self, _name: &Bytes) {}
+    pub(super) fn update_timers(&mut self, name: &Bytes) {
+        self.update_schedule_timer(name);
+    }
 
     /// Applies the command of the age alarm, unless age has advanced since the alarm was set.
     pub(super) fn age_on_alarm(&mut self, seen: u32, step: u32, effects: &mut Effects) -> Answer {

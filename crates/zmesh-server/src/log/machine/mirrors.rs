@@ -17,6 +17,7 @@ use crate::log::control::{self, Action, Control, GUARDED, GroupPosition};
 use crate::log::copy::{self, Copy, MARK};
 use crate::log::options::TopicOptions;
 use crate::log::record;
+use crate::log::schedule::pending::Schedule;
 use crate::replica::Effects;
 
 impl LogMachine {
@@ -58,6 +59,7 @@ impl LogMachine {
             topic.copy(place, batches);
             topic.next
         })?;
+        self.forget_delivered(name, batches);
         Ok(Answer::Appended { id: *id, first: copy.next, next })
     }
 
@@ -111,14 +113,14 @@ impl LogMachine {
     }
 
     /// Returns the topic with this name, provided that it has this id.
-    fn identified(&self, name: &Bytes, id: u64) -> Result<&Topic, Refusal> {
+    pub(super) fn identified(&self, name: &Bytes, id: u64) -> Result<&Topic, Refusal> {
         match self.topics.get(name).ok_or(Refusal::TopicUnknown)? {
             topic if topic.id == id => Ok(topic),
             topic => Err(Refusal::TopicRemade { was: id, is: topic.id }),
         }
     }
 
-    fn mirror(&self, name: &Bytes, id: u64) -> Result<&Topic, Refusal> {
+    pub(super) fn mirror(&self, name: &Bytes, id: u64) -> Result<&Topic, Refusal> {
         Some(self.identified(name, id)?).filter(|it| it.is_mirror()).ok_or(Refusal::CursorMissing)
     }
 
@@ -133,7 +135,9 @@ impl LogMachine {
             self.check_unused(aside)?;
         }
         match self.topics.get(name).filter(|_| aside.is_none()) {
-            Some(kept) if kept.end() > 0 => Err(Refusal::OffsetMismatch { current: kept.end() }),
+            Some(kept) if kept.end() > 0 || kept.schedule.count() > 0 => {
+                Err(Refusal::OffsetMismatch { current: kept.end() })
+            }
             Some(kept) if kept.is_mirror() => Ok(()),
             Some(kept) if kept.cursors.len() >= TOPIC_CURSORS_MAX => {
                 Err(Refusal::CursorsFull { limit: TOPIC_CURSORS_MAX as u64 })
@@ -163,6 +167,8 @@ impl LogMachine {
             }
             Some(_) => Answer::Done,
         };
+        // The source's ids may be lower than those that the topic has had.
+        self.with_schedule(name, |schedule| *schedule = Schedule::default())?;
         self.set_cursor(name, &Bytes::from_static(MARK), Expected::Any, GUARDED)?;
         self.topic(name).map(Answer::Topic).ok_or(Refusal::TopicUnknown)
     }
@@ -179,6 +185,7 @@ impl LogMachine {
             self.low_water_marks.insert((floor, topic.id), to.clone());
         }
         self.bytes = self.bytes.saturating_add(topic.bytes);
+        self.schedules.add(&topic.schedule);
         self.cursors += topic.cursors.len();
         self.consumer_groups += topic.groups.len();
         let timers = topic.groups.alarms().filter_map(|alarm| wrap_timer(&to, &alarm));

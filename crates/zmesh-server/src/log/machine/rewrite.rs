@@ -11,9 +11,9 @@
 //! part      topic | id u64 | index u64 | bytes u32 | batch...
 //! ```
 //!
-//! Each part holds the records of one index point, previously stored in entry `index`. Numbers are
-//! little endian; batches are encoded as in responses. Pure; decoding never panics and copies
-//! nothing.
+//! Each part holds the records of one index point, previously stored in entry `index`. A part with
+//! the index 0 holds [scheduled records](release) instead. Numbers are little endian; batches are
+//! encoded as in responses. Pure; decoding never panics and copies nothing.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -21,25 +21,58 @@ use super::scan::Scan;
 use super::topic::Topic;
 use crate::log::command::refusal::Refusal;
 use crate::log::name::put_name;
+use crate::log::schedule::payloads::Payloads;
+use crate::log::schedule::pending::Pending;
+use crate::log::schedule::release;
 use crate::replica::AppliedLog;
 
 /// Maximum record bytes per command, unless a single point is larger.
 const RELOCATION_BYTES: usize = 512 * 1024;
 /// Maximum points per command.
 const PARTS_MAX: usize = 512;
+/// Maximum bytes of scheduled records per command, unless a single one is larger. The whole entry
+/// is read whenever one of them is due.
+const SCHEDULED_BYTES: usize = 128 * 1024;
 
 /// Builds the body of a relocation command.
 pub(crate) struct Relocation<'a> {
     out: BytesMut,
     parts: usize,
     scan: Scan<'a>,
+    payloads: Payloads<'a>,
     /// The command has reached its size or read limit.
     is_full: bool,
 }
 
 impl<'a> Relocation<'a> {
     pub(crate) fn new(past: &'a dyn AppliedLog) -> Self {
-        Self { out: BytesMut::new(), parts: 0, scan: Scan::new(past), is_full: false }
+        let (scan, payloads) = (Scan::new(past), Payloads::new(past, 0));
+        Self { out: BytesMut::new(), parts: 0, scan, payloads, is_full: false }
+    }
+
+    /// Adds a topic's next points and scheduled records, each only if some are below the log index
+    /// `end`. A record that is due in a year thus does not get a busy topic rewritten.
+    pub(crate) fn add_below(
+        &mut self,
+        name: &Bytes,
+        topic: &Topic,
+        end: u64,
+    ) -> Result<(), Refusal> {
+        if topic.points.floor().is_some_and(|floor| floor < end) {
+            self.add(name, topic)?;
+        }
+        if !self.is_full && topic.schedule.floor().is_some_and(|floor| floor < end) {
+            let free = SCHEDULED_BYTES.saturating_sub(self.out.len());
+            let records = || topic.schedule.unswept().copied();
+            let fits = |(_, first): (u64, Pending)| first.bytes as usize <= free;
+            let items = match self.out.is_empty() || records().next().is_some_and(fits) {
+                true => self.payloads.read(records(), free)?,
+                false => Vec::new(),
+            };
+            release::put_part(&mut self.out, name, topic.id, &items);
+            self.is_full = records().nth(items.len()).is_some();
+        }
+        Ok(())
     }
 
     /// Adds the next points of a topic's sweep until the command is full. Add topics in log order,
@@ -64,7 +97,7 @@ impl<'a> Relocation<'a> {
             let more = self.out.len() + point.bytes as usize;
             let mut batches = BytesMut::new();
             self.is_full = self.parts == PARTS_MAX
-                || (self.parts > 0 && more > RELOCATION_BYTES)
+                || (!self.out.is_empty() && more > RELOCATION_BYTES)
                 || !self.scan.whole_point(topic, position, |batch| batch.put(&mut batches))?;
             if self.is_full {
                 break;

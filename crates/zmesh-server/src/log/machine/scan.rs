@@ -19,6 +19,7 @@ use crate::log::compaction::Moved;
 use crate::log::index::points::Point;
 use crate::log::record::HEADERS_LEVEL;
 use crate::log::relayed::RelayedAppend;
+use crate::log::schedule::release;
 use crate::replica::{AppliedLog, AppliedLogError};
 
 /// Bytes per log read.
@@ -151,6 +152,10 @@ fn visit_moved(
             let batches = std::mem::take(&mut copy.batches);
             match_point(&batches, point, end).then_some(batches)
         }
+        Moved::Released(parts) => std::iter::from_fn(|| Part::take(parts))
+            .filter(|part| part.id == topic.id)
+            .map(|part| release::batches(part.batches, point.offset))
+            .find(|batches| match_point(batches, point, end)),
         Moved::Compacted(_) | Moved::Copied(_) => None,
     };
     let Some(batches) = batches else { return point.offset };

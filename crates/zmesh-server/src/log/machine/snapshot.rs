@@ -19,6 +19,7 @@
 //! Reading validates every invariant that the state machine relies on, and its
 //! allocations are bounded by the input size.
 
+mod schedule;
 mod sections;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +72,7 @@ pub(crate) fn write(machine: &LogMachine, out: &mut dyn Write) -> io::Result<()>
         }
         if version == SECTIONS_VERSION {
             sections::write(OF_TOPIC, &**topic, &mut out)?;
+            schedule::write_pending(topic, &mut out)?;
         }
     }
     if version == SECTIONS_VERSION {
@@ -135,6 +137,7 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> 
         let mut topic = read_topic(&mut input, clock, extent.position())?;
         if version == SECTIONS_VERSION {
             sections::read(OF_TOPIC, &mut input, &mut topic)?;
+            schedule::read_pending(&mut input, &mut topic)?;
         }
         cursors += topic.cursors.len();
         topics.insert(name, Arc::new(topic));

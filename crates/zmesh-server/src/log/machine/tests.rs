@@ -505,3 +505,4 @@ mod copied;
 mod model;
 mod recreated;
 mod relocated;
+mod scheduled;

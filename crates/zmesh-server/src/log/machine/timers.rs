@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) enum Timer {
     /// Advances the age of all records by one step. This variant sorts first.
     Age,
+    /// Finds that the first scheduled record of this topic is due.
+    Scheduled(bytes::Bytes),
 }
 
 /// The timers, each with the first log time at which it is due.

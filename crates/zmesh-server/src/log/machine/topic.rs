@@ -18,6 +18,7 @@ use crate::log::consumers::{Bounds, Groups};
 use crate::log::copy;
 use crate::log::index::points::{POINT_BYTES, Point, Points, checksum};
 use crate::log::options::{Compaction, TopicOptions, seconds};
+use crate::log::schedule::pending::Schedule;
 
 /// Maximum log entries that one point spans. This bounds the entries of other topics that a read
 /// must skip.
@@ -55,6 +56,7 @@ pub(crate) struct Topic {
     pub(crate) cursors: BTreeMap<Bytes, u64>,
     pub(crate) groups: Groups,
     pub(crate) copied: Copied,
+    pub(crate) schedule: Schedule,
 }
 
 /// The cursors and consumer groups of a mirror that follow those of its source.
@@ -93,6 +95,7 @@ impl Topic {
             cursors: BTreeMap::new(),
             groups: Groups::new(),
             copied: Copied::default(),
+            schedule: Schedule::default(),
         }
     }
 
@@ -131,8 +134,8 @@ impl Topic {
         self.trim_to_size();
     }
 
-    /// Indexes batches from another cluster. They get a point of their own, because the offsets
-    /// within a point of ordinary appends must be consecutive.
+    /// Indexes batches from another cluster, or scheduled records that are due. They get a point of
+    /// their own, because the offsets within a point of ordinary appends must be consecutive.
     pub(crate) fn copy(&mut self, place: Location, batches: &[Batch]) {
         let (Some(first), Some(end)) = (batches.first(), batches.last().and_then(Batch::end))
         else {
@@ -220,7 +223,7 @@ impl Topic {
 
     /// The low-water mark: the lowest log index that holds records of this topic.
     pub(crate) fn floor(&self) -> Option<u64> {
-        self.points.floor()
+        self.points.floor().into_iter().chain(self.schedule.floor()).min()
     }
 
     /// Relocates the next point of the sweep to entry `index`.

@@ -27,7 +27,7 @@ pub(super) async fn start(
     if !target::may_mirror(topic).await? {
         return Err(MirrorError::Outdated);
     }
-    let used = target::view(topic).await?.filter(|view| view.next > 0);
+    let used = target::used(topic).await?;
     let found = target::view(source).await?.zip(source.bookmark(0));
     let Some((view, origin)) = found else {
         let would_replace = used.is_some() && mirror.may_replace();
@@ -66,7 +66,15 @@ pub(super) async fn start(
     // The topic comes first: a checkpoint of the new source must never describe the old records.
     let position = Some(origin.at(view.first).to_string());
     let (end, told, is_catching_up) = (view.next, mirror.now(), view.first < view.next);
-    let checkpoint = Checkpoint { position, end, told, is_catching_up, ..Checkpoint::default() };
+    let lacks_scheduled = source.scheduled_count().await? > 0;
+    let checkpoint = Checkpoint {
+        position,
+        end,
+        told,
+        is_catching_up,
+        lacks_scheduled,
+        ..Checkpoint::default()
+    };
     let write = Operation::set(checkpoint::key(&mirror.what), checkpoint.to_bytes());
     let is_wanted = Condition::absent(checkpoint::promoted_key(&mirror.what));
     if store.txn().when(is_wanted).then(write).await?.unmet.is_some() {
@@ -178,7 +186,9 @@ async fn replace(
     source: &TopicView,
 ) -> Result<TopicView, MirrorError> {
     // A source that never had a record was probably created by a stray consumer.
-    if source.next == 0 {
+    if source.next == 0
+        && target::used(&target::topic(&mirror.source, topic.name())).await?.is_none()
+    {
         return Err(MirrorError::SourceEmpty(mirror.what.clone()));
     }
     let name = topic.name();

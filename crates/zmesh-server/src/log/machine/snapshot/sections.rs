@@ -4,6 +4,7 @@
 //! sections  (tag u8 | bytes u64 | body)... | 0        by tag; an empty body is left out
 //! 1 mirror  skip u64 | copied cursors u32 | name... | copied groups u32 | name...    of a topic
 //! 2 clock   time ms u64 | ahead ms u64 | next age step ms u64, or 0                  of the machine
+//! 3, 4      see `schedule.rs`
 //! 5 outbox  see `relayed.rs`                                                         of the machine
 //! ```
 //!
@@ -14,7 +15,7 @@ use std::io::{self, Read, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Input, require};
+use super::{Input, require, schedule};
 use crate::log::machine::LogMachine;
 use crate::log::machine::relayed::Relayed;
 use crate::log::machine::timers::Timer;
@@ -35,12 +36,16 @@ pub(super) struct Section<T> {
 pub(super) const OF_TOPIC: &[Section<Topic>] = &[
     // Mirrors.
     Section { tag: 1, put: put_mirror, read: read_mirror },
+    // Scheduled records.
+    Section { tag: 4, put: schedule::put_schedule, read: schedule::read_schedule },
 ];
 
 /// The sections that follow the last topic, sorted by tag.
 pub(super) const OF_MACHINE: &[Section<LogMachine>] = &[
     // The replicated clock.
     Section { tag: 2, put: put_clock, read: read_clock },
+    // The ids of scheduled records.
+    Section { tag: 3, put: schedule::put_ids, read: schedule::read_ids },
     // What was relayed from the outbox.
     Section { tag: 5, put: |out, machine| machine.relayed.write(out), read: read_relayed },
 ];

@@ -1,0 +1,73 @@
+//! An append that has not started, and can therefore still be scheduled.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fmt, mem};
+
+use super::schedule::Scheduling;
+use super::topic::Topic;
+use crate::log::record::WithHeaders;
+use crate::log::schedule::Due;
+
+pin_project_lite::pin_project! {
+    /// The future of [`Topic::append`] and [`Topic::append_batch`]. Await it to append the records
+    /// now, or schedule them with [`deliver_at`](Self::deliver_at) or
+    /// [`deliver_after`](Self::deliver_after).
+    #[must_use = "nothing is appended until this is awaited"]
+    pub struct Appending<'a, F> {
+        topic: &'a Topic,
+        records: Vec<WithHeaders>,
+        start: fn(&'a Topic, Vec<WithHeaders>) -> F,
+        #[pin]
+        running: Option<F>,
+    }
+}
+
+impl<'a, F> Appending<'a, F> {
+    pub(super) fn new(
+        topic: &'a Topic,
+        records: Vec<WithHeaders>,
+        start: fn(&'a Topic, Vec<WithHeaders>) -> F,
+    ) -> Self {
+        Self { topic, records, start, running: None }
+    }
+
+    /// Appends the records when the cluster's clock has reached `time`, instead of now. A time in
+    /// the past means now. See [`Scheduling`].
+    pub fn deliver_at(self, time: SystemTime) -> Scheduling {
+        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Scheduling::new(self.topic, self.records, Due::At(millis(since_epoch)))
+    }
+
+    /// Appends the records after `delay`, instead of now. The cluster's clock measures the delay,
+    /// so the caller's clock does not matter. See [`Scheduling`].
+    pub fn deliver_after(self, delay: Duration) -> Scheduling {
+        Scheduling::new(self.topic, self.records, Due::After(millis(delay)))
+    }
+}
+
+impl<F: Future> Future for Appending<'_, F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let mut this = self.project();
+        loop {
+            if let Some(running) = this.running.as_mut().as_pin_mut() {
+                return running.poll(context);
+            }
+            this.running.set(Some((*this.start)(*this.topic, mem::take(this.records))));
+        }
+    }
+}
+
+impl<F> fmt::Debug for Appending<'_, F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Appending").field("topic", &self.topic.name()).finish_non_exhaustive()
+    }
+}
+
+/// Rounds up, so that a record is never early.
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}

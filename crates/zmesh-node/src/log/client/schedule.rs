@@ -1,0 +1,325 @@
+//! Shell: Schedules records, and lists and cancels those that are pending.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+
+use super::topic::Topic;
+use super::{Log, decode_answer, unexpected_answer};
+use crate::id::NodeId;
+use crate::log::batch::Batch;
+use crate::log::command::answer::Answer;
+use crate::log::command::query::PAGE_ROWS_MAX;
+use crate::log::command::refusal::Refusal;
+use crate::log::error::Error;
+use crate::log::record::{self, InvalidRecord, WithHeaders};
+use crate::log::schedule::{Added, Due, LEVEL, Listing, ScheduleCommand, ScheduleQuery};
+use crate::replica::session::IdempotencyKey;
+use crate::replica::{Acks, Applied, Client};
+
+/// Records that are about to be scheduled; await it to get their ids.
+///
+/// A scheduled record is durable, but has no offset and blocks nothing. Once it is due, it is
+/// appended to its topic exactly once, never early, in the order of due times and then of ids. Its
+/// timestamp is its due time, and the header [`SCHEDULED_HEADER`](crate::log::SCHEDULED_HEADER)
+/// holds its id. Retention and trimming apply from then on. Deleting the topic deletes its pending
+/// records.
+///
+/// The records of a batch are scheduled atomically, but appended and cancelled individually. The
+/// call is not ordered relative to the handle's other appends.
+///
+/// # Errors
+///
+/// As [`Topic::append_batch`], whose checks apply now and not when the records are due. Nothing is
+/// scheduled after [`Refusal::ScheduleTooFar`], [`Refusal::ScheduleFull`], [`Refusal::HeadersFull`]
+/// or [`Error::NoSchedule`].
+///
+/// # Cancel safety
+///
+/// Dropping the future does not cancel the operation, which may still take effect.
+///
+/// # Examples
+///
+/// ```
+/// # async fn example(reminders: zmesh::log::Topic) -> Result<(), zmesh::log::Error> {
+/// use std::time::Duration;
+/// use zmesh::log::Record;
+///
+/// let hour = Duration::from_secs(3_600);
+/// let scheduled = reminders.append(Record::new("call Ada")).deliver_after(hour).await?;
+/// assert!(reminders.cancel_scheduled(scheduled.id).await?);
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[must_use = "nothing is scheduled until this is awaited"]
+pub struct Scheduling {
+    topic: Topic,
+    records: Vec<WithHeaders>,
+    due: Due,
+    key: Option<IdempotencyKey>,
+    acks: Option<Acks>,
+}
+
+/// The result of scheduling records.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Scheduled {
+    /// The id of the first record. The others follow consecutively. A record keeps its id in a
+    /// restored cluster and in a mirror.
+    pub id: u64,
+    /// The number of records.
+    pub count: u64,
+    /// When the records are due, on the cluster's clock.
+    pub due: SystemTime,
+}
+
+/// A scheduled record that has not been appended yet.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct ScheduledRecord {
+    /// The id with which it can be cancelled.
+    pub id: u64,
+    /// When it is due, on the cluster's clock.
+    pub due: SystemTime,
+    /// The record as it will be appended, if it was [requested](Topic::scheduled_with_records).
+    pub record: Option<WithHeaders>,
+}
+
+impl Scheduling {
+    pub(super) fn new(topic: &Topic, records: Vec<WithHeaders>, due: Due) -> Self {
+        Self { topic: topic.clone(), records, due, key: None, acks: None }
+    }
+
+    /// Makes the call idempotent: repeating it with the same key, from any process, schedules the
+    /// records only once and returns the same ids. See [`Client::once`].
+    pub fn once(self, key: IdempotencyKey) -> Self {
+        Self { key: Some(key), ..self }
+    }
+
+    /// Sets the acknowledgement level. A level below quorum is raised to it, because the ids are
+    /// assigned only then.
+    pub fn acks(self, acks: Acks) -> Self {
+        let is_too_weak = matches!(acks, Acks::None | Acks::Leader);
+        Self { acks: Some(if is_too_weak { Acks::Quorum } else { acks }), ..self }
+    }
+
+    async fn run(self) -> Result<Scheduled, Error> {
+        let Self { topic, records, due, key, acks } = self;
+        let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
+        let (records, must_exist) = (record::encode(&records)?, topic.must_exist);
+        let add =
+            ScheduleCommand::Add { topic: topic.name_bytes(), must_exist, due, count, records };
+        let (command, mut client) = (add.encode()?, topic.schedule_client().await?);
+        if let Some(key) = key {
+            client = client.once(key);
+        }
+        if let Some(acks) = acks {
+            client = client.with_acks(acks);
+        }
+        let response = client.command(command).await?;
+        let Added { id, due } =
+            Added::peek(&response.1.response).ok_or_else(|| failure(response))?;
+        Ok(Scheduled { id, count: count.into(), due: time(due) })
+    }
+}
+
+impl IntoFuture for Scheduling {
+    type Output = Result<Scheduled, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl Scheduled {
+    /// The due time in milliseconds since the Unix epoch, as in record timestamps.
+    pub fn due_ms(&self) -> u64 {
+        unix_ms(self.due)
+    }
+}
+
+impl ScheduledRecord {
+    fn of(item: &Batch) -> Result<Self, Error> {
+        let record = (!item.records.is_empty()).then(|| record::first(&item.records));
+        Ok(Self { id: item.base, due: time(item.timestamp), record: record.transpose()? })
+    }
+
+    /// The JSON form used by `zmesh log scheduled list --json` and the HTTP API: that of a
+    /// [stored record](super::Stored::to_json), with `id` and `due` instead of `offset` and
+    /// `timestamp`.
+    #[cfg(feature = "replica")]
+    pub fn to_json(&self) -> serde_json::Value {
+        let mut json = self.record.clone().map_or_else(
+            || serde_json::json!({}),
+            |WithHeaders { record, headers }| {
+                super::Stored { offset: 0, timestamp: 0, record }.to_json_with(&headers)
+            },
+        );
+        if let Some(fields) = json.as_object_mut() {
+            fields.retain(|name, _| name != "offset" && name != "timestamp");
+        }
+        json["id"] = self.id.into();
+        json["due"] = unix_ms(self.due).into();
+        json
+    }
+}
+
+impl Topic {
+    /// Cancels a [scheduled record](Scheduling). Returns true if it was pending: it will never be
+    /// appended. Returns false if it was already appended or cancelled, or never existed.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have been
+    /// cancelled.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn cancel_scheduled(&self, id: u64) -> Result<bool, Error> {
+        let cancel = ScheduleCommand::Cancel { topic: self.name_bytes(), mirror: 0, ids: vec![id] };
+        Ok(self.change_schedule(&cancel).await? > 0)
+    }
+
+    /// Lists the ids and due times of the pending [scheduled records](Scheduling), sorted by id,
+    /// starting after the id `after` (0 for the first page). Returns at most `limit` records,
+    /// capped at 1,000. An empty page is the last one.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; the call has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn scheduled(&self, after: u64, limit: u16) -> Result<Vec<ScheduledRecord>, Error> {
+        self.scheduled_page(after, limit, false).await
+    }
+
+    /// Like [`scheduled`](Self::scheduled), but also reads the records from disk. A page ends early
+    /// if they are large.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; the call has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn scheduled_with_records(
+        &self,
+        after: u64,
+        limit: u16,
+    ) -> Result<Vec<ScheduledRecord>, Error> {
+        self.scheduled_page(after, limit, true).await
+    }
+
+    /// Returns the number of pending [scheduled records](Scheduling).
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; the call has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn scheduled_count(&self) -> Result<u64, Error> {
+        Ok(self.list_schedule(0, 0, false).await?.count)
+    }
+
+    /// Runs [`ScheduleQuery::List`].
+    #[doc(hidden)]
+    pub async fn list_schedule(
+        &self,
+        after: u64,
+        limit: u32,
+        with_records: bool,
+    ) -> Result<Listing, Error> {
+        let query = ScheduleQuery::List { topic: self.name_bytes(), after, limit, with_records };
+        let response = self.client().await?.query(query.encode()?).await?;
+        match Listing::peek(&response.1.response).ok_or_else(|| failure(response)) {
+            // A release without scheduled records does not know the query.
+            Err(Error::Refused(Refusal::Invalid)) => Ok(Listing::default()),
+            listing => listing,
+        }
+    }
+
+    /// Submits a command that is answered with a number.
+    #[doc(hidden)]
+    pub async fn change_schedule(&self, command: &ScheduleCommand) -> Result<u64, Error> {
+        let command = command.encode()?;
+        match decode_answer(self.schedule_client().await?.command(command).await?)? {
+            (_, Answer::Offset(number)) => Ok(number),
+            (node, _) => Err(unexpected_answer(node)),
+        }
+    }
+
+    async fn scheduled_page(
+        &self,
+        after: u64,
+        limit: u16,
+        with_records: bool,
+    ) -> Result<Vec<ScheduledRecord>, Error> {
+        let limit = limit.clamp(1, PAGE_ROWS_MAX).into();
+        let listing = self.list_schedule(after, limit, with_records).await?;
+        listing.items.iter().map(ScheduledRecord::of).collect()
+    }
+
+    async fn schedule_client(&self) -> Result<Client, Error> {
+        match self.gains_level(LEVEL).await? {
+            true => Ok(self.client().await?.into_owned()),
+            false => Err(Error::NoSchedule),
+        }
+    }
+}
+
+impl Log {
+    /// Returns the number of pending [scheduled records](Scheduling) of each topic that has any.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; the call has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn scheduled_counts(&self) -> Result<BTreeMap<String, u64>, Error> {
+        let mut all = BTreeMap::new();
+        for group in 0..self.group_count().await? {
+            let mut next = Some(Bytes::new());
+            while let Some(after) = next.take() {
+                let query = ScheduleQuery::Counts { after }.encode()?;
+                let (counts, more) = match decode_answer(self.client(group).query(query).await?) {
+                    Ok((_, Answer::Cursors { cursors, more })) => (cursors, more),
+                    Ok((node, _)) => return Err(unexpected_answer(node)),
+                    // A release without scheduled records does not know the query.
+                    Err(Error::Refused(Refusal::Invalid)) => break,
+                    Err(error) => return Err(error),
+                };
+                next = counts.last().filter(|_| more).map(|(name, _)| name.clone());
+                for (name, count) in counts {
+                    all.insert(String::from_utf8_lossy(&name).into_owned(), count);
+                }
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// The error for a response that is not of the expected kind.
+fn failure(response: (NodeId, Applied)) -> Error {
+    decode_answer(response).map_or_else(|error| error, |(node, _)| unexpected_answer(node))
+}
+
+fn unix_ms(time: SystemTime) -> u64 {
+    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
+        .unwrap_or(u64::MAX)
+}
+
+/// Converts milliseconds since the Unix epoch, up to a time that every platform can represent.
+fn time(millis: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(millis.min(1 << 47))
+}

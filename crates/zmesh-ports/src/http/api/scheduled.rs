@@ -1,0 +1,110 @@
+//! Handlers for scheduled records: scheduling, listing and cancelling them.
+
+use std::time::{Duration, SystemTime};
+
+use hyper::{Response, StatusCode};
+use serde_json::json;
+use zmesh_base::timestamp::parse_due;
+
+use super::idempotency;
+use crate::error::{Effect, ErrorCode};
+use crate::http::mesh::Mesh;
+use crate::http::output::Writer;
+use crate::http::problem::Problem;
+use crate::http::request::{Request, decode_text};
+use crate::http::response::{self, Body};
+use crate::log::{PAGE_ROWS_MAX, ScheduledRecord, Topic, WithHeaders};
+
+/// When the records of an append are due.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum When {
+    After(Duration),
+    At(SystemTime),
+}
+
+impl When {
+    /// Reads the parameters of an append. Returns `None` if it is not scheduled.
+    pub(super) fn of(request: &Request) -> Result<Option<Self>, Problem> {
+        let parameters = request.query()?;
+        let delay = match parameters.get("deliver_after")? {
+            // Other durations must not be 0, but a computed delay may be.
+            Some("0" | "0s" | "0ms") => Some(Duration::ZERO),
+            Some(_) | None => parameters.duration("deliver_after")?,
+        };
+        // An unescaped `+` of a zone offset arrives as a space.
+        let time = parameters.get("deliver_at")?.map(|text| {
+            parse_due(text).or_else(|error| parse_due(&text.replace(' ', "+")).map_err(|_| error))
+        });
+        let time =
+            time.transpose().map_err(|it| Problem::invalid(format!("\"deliver_at\": {it}")))?;
+        match (time, delay, parameters.get("at")?) {
+            (None, None, _) => Ok(None),
+            (Some(time), None, None) => Ok(Some(Self::At(time))),
+            (None, Some(delay), None) => Ok(Some(Self::After(delay))),
+            _ => Err(Problem::invalid(
+                "\"at\", \"deliver_at\" and \"deliver_after\" exclude each other",
+            )),
+        }
+    }
+}
+
+/// Schedules the records of an append.
+pub(super) async fn add(
+    request: &Request,
+    topic: &Topic,
+    records: Vec<WithHeaders>,
+    when: When,
+) -> Result<Response<Body>, Problem> {
+    let mut scheduling = match when {
+        When::After(delay) => topic.append_batch(records).deliver_after(delay),
+        When::At(time) => topic.append_batch(records).deliver_at(time),
+    };
+    if let Some(key) = idempotency::key(request)? {
+        scheduling = scheduling.once(key);
+    }
+    let scheduled = scheduling.await?;
+    let body = json!({ "id": scheduled.id, "count": scheduled.count, "due": scheduled.due_ms() });
+    Ok(response::json(StatusCode::ACCEPTED, &body))
+}
+
+/// Lists the pending records of a topic.
+pub(super) async fn list(
+    mesh: &Mesh,
+    request: &Request,
+    name: &str,
+) -> Result<Response<Body>, Problem> {
+    let (topic, parameters) = (mesh.log.topic(decode_text(name)?), request.query()?);
+    let (after, records) = (parameters.parsed("after")?.unwrap_or(0), parameters.flag("records")?);
+    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
+    let page = match records {
+        true => topic.scheduled_with_records(after, limit).await?,
+        false => topic.scheduled(after, limit).await?,
+    };
+    let next = page.last().map(|last| {
+        let (name, after) = (topic.name(), last.id);
+        format!("/v1/topics/{name}/scheduled?after={after}&limit={limit}&records={records}")
+    });
+    let row = |writer: &mut Writer<'_>, found: &ScheduledRecord| {
+        let mut fields = found.clone();
+        match fields.record.as_mut().map(|it| std::mem::take(&mut it.record.value)) {
+            Some(value) => writer.valued(fields.to_json(), &value),
+            None => writer.json(&fields.to_json()),
+        }
+    };
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&json!({ "next": next }), "scheduled", |it| it.list(page.iter(), row));
+    })?)
+}
+
+/// Cancels a pending record.
+pub(super) async fn cancel(mesh: &Mesh, name: &str, id: &str) -> Result<Response<Body>, Problem> {
+    let topic = mesh.log.topic(decode_text(name)?);
+    let id: u64 =
+        id.parse().map_err(|_| Problem::invalid(format!("the id must be a number, not {id:?}")))?;
+    if topic.cancel_scheduled(id).await? {
+        return Ok(response::json(StatusCode::OK, &json!({ "id": id, "cancelled": true })));
+    }
+    let message =
+        format!("record {id} is not pending: it was appended or cancelled, or never existed");
+    Err(Problem::new(ErrorCode::NotFound, Effect::None, message))
+}

@@ -1,0 +1,309 @@
+//! The state machine's handling of scheduled records: adding, cancelling, copying and listing them.
+//!
+//! Pure. Invariant: a record is checked against the topic's options when it is scheduled, and never
+//! again, so an accepted record is always appended.
+
+mod delivery;
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::LogMachine;
+use super::timers::Timer;
+use crate::log::batch::Batch;
+use crate::log::command::answer::Answer;
+use crate::log::command::query::PAGE_ROWS_MAX;
+use crate::log::command::refusal::Refusal;
+use crate::log::options::TopicOptions;
+use crate::log::record::{self, WithHeaders};
+use crate::log::schedule::payloads::{self, Payloads};
+use crate::log::schedule::pending::{Pending, Schedule};
+use crate::log::schedule::{
+    Added, Due, IDS_MAX, LEVEL, Listing, ScheduleCommand, ScheduleQuery, release,
+};
+use crate::log::{SCHEDULE_DELAY_MAX, SCHEDULED_MAX};
+use crate::replica::AppliedLog;
+
+/// Ids start from the time, so that a restored cluster or a promoted mirror does not repeat those of
+/// its source. With this many per millisecond, they are exact in JSON until the year 2248.
+const IDS_PER_MS: u64 = 1_024;
+/// Maximum record bytes per listing, unless a single record is larger.
+const LISTING_BYTES: usize = 256 << 10;
+
+/// What the state machine knows about the scheduled records of all topics.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Schedules {
+    /// No id from this one on was assigned, so a recreated topic does not repeat any.
+    pub(super) next_id: u64,
+    /// The number of pending records, and below their bytes. Both are derived from the topics.
+    count: u64,
+    bytes: u64,
+    /// The topics that are [due](Schedule::is_due), also derived.
+    due: BTreeSet<Bytes>,
+}
+
+impl Schedules {
+    /// Counts the records of a topic.
+    pub(super) fn add(&mut self, schedule: &Schedule) {
+        self.count += schedule.count();
+        self.bytes += schedule.bytes();
+    }
+
+    /// Reverses [`add`](Self::add).
+    pub(super) fn remove(&mut self, schedule: &Schedule) {
+        self.count -= schedule.count();
+        self.bytes -= schedule.bytes();
+    }
+
+    /// The bytes that all pending records need in the Raft log.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn check_capacity(&self, more: usize) -> Result<(), Refusal> {
+        match self.count + more as u64 <= SCHEDULED_MAX {
+            true => Ok(()),
+            false => Err(Refusal::ScheduleFull { limit: SCHEDULED_MAX }),
+        }
+    }
+}
+
+impl LogMachine {
+    /// Applies `command` and returns the response, if it is about scheduled records. Such commands
+    /// are unknown until the first stamp, and so below their feature level.
+    pub(super) fn apply_to_schedule(&mut self, index: u64, command: &Bytes) -> Option<Bytes> {
+        if !self.has_clock() {
+            return None;
+        }
+        if command.starts_with(&[release::RELEASE]) {
+            return Some(self.release(index, command.slice(1..)).encode());
+        }
+        let number = |number| Answer::Offset(number).encode();
+        let response = match ScheduleCommand::peek(command)? {
+            ScheduleCommand::Add { topic, must_exist, due, count, records } => self
+                .schedule(index, (&topic, must_exist), due, (&records, count))
+                .map(Added::encode),
+            ScheduleCommand::Cancel { topic, mirror, ids } => {
+                self.cancel(&topic, mirror, &ids).map(number)
+            }
+            ScheduleCommand::Copy { topic, id, mirror_end, items } => {
+                self.copy_scheduled(index, (&topic, id), mirror_end, &items).map(number)
+            }
+        };
+        Some(response.unwrap_or_else(|refusal| Answer::Refused(refusal).encode()))
+    }
+
+    pub(super) fn query_schedule(&self, query: ScheduleQuery, past: &dyn AppliedLog) -> Bytes {
+        let response = match query {
+            ScheduleQuery::Counts { after } => Ok(self.scheduled_counts(&after).encode()),
+            ScheduleQuery::Due { turn } => self.next_release(turn, past).map(|it| it.encode()),
+            ScheduleQuery::List { topic, after, limit, with_records } => {
+                let past = with_records.then_some(past);
+                self.list_scheduled(&topic, after, limit, past).map(|listing| listing.encode())
+            }
+        };
+        response.unwrap_or_else(|refusal| Answer::Refused(refusal).encode())
+    }
+
+    /// Derives a topic's timer, and whether it is among the due topics.
+    pub(super) fn update_schedule_timer(&mut self, name: &Bytes) {
+        // Use the stored name: `name` may be a slice that would keep a whole frame alive.
+        let (name, due, is_due) = match self.topics.get_key_value(name) {
+            Some((_, topic)) if topic.schedule.next_id == 0 => return,
+            Some((name, topic)) => (name, topic.schedule.first_due(), topic.schedule.is_due),
+            None => (name, None, false),
+        };
+        self.timers.set(Timer::Scheduled(name.clone()), due.filter(|_| !is_due));
+        match is_due {
+            true => self.schedules.due.insert(name.clone()),
+            false => self.schedules.due.remove(name),
+        };
+    }
+
+    /// Changes the scheduled records of a topic, and updates the derived fields.
+    pub(super) fn with_schedule<T>(
+        &mut self,
+        name: &Bytes,
+        change: impl FnOnce(&mut Schedule) -> T,
+    ) -> Result<T, Refusal> {
+        let now = self.time.time;
+        self.schedules.remove(&self.topics.get(name).ok_or(Refusal::TopicUnknown)?.schedule);
+        let changed = self.with(name, |topic| {
+            let changed = change(&mut topic.schedule);
+            topic.schedule.is_due &= topic.schedule.first_due().is_some_and(|due| due <= now);
+            changed
+        })?;
+        self.schedules.add(&self.topics[name].schedule);
+        self.update_schedule_timer(name);
+        Ok(changed)
+    }
+
+    /// Removes the pending records of a mirror that its source has appended as these batches. This
+    /// is atomic with copying them, so a promotion neither loses nor repeats one.
+    pub(super) fn forget_delivered(&mut self, name: &Bytes, batches: &[Batch]) {
+        if self.topics.get(name).is_none_or(|topic| topic.schedule.count() == 0) {
+            return;
+        }
+        let records = batches.iter().flat_map(|it| it.decode_with_headers().unwrap_or_default());
+        let forget = |schedule: &mut Schedule| {
+            for record in records {
+                if let Some(id) = payloads::id_in(&record.headers)
+                    && let Some(pending) = schedule.get(id)
+                    && payloads::delivered(record, id).is_ok_and(|record| pending.is(&record))
+                {
+                    schedule.remove(id);
+                }
+            }
+        };
+        self.with_schedule(name, forget).ok();
+    }
+
+    fn schedule(
+        &mut self,
+        index: u64,
+        (name, must_exist): (&Bytes, bool),
+        due: Due,
+        (records, count): (&Bytes, u32),
+    ) -> Result<Added, Refusal> {
+        let (options, next_id) = match self.topics.get(name) {
+            Some(topic) if topic.is_mirror() => return Err(Refusal::Mirror),
+            Some(topic) => (topic.options, topic.schedule.next_id),
+            None if must_exist => return Err(Refusal::TopicUnknown),
+            None => (TopicOptions::default(), 0),
+        };
+        let due = self.log_time_of(due)?;
+        let first = next_id.max(self.schedules.next_id).max(self.time.time * IDS_PER_MS);
+        let (mut decoded, mut from_end) = (Vec::new(), records.len());
+        options.admit(records, count, LEVEL)?;
+        record::walk(records, count, LEVEL, |record| decoded.push(record))?;
+        self.schedules.check_capacity(decoded.len())?;
+        let mut added = Vec::with_capacity(decoded.len());
+        for (id, record) in (first..).zip(decoded) {
+            let bytes = record.encoded_bytes();
+            added.push((id, pending(record, id, due, (index, from_end))?));
+            from_end -= bytes;
+        }
+        if !self.topics.contains_key(name) {
+            self.insert(index, name, options)?;
+        }
+        self.push_scheduled(name, added)?;
+        self.schedules.next_id = first + u64::from(count);
+        Ok(Added { id: first, due: due.saturating_sub(self.time.ahead) })
+    }
+
+    /// Converts a due time to log time. A time in the past becomes the present.
+    fn log_time_of(&self, due: Due) -> Result<u64, Refusal> {
+        let now = self.time.time;
+        let delay = match due {
+            Due::After(delay) => delay,
+            Due::At(time) => time.saturating_add(self.time.ahead).saturating_sub(now),
+        };
+        match u128::from(delay) <= SCHEDULE_DELAY_MAX.as_millis() {
+            true => Ok(now + delay),
+            false => Err(Refusal::ScheduleTooFar),
+        }
+    }
+
+    /// Returns how many of the records were pending.
+    fn cancel(&mut self, name: &Bytes, mirror: u64, ids: &[u64]) -> Result<u64, Refusal> {
+        if mirror != 0 {
+            self.mirror(name, mirror)?;
+        } else if self.topics.get(name).is_some_and(|topic| topic.is_mirror()) {
+            return Err(Refusal::Mirror);
+        }
+        self.with_schedule(name, |schedule| {
+            let cancelled = ids.iter().filter(|id| schedule.remove(**id)).count() as u64;
+            schedule.cancelled = schedule.cancelled.wrapping_add(cancelled);
+            cancelled
+        })
+    }
+
+    /// Returns how many of the records were skipped and are not pending.
+    fn copy_scheduled(
+        &mut self,
+        index: u64,
+        (name, id): (&Bytes, u64),
+        mirror_end: Option<u64>,
+        items: &[Batch],
+    ) -> Result<u64, Refusal> {
+        let topic = self.identified(name, id)?;
+        match (mirror_end, topic.is_mirror()) {
+            (None, true) => return Err(Refusal::Mirror),
+            (Some(_), false) => return Err(Refusal::CursorMissing),
+            // Another process has copied records, among which may be one of these.
+            (Some(end), true) if end != topic.end() => {
+                return Err(Refusal::OffsetMismatch { current: topic.end() });
+            }
+            (None, false) | (Some(_), true) => {}
+        }
+        let (passed, new) =
+            items.split_at(items.partition_point(|it| it.base < topic.schedule.next_id));
+        let gone = passed.iter().filter(|item| topic.schedule.get(item.base).is_none()).count();
+        self.schedules.check_capacity(new.len())?;
+        let mut left: usize = new.iter().map(Batch::encoded_bytes).sum();
+        let mut added = Vec::with_capacity(new.len());
+        for item in new {
+            left -= item.encoded_bytes();
+            let record = item.decode_with_headers()?.pop().ok_or(Refusal::Records)?;
+            let (due, from_end) = (item.timestamp + self.time.ahead, left + item.records.len());
+            added.push((item.base, pending(record, item.base, due, (index, from_end))?));
+        }
+        self.push_scheduled(name, added)?;
+        Ok(gone as u64)
+    }
+
+    fn push_scheduled(&mut self, name: &Bytes, added: Vec<(u64, Pending)>) -> Result<(), Refusal> {
+        self.with_schedule(name, |schedule| {
+            added.into_iter().for_each(|(id, pending)| schedule.push(id, pending));
+        })
+    }
+
+    fn scheduled_counts(&self, after: &Bytes) -> Answer {
+        let topics = self.topics.range::<Bytes, _>((Bound::Excluded(after), Bound::Unbounded));
+        let topics = topics.filter(|(_, topic)| topic.schedule.count() > 0);
+        let mut counts = topics.map(|(name, topic)| (name.clone(), topic.schedule.count()));
+        let cursors = counts.by_ref().take(PAGE_ROWS_MAX.into()).collect();
+        Answer::Cursors { cursors, more: counts.next().is_some() }
+    }
+
+    /// Lists pending records, with their payloads if there is a log to read them from.
+    fn list_scheduled(
+        &self,
+        name: &Bytes,
+        after: u64,
+        limit: u32,
+        past: Option<&dyn AppliedLog>,
+    ) -> Result<Listing, Refusal> {
+        let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
+        let (schedule, ahead) = (&topic.schedule, self.time.ahead);
+        let records = schedule.after(after).copied().take(limit.min(IDS_MAX) as usize);
+        let items: Vec<Batch> = match past {
+            Some(past) => Payloads::new(past, ahead).read(records, LISTING_BYTES)?,
+            None => records.map(|(id, pending)| payloads::item(id, &pending, ahead)).collect(),
+        };
+        Ok(Listing {
+            topic_id: topic.id,
+            end: topic.end(),
+            count: schedule.count(),
+            next_id: schedule.next_id,
+            cancelled: schedule.cancelled,
+            more: schedule.after(items.last().map_or(after, |last| last.base)).next().is_some(),
+            items,
+        })
+    }
+}
+
+/// Describes a record that starts `from_end` bytes before the end of the command at `index`.
+fn pending(
+    record: WithHeaders,
+    id: u64,
+    due: u64,
+    (index, from_end): (u64, usize),
+) -> Result<Pending, Refusal> {
+    let delivered = payloads::delivered(record, id)?;
+    let size = |bytes: usize| u32::try_from(bytes).map_err(|_| Refusal::Records);
+    let (from_end, bytes) = (size(from_end)?, size(delivered.len())?);
+    Ok(Pending { due, index, from_end, bytes, checksum: crc32c::crc32c(&delivered) })
+}

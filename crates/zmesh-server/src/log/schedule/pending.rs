@@ -1,0 +1,135 @@
+//! The scheduled records of one topic: ids, due times and locations in the Raft log.
+//!
+//! A pending record stays in the Raft log entry that scheduled it. So that it does not keep the log
+//! from being truncated, a sweep relocates the records in id order, like the points of an index.
+//!
+//! Pure. Invariants: `by_due` and `bytes` agree with `by_id`, whose ids are below `next_id`. The
+//! records below the id `sweep` are in log order, and so are the others.
+
+use std::ops::Bound;
+
+use crate::cow::Map;
+
+/// The bytes that precede each record in a relocation.
+const ITEM_BYTES: u64 = 24;
+
+/// The scheduled records of a topic. Clones share memory.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Schedule {
+    by_id: Map<u64, Pending>,
+    /// Due times with ids, in the order of delivery.
+    by_due: Map<(u64, u64), ()>,
+    bytes: u64,
+    /// The topic has had no id from this one on.
+    pub(crate) next_id: u64,
+    /// The id from which relocation continues.
+    pub(crate) sweep: u64,
+    /// The number of records that were ever cancelled. A mirror process watches it.
+    pub(crate) cancelled: u64,
+    /// Whether a tick has found a record due, so that the topic waits for the leader instead of a
+    /// timer.
+    pub(crate) is_due: bool,
+}
+
+/// A record that has not been appended yet.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Pending {
+    /// In log time. The record is due once the clock has passed it, because stamps are rounded down.
+    pub(crate) due: u64,
+    /// The log index of the entry that holds the record.
+    pub(crate) index: u64,
+    /// The distance from the start of the record to the end of that entry's command.
+    pub(crate) from_end: u32,
+    /// The size of the record [as it is delivered](super::payloads::delivered), and below its CRC32C.
+    pub(crate) bytes: u32,
+    pub(crate) checksum: u32,
+}
+
+impl Schedule {
+    /// Adds a record whose id is above all others.
+    pub(crate) fn push(&mut self, id: u64, pending: Pending) {
+        let former = self.by_id.insert(id, pending);
+        assert!(former.is_none(), "an id is used once");
+        self.by_due.insert((pending.due, id), ());
+        self.bytes += ITEM_BYTES + u64::from(pending.bytes);
+        self.next_id = self.next_id.max(id + 1);
+    }
+
+    /// Removes a record, and returns whether it was pending.
+    pub(crate) fn remove(&mut self, id: u64) -> bool {
+        let Some((_, pending)) = self.by_id.remove(&id) else { return false };
+        self.by_due.remove(&(pending.due, id));
+        self.bytes -= ITEM_BYTES + u64::from(pending.bytes);
+        true
+    }
+
+    /// Points a record at its copy in the entry `index`, if it is next in the sweep.
+    pub(crate) fn relocate(&mut self, id: u64, record: &[u8], index: u64, from_end: u32) {
+        let is_next = self.unswept().next().is_some_and(|(next, _)| *next == id);
+        if is_next && let Some(pending) = self.by_id.get_mut(&id).filter(|it| it.is(record)) {
+            (pending.index, pending.from_end) = (index, from_end);
+            self.sweep = id + 1;
+        }
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&Pending> {
+        self.by_id.get(&id)
+    }
+
+    /// The number of pending records.
+    pub(crate) fn count(&self) -> u64 {
+        self.by_id.len() as u64
+    }
+
+    /// The bytes that the pending records need in the Raft log.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The records with ids above `id`.
+    pub(crate) fn after(&self, id: u64) -> impl Iterator<Item = &(u64, Pending)> {
+        self.by_id.range((Bound::Excluded(id), Bound::Unbounded))
+    }
+
+    /// The records that are due at `now`, in the order of delivery.
+    pub(crate) fn due(&self, now: u64) -> impl Iterator<Item = (u64, Pending)> {
+        let ids = self.by_due.range(..(now, 0)).map(|((_, id), ())| *id);
+        ids.filter_map(|id| Some((id, *self.get(id)?)))
+    }
+
+    /// The first log time at which a record is due.
+    pub(crate) fn first_due(&self) -> Option<u64> {
+        self.by_due.iter().next().map(|((due, _), ())| due + 1)
+    }
+
+    /// The rest of the sweep, or all records if it is complete.
+    pub(crate) fn unswept(&self) -> impl Iterator<Item = &(u64, Pending)> {
+        let is_complete = self.by_id.range(self.sweep..).next().is_none();
+        self.by_id.range(if is_complete { 0 } else { self.sweep }..)
+    }
+
+    /// The low-water mark: the lowest log index that holds a pending record.
+    pub(crate) fn floor(&self) -> Option<u64> {
+        if self.by_id.is_empty() {
+            return None;
+        }
+        let lowest = [self.by_id.iter().next(), self.unswept().next()];
+        lowest.into_iter().flatten().map(|(_, pending)| pending.index).min()
+    }
+}
+
+impl PartialEq for Schedule {
+    fn eq(&self, other: &Self) -> bool {
+        let state = |it: &Self| (it.next_id, it.sweep, it.cancelled, it.is_due);
+        state(self) == state(other) && self.by_id.iter().eq(other.by_id.iter())
+    }
+}
+
+impl Eq for Schedule {}
+
+impl Pending {
+    /// Whether these bytes are the record as it is delivered.
+    pub(crate) fn is(&self, record: &[u8]) -> bool {
+        record.len() == self.bytes as usize && crc32c::crc32c(record) == self.checksum
+    }
+}
