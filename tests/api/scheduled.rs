@@ -67,7 +67,7 @@ async fn records_are_scheduled_once_listed_and_cancelled() {
     let cluster = builder(1).start().await.unwrap();
     let (topic, due) = (jobs(&cluster), UNIX_EPOCH + Duration::from_secs(4_000_000_000));
     let schedule = || {
-        let key = IdempotencyKey::new("reminder");
+        let key = IdempotencyKey::new(7, 7);
         topic.append_batch(numbered(0..3)).deliver_at(due).once(key)
     };
     let scheduled = schedule().await.unwrap();

@@ -434,11 +434,10 @@ impl WeakReplica {
         self.0.upgrade().map(|handle| Replica { handle })
     }
 
-    /// Like [`Replica::wait`], but does not keep the replica running.
+    /// Like [`Replica::wait`], but does not keep the replica running meanwhile.
     #[doc(hidden)]
     pub async fn wait(&self, query: Bytes, timeout: Duration) -> Reply {
-        let shared = self.0.upgrade().map(|handle| Arc::clone(&handle.shared));
-        let shared = shared.ok_or(ReplicaError::Stopped)?;
+        let shared = Arc::clone(&self.0.upgrade().ok_or(ReplicaError::Stopped)?.shared);
         shared.wait(query, shared.clock.now() + timeout).await
     }
 }

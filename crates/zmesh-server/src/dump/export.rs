@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::elements::{Builder, line_of};
 use super::leased::Leased;
+use super::outbox::Outbox;
 use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
 use crate::kv::command::extension::LEVEL;
@@ -171,17 +172,30 @@ impl Export {
             None => false,
         };
         let (view, pin) = View::pinned(&self.kv).await?;
-        let writer = self.keys(view, has_scheduled, out, progress).await;
-        pin.release().await;
-        let (mut writer, mut report) = (writer?, Report::default());
+        let mut outbox = match &self.log {
+            Some(log) => Outbox::read(&view, log).await?,
+            None => None,
+        };
+        let mut writer = self.keys(view, outbox.is_some() || has_scheduled, out, progress).await?;
+        // Only the outbox is read after the topics.
+        let mut pin = Some(pin);
+        if let Some(pin) = pin.take_if(|_| outbox.is_none()) {
+            pin.release().await;
+        }
+        let mut report = Report::default();
         // One pass exports the topics of all Raft groups, so list the log service only once.
         for service in Service::all(1) {
             match (service, &self.log) {
                 (Service::Log(_), Some(log)) => {
-                    topics(log, has_scheduled, &mut writer, &mut report, progress).await?;
+                    let outbox = outbox.as_mut();
+                    topics(log, outbox, has_scheduled, &mut writer, &mut report, progress).await?;
                 }
                 (Service::Log(_), None) | (Service::Store, _) => {}
             }
+        }
+        if let (Some(outbox), Some(pin)) = (outbox, pin) {
+            outbox.write(&mut writer).await?;
+            pin.release().await;
         }
         Ok(Report { counts: writer.end()?.1, ..report })
     }
@@ -190,7 +204,7 @@ impl Export {
     async fn keys<W: Write>(
         &self,
         mut view: View,
-        has_scheduled: bool,
+        needs_version_max: bool,
         out: W,
         progress: Progress<'_>,
     ) -> Result<Writer<W>, ExportError> {
@@ -201,7 +215,7 @@ impl Export {
         // The members' own release must be able to restore the dump, and it knows only rows.
         let as_rows = self.kv.client().agreed_level() < LEVEL;
         let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
-        let version = if is_typed || has_scheduled { VERSION_MAX } else { VERSION };
+        let version = if is_typed || needs_version_max { VERSION_MAX } else { VERSION };
         let (cluster, revision) = (self.cluster.clone(), view.revision.number);
         let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
@@ -287,6 +301,7 @@ async fn write_rows<W: Write>(
 /// any that exist were scheduled after the export began.
 async fn topics<W: Write>(
     log: &Log,
+    mut outbox: Option<&mut Outbox>,
     has_scheduled: bool,
     writer: &mut Writer<W>,
     report: &mut Report,
@@ -297,7 +312,10 @@ async fn topics<W: Write>(
         let topics = log.topics("", &after, PAGE_ROWS_MAX).await?;
         let Some((last, _)) = topics.last() else { return Ok(()) };
         after.clone_from(last);
-        for (name, view) in topics {
+        for (name, mut view) in topics {
+            if let Some(outbox) = &mut outbox {
+                view = outbox.end_of(log, &name, view).await?;
+            }
             writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
             let (topic, before) = (log.topic(name), writer.counts().records);
             let (mut removed, mut end) = records(&topic, &view, writer, progress).await?;
@@ -305,13 +323,14 @@ async fn topics<W: Write>(
                 true => scheduled::page(&topic, view.id, 0).await?,
                 false => None,
             };
-            if let Some(pending) = &pending {
+            // Catching up leaves fewer due records to hold in memory, but the outbox fixes the end.
+            if let Some(pending) = pending.as_ref().filter(|_| outbox.is_none()) {
                 removed += records_in(&topic, end..pending.end, writer, progress).await?;
                 end = pending.end;
             }
             let is_whole = removed == 0 && writer.counts().records - before == end;
             if let Some(pending) = pending {
-                removed += scheduled::write(&topic, pending, writer).await?;
+                removed += scheduled::write(&topic, end, pending, writer).await?;
             }
             report.removed_records += removed;
             report.renumbered_topics += u64::from(!is_whole);

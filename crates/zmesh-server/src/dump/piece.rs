@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::Item;
+use super::{Item, outbox};
 use crate::kv::Kind;
 use crate::kv::command::edit::Shape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
@@ -26,6 +26,8 @@ pub(super) enum Piece {
         key: Bytes,
         expires_at: u64,
     },
+    /// Follows the topics.
+    Outbox(outbox::Part),
     Record(Record),
     /// A pending scheduled record, as an item of the log's commands.
     Scheduled(Batch),
@@ -46,6 +48,7 @@ impl Piece {
         match self {
             Self::Collection { key, .. } | Self::String { key, .. } => Some(key),
             Self::Element(_)
+            | Self::Outbox(_)
             | Self::Expiry { .. }
             | Self::Record(_)
             | Self::Scheduled(_)
@@ -66,8 +69,8 @@ impl Piece {
             Self::Expiry { key, expires_at } => {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
+            Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
             Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
-            Self::Scheduled(_) => Vec::new(),
             Self::String { key, value, expires_at } => {
                 let expiry =
                     expires_at.map(|expires_at| Self::Expiry { key: key.clone(), expires_at });

@@ -269,7 +269,7 @@ impl Topic {
     }
 
     async fn schedule_client(&self) -> Result<Client, Error> {
-        match self.gains_level(LEVEL).await? {
+        match self.reaches_level(LEVEL).await? {
             true => Ok(self.client().await?.into_owned()),
             false => Err(Error::NoSchedule),
         }

@@ -290,14 +290,14 @@ impl Topic {
     async fn check_records(&self, records: &[WithHeaders]) -> Result<usize, Error> {
         let bytes = check(records)?;
         let has_headers = records.iter().any(|record| !record.headers.is_empty());
-        if has_headers && !self.gains_level(HEADERS_LEVEL).await? {
+        if has_headers && !self.reaches_level(HEADERS_LEVEL).await? {
             return Err(Error::NoHeaders);
         }
         Ok(bytes)
     }
 
-    /// Whether the replicas have agreed on a feature level, or do so shortly.
-    pub(super) async fn gains_level(&self, level: u32) -> Result<bool, Error> {
+    /// Whether the members agree on this feature level. Those of a new cluster get a moment to.
+    pub(super) async fn reaches_level(&self, level: u32) -> Result<bool, Error> {
         let began = self.clock().now();
         while self.client_of(None, began).await?.agreed_level() < level {
             if self.clock().now().saturating_since(began) >= FEATURE_LEVEL_TIMEOUT {

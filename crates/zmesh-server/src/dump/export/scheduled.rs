@@ -1,8 +1,8 @@
 //! Shell: Exports the pending scheduled records of a topic.
 //!
-//! The topic's records are written up to its end at the time of the first page of pending records.
-//! A record that falls due between two pages is missing from both, so it is taken from the topic,
-//! where a header names its id, and written as pending. Each record is thus in the dump once.
+//! They follow the topic's records, and are read in pages. A record that falls due before its page
+//! is read is missing from both, so it is taken from the topic, where a header names its id, and
+//! written as pending. Each record is thus in the dump once.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -30,35 +30,38 @@ pub(super) async fn page(
     }
 }
 
-/// Writes the records that were pending at the time of the first page, unless they are cancelled
-/// meanwhile. Returns how many records retention removed before they could be examined.
+/// Writes the records that were pending when the topic ended at the offset `end`, unless they are
+/// cancelled meanwhile. `listing` is the first page. Returns how many records retention removed
+/// before they could be examined.
 pub(super) async fn write<W: Write>(
     topic: &Topic,
+    mut end: u64,
     mut listing: Listing,
     writer: &mut Writer<W>,
 ) -> Result<u64, ExportError> {
-    let (last_id, mut pending, mut removed) = (listing.next_id - 1, BTreeMap::new(), 0);
+    let (last_id, mut pending) = (listing.next_id - 1, BTreeMap::new());
+    let (mut written, mut removed) = (0, 0);
     loop {
-        let (through, end) = (listing.through().min(last_id), listing.end);
-        for item in &listing.items {
-            let record = record::first(&item.records).map_err(log::Error::from)?;
-            pending.insert(item.base, (item.timestamp, record));
-        }
-        let later = pending.split_off(&(through + 1));
-        for (id, (due, record)) in std::mem::replace(&mut pending, later) {
-            writer.write_scheduled(id, due, &record)?;
-        }
-        if through == last_id {
-            return Ok(removed);
-        }
-        let Some(next) = page(topic, listing.topic_id, through).await? else { return Ok(removed) };
-        let mut keep = |Stored { timestamp, record, .. }: Stored, headers: &Headers| {
-            if let Some(id) = id_in(headers).filter(|id| *id > through) {
+        let keep = |Stored { timestamp, record, .. }: Stored, headers: &Headers| {
+            if let Some(id) = id_in(headers).filter(|id| *id > written) {
                 pending.insert(id, (timestamp, record.with_headers(headers.clone())));
             }
             Ok(())
         };
-        removed += read_range(topic, end..next.end, &mut |_, _, _| {}, &mut keep).await?;
+        removed += read_range(topic, end..listing.end, &mut |_, _, _| {}, keep).await?;
+        for item in &listing.items {
+            let record = record::first(&item.records).map_err(log::Error::from)?;
+            pending.insert(item.base, (item.timestamp, record));
+        }
+        (written, end) = (listing.through().min(last_id), listing.end);
+        let later = pending.split_off(&(written + 1));
+        for (id, (due, record)) in std::mem::replace(&mut pending, later) {
+            writer.write_scheduled(id, due, &record)?;
+        }
+        if written == last_id {
+            return Ok(removed);
+        }
+        let Some(next) = page(topic, listing.topic_id, written).await? else { return Ok(removed) };
         listing = next;
     }
 }

@@ -102,6 +102,7 @@ impl Needs {
                 self.expiries.insert(key.clone(), *expires_at);
                 (collection_cost(key.len()), Some(*expires_at))
             }
+            Piece::Outbox(part) => return self.bytes += part.cost(),
             Piece::Record(_) | Piece::Topic { .. } => return,
             Piece::Scheduled(_) => return self.level = true,
             Piece::String { key, value, expires_at } => {

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) enum Timer {
     /// Advances the age of all records by one step. This variant sorts first.
     Age,
+    /// Runs the timeouts and delays of the consumer groups of this topic.
+    Groups(bytes::Bytes),
     /// Finds that the first scheduled record of this topic is due.
     Scheduled(bytes::Bytes),
 }

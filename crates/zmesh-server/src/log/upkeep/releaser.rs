@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::{TIMEOUT, upgrade};
 use crate::consensus::Role;
 use crate::log::command::answer::Answer;
 use crate::log::command::refusal::Refusal;
@@ -14,8 +15,6 @@ use crate::replica::{Leadership, ReplicaError, WeakReplica};
 
 /// How long one query waits for due records.
 const WAIT: Duration = Duration::from_secs(60);
-/// The timeout of one release.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -33,6 +32,7 @@ pub(super) async fn run(replica: WeakReplica, mut leadership: watch::Receiver<Le
                 tracing::warn!(%refusal, "cannot read the scheduled records that are due");
             }
             Ok(Some(_)) => {}
+            Err(ReplicaError::Stopped) => return,
             Err(error) => tracing::debug!(%error, "appending scheduled records failed"),
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -45,7 +45,7 @@ async fn release(replica: &WeakReplica, turn: u32) -> Result<Option<Refusal>, Re
     match Answer::decode(&replica.wait(query, WAIT).await?.response) {
         Ok(Answer::Spare(command)) if command.is_empty() => {}
         Ok(Answer::Spare(command)) => {
-            replica.upgrade().ok_or(ReplicaError::Stopped)?.propose(command, TIMEOUT).await?;
+            upgrade(replica)?.propose(command, TIMEOUT).await?;
         }
         Ok(Answer::Refused(refusal)) => return Ok(Some(refusal)),
         Ok(_) | Err(_) => return Ok(Some(Refusal::Invalid)),
