@@ -116,7 +116,8 @@ impl Order {
             self.change(key, |lane| {
                 lane.head = lane.head.filter(|head| *head >= first);
                 let gone = lane.queue.partition_point(|offset| *offset < first);
-                removed += lane.queue.drain(..gone).len() as u64 + lane.skip_to(first);
+                lane.queue.drain(..gone);
+                removed += gone as u64 + lane.skip_to(first);
             });
         }
         removed
