@@ -28,6 +28,7 @@ mod mesh;
 mod metrics;
 mod mirror;
 mod nats;
+mod outbox;
 mod ports;
 mod publish;
 mod publish_outages;

@@ -85,7 +85,7 @@ pub(crate) struct SettleRequest {
 }
 
 impl Delivery {
-    pub(crate) fn new(
+    pub(super) fn new(
         stored: Stored,
         headers: Headers,
         tries: u32,

@@ -1,0 +1,94 @@
+//! The outbox through failovers, restarts, repeated relays and dumps.
+
+use zmesh::dump::{Export, Import, Reader};
+use zmesh::log::{Append, Record, TopicOptions};
+use zmesh_node::log::relayed::{RelayCommand, RelayedAppend};
+use zmesh_server::mutant;
+
+use super::{Site, join};
+
+#[tokio::test(start_paused = true)]
+async fn jobs_take_effect_once_and_in_order_while_leaders_are_killed() {
+    const JOBS: u64 = 24;
+    let mut site = Site::start(3).await;
+    let group = site.jobs(&["a"; 24]).await;
+    let mut member = join(&group, "ada").await;
+    let mut committed = Vec::new();
+    while (committed.len() as u64) < JOBS {
+        let Ok(job) = member.next().await else { continue };
+        let outcome = site.process(&job).await.unwrap();
+        if outcome.was_processed {
+            continue;
+        }
+        committed.push((job.offset, outcome));
+        if committed.len() % 6 == 0 {
+            let leader = site.cluster.leader().await.unwrap();
+            site.cluster.kill(leader);
+            site.cluster.leader().await.unwrap();
+            site.cluster.restart(leader).await.unwrap();
+        }
+    }
+    for (position, (_, outcome)) in (0..).zip(&committed) {
+        assert_eq!(outcome.offsets().await.unwrap()[0].1, position..position + 1);
+    }
+    let offsets = Vec::from_iter(committed.iter().map(|(offset, _)| offset.to_string()));
+    assert_eq!(site.values("receipts").await, offsets);
+    assert_eq!(site.count().await.cast_unsigned(), JOBS);
+}
+
+/// Returns the topic after a deposed relay has repeated an append, before and after the topic was
+/// recreated, and another store has used the same sequence number.
+async fn after_repeated_appends() -> Vec<String> {
+    let site = Site::start(1).await;
+    site.log.topic("events").create(TopicOptions::default()).await.unwrap();
+    let topic = site.log.topic("events");
+    let relay = async |source, (first, last), value: &'static str| {
+        let append = Append::new("events", 0, &[Record::new(value)]).unwrap();
+        let append = RelayedAppend { source, first, last, transactions: Vec::new(), append };
+        let command = RelayCommand::Append(append).encode().unwrap();
+        topic.client().await.unwrap().command(command).await.unwrap();
+    };
+    relay(7, (1, 2), "deleted").await;
+    topic.delete().await.unwrap();
+    relay(7, (1, 2), "repeated").await;
+    relay(7, (3, 4), "first").await;
+    relay(7, (4, 5), "overlapping").await;
+    topic.append(Record::new("plain")).await.unwrap();
+    relay(7, (3, 4), "repeated").await;
+    topic.append(Record::new("plain")).await.unwrap();
+    relay(8, (1, 2), "other store").await;
+    site.values("events").await
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_appends_each_entry_once() {
+    let expected = ["first", "plain", "plain", "other store"];
+    assert_eq!(after_repeated_appends().await, expected);
+    mutant::log_appends_duplicates::plant(true);
+    assert_ne!(after_repeated_appends().await, expected);
+    mutant::log_appends_duplicates::plant(false);
+}
+
+#[tokio::test(start_paused = true)]
+async fn dump_has_each_record_once_and_restores_feeds_last() {
+    let (source, target) = (Site::start(1).await, Site::start(1).await);
+    let (late, changes) = (source.log.topic("late").existing(), source.log.topic("changes"));
+    source.kv.create_feed("feed", "", &changes).await.unwrap();
+    source.kv.set("key", "value").await.unwrap();
+    for value in ["one", "two"] {
+        source.kv.txn().then_append(&late, Record::new(value)).await.unwrap();
+    }
+    let mut text = Vec::new();
+    let export = Export::new(source.cluster.client(), "zmesh");
+    let counts = export.write(&mut text, &mut |_, _, _| {}).await.unwrap();
+    for _ in 0..2 {
+        let mut import = Import::new(target.cluster.client()).merge();
+        let reader = Reader::new(&text[..]).unwrap();
+        import.run(reader, counts, &mut |_, _, _| {}).await.unwrap();
+        assert!(target.kv.delete_feed("feed").await.unwrap(), "the feed is restored");
+    }
+    target.log.topic("late").create(TopicOptions::default()).await.unwrap();
+    target.drained().await;
+    assert_eq!(target.values("late").await, ["one", "two"]);
+    assert_eq!(target.values("changes").await, ["value"]);
+}
