@@ -7,8 +7,8 @@ pub(crate) mod control;
 pub(crate) mod copy;
 mod index;
 mod machine;
-#[expect(hidden_glob_reexports, reason = "it extends the module of `zmesh-node`")]
-pub(crate) mod schedule;
+#[doc(hidden)]
+pub mod schedule;
 mod upkeep;
 
 /// Consumer groups: the replicated state, and the client side from `zmesh-node`.

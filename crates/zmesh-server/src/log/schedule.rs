@@ -1,12 +1,12 @@
 //! Scheduled records, which are appended to their topic when they are due.
 //!
 //! A tick finds that records are due. The leader then reads them from the Raft log and proposes
-//! them again in a [release], so that the topic's index stays in log order.
+//! them again in a release, so that the topic's index stays in log order.
 
 pub(crate) mod payloads;
 pub(crate) mod pending;
 pub(crate) mod release;
 
-pub(crate) use zmesh_node::log::schedule::{
+pub use zmesh_node::log::schedule::{
     Added, Due, IDS_MAX, LEVEL, Listing, NUMBER_MAX, ScheduleCommand, ScheduleQuery,
 };
