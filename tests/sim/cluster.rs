@@ -11,6 +11,7 @@
 //! ZMESH_LOG=debug ZMESH_MESSAGES=1 ...                               with all logs and all messages
 //! ```
 
+mod bank;
 mod clients;
 mod copies;
 mod nemesis;

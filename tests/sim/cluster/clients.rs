@@ -10,6 +10,7 @@ use zmesh::transport::memory::Station;
 use zmesh::{Node, Time, Wall};
 use zmesh_testkit::workload::{CLIENTS, Workload};
 
+use crate::cluster::bank::Bank;
 use crate::cluster::server::{Site, VirtualRuntime, wire};
 
 /// The initial time of all wall clocks, since the Unix epoch.
@@ -29,7 +30,13 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn new(now: Time, site: &Site, rng: &mut fastrand::Rng) -> Self {
+    /// Starts the workload of the bank, if there is one, or else the general one.
+    pub(crate) fn new(
+        now: Time,
+        site: &Site,
+        bank: Option<&Bank>,
+        rng: &mut fastrand::Rng,
+    ) -> Self {
         let virtual_runtime = VirtualRuntime::new(now, 1.0);
         let wires: Vec<_> =
             (0..CLIENTS).map(|number| wire(site, &format!("c{number}"), rng)).collect();
@@ -67,7 +74,10 @@ impl Clients {
                 values: Arc::clone(&values),
                 timeout: Duration::ZERO,
             };
-            let (writers, readers) = workload.tasks(rng);
+            let (writers, readers) = match bank {
+                Some(bank) => bank.tasks(&workload.node, &workload.stop, rng),
+                None => workload.tasks(rng),
+            };
             clients
                 .writers
                 .extend(writers.into_iter().map(|task| clients.virtual_runtime.spawn(task)));

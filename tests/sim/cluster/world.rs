@@ -18,6 +18,7 @@ use zmesh_testkit::oracle::{Counts, Oracle};
 use zmesh_testkit::plan::{Kind, Mutant, Plan, ms};
 use zmesh_testkit::trace::Trace;
 
+use crate::cluster::bank::Bank;
 use crate::cluster::clients::Clients;
 use crate::cluster::nemesis::{self, Nemesis};
 use crate::cluster::rebuild::rebuild;
@@ -57,6 +58,7 @@ pub(crate) struct World {
     pub(crate) cuts: BTreeSet<(usize, usize)>,
     pub(crate) leaders: BTreeMap<(&'static str, u64), NodeId>,
     pub(crate) report: Report,
+    bank: Option<Bank>,
 }
 
 impl World {
@@ -66,13 +68,23 @@ impl World {
         change: impl FnOnce(Plan) -> Plan,
         trace: Trace,
     ) -> Result<Report, String> {
+        Self::run_with(seed, change, trace, None)
+    }
+
+    /// Like [`run`](Self::run). A bank replaces the general workload and its final checks.
+    pub(crate) fn run_with(
+        seed: u64,
+        change: impl FnOnce(Plan) -> Plan,
+        trace: Trace,
+        bank: Option<Bank>,
+    ) -> Result<Report, String> {
         // The library uses the thread-local generator to choose the first member to contact, and
         // for backoff.
         fastrand::seed(seed);
         let mut rng = fastrand::Rng::with_seed(seed);
         let plan = change(Plan::draw(&mut rng));
         trace.line(format_args!("{plan:?}"));
-        let mut world = Self::new(plan, trace.clone(), rng);
+        let mut world = Self::new(plan, trace.clone(), rng, bank);
         let result = world.simulate();
         world.report.sum = trace.sum();
         world.report.millis = millis(world.now.since_start());
@@ -80,7 +92,7 @@ impl World {
         result.map(|()| world.report)
     }
 
-    fn new(plan: Plan, trace: Trace, mut rng: fastrand::Rng) -> Self {
+    fn new(plan: Plan, trace: Trace, mut rng: fastrand::Rng, bank: Option<Bank>) -> Self {
         let number = plan.computers;
         // One spare computer, which may join the cluster later.
         let computers = (0..=number).map(|at| {
@@ -103,9 +115,9 @@ impl World {
             oracle: Oracle::new(trace.clone(), SLACK),
             trace,
         };
-        let clients = Clients::new(Time::ZERO, &site, &mut rng);
+        let clients = Clients::new(Time::ZERO, &site, bank.as_ref(), &mut rng);
         let (cuts, leaders, report) = (BTreeSet::new(), BTreeMap::new(), Report::default());
-        Self { rng, now: Time::ZERO, site, computers, clients, cuts, leaders, report }
+        Self { rng, now: Time::ZERO, site, computers, clients, cuts, leaders, report, bank }
     }
 
     fn simulate(&mut self) -> Result<(), String> {
@@ -409,10 +421,21 @@ impl World {
             }
             self.step()?;
         }
+        if let Some(bank) = self.bank.clone() {
+            self.until("all transfers are processed", bank.audit(node.clone()))??;
+            return self.compare_members(&node);
+        }
         let trace = self.site.trace.clone();
         let ended = self.until("all services respond", final_state(node.clone(), trace))?;
+        self.compare_members(&node)?;
+        self.wait_for_readers(ended)?;
+        self.site.oracle.check_final(ended)
+    }
+
+    /// Checks that all members reach the newest feature level and the same state.
+    fn compare_members(&mut self, node: &Node) -> Result<(), String> {
         for service in SERVICES {
-            let client = Client::new(&node, service);
+            let client = Client::new(node, service);
             let what = format!("the members of {service} agree on the newest feature level");
             self.until(&what, async move {
                 while client.agreed_level() < FEATURE_LEVEL {
@@ -422,8 +445,7 @@ impl World {
             let what = format!("the members of {service} can be compared");
             self.until(&what, agree(node.clone(), service))??;
         }
-        self.wait_for_readers(ended)?;
-        self.site.oracle.check_final(ended)
+        Ok(())
     }
 
     /// Waits until all watches and readers have caught up.
