@@ -31,6 +31,7 @@ mod nats;
 mod ports;
 mod publish;
 mod publish_outages;
+mod queues;
 mod raft_groups;
 mod rebuilt;
 mod redis;

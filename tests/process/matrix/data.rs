@@ -8,7 +8,7 @@ use serde_json::json;
 use zmesh::Headers;
 use zmesh::document::Documents;
 use zmesh::kv::Entry;
-use zmesh::log::groups::GroupOptions;
+use zmesh::log::groups::{GroupOptions, GroupPolicy};
 use zmesh::log::{Compaction, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh_testkit::waiting::until;
 
@@ -168,7 +168,8 @@ impl Data {
                 let topic = existing(from, &name).await?;
                 let status = topic.groups().await.unwrap().pop()?;
                 let dead = topic.group(&status.name).dead_letters(0).await.unwrap();
-                Some(of(format!("{:?}", (status.name, status.options, status.floor, dead))))
+                let policy = topic.group(&status.name).policy_status().await.unwrap().policy;
+                Some(of(format!("{:?}", (status.name, status.options, policy, status.floor, dead))))
             }
             Recipe::Cursor => {
                 let offset = existing(from, &name).await?.cursor(READER).load().await.unwrap()?;
@@ -268,7 +269,8 @@ async fn write_compacted(topic: &Topic) -> Result<(), Box<dyn Error>> {
 async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
     write_topic(topic, 4).await?;
     let group = topic.group(READER);
-    group.create(Start::First, GroupOptions { tries_max: 7, ..GroupOptions::default() }).await?;
+    let options = GroupOptions { tries_max: 7, ..GroupOptions::default() };
+    group.create_with(Start::First, options, GroupPolicy::default().ordered_by_key(true)).await?;
     let mut consumer = group.member("ada").prefetch(1).join().await?;
     consumer.next().await?.ack().await?;
     consumer.next().await?.bury().await?;

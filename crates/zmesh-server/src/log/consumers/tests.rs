@@ -14,13 +14,16 @@ struct Topic {
     groups: Groups,
     bounds: Bounds,
     index: u64,
+    /// Log time, once there is a clock.
+    now: Option<u64>,
     changes: Vec<AlarmChange>,
 }
 
 impl Topic {
     fn new(records: u64, options: GroupOptions) -> Self {
         let bounds = Bounds { first: 0, next: records };
-        let mut topic = Self { groups: Groups::new(), bounds, index: 0, changes: Vec::new() };
+        let mut topic =
+            Self { groups: Groups::new(), bounds, index: 0, now: None, changes: Vec::new() };
         let create = GroupCommand::Create { group: g(), start: Start::First, options };
         assert_eq!(topic.apply(create), GroupResponse::Done);
         topic
@@ -28,7 +31,9 @@ impl Topic {
 
     fn apply(&mut self, command: GroupCommand) -> GroupResponse {
         self.index += 1;
-        self.groups.apply(self.index, self.bounds, &command, &mut self.changes)
+        let Self { index, bounds, now, .. } = *self;
+        let context = Context { index, bounds, now, extension: Extension::None };
+        self.groups.apply_in(context, &command, &mut self.changes)
     }
 
     fn join(&mut self, name: &str) -> u64 {

@@ -503,5 +503,6 @@ mod consumers;
 mod controlled;
 mod copied;
 mod model;
+mod ordered;
 mod recreated;
 mod relocated;

@@ -21,6 +21,8 @@ enum Step {
     /// Waits this many milliseconds. The bit mask selects the consumers that send a heartbeat.
     Wait(u64, u8),
     NewLeader,
+    /// Starts the replicated clock, as feature level 4 does.
+    Upgrade,
 }
 
 /// The state of a record in the model.
@@ -37,6 +39,9 @@ enum State {
 struct World {
     topic: Topic,
     now: u64,
+    /// Delays that end after this time were started on the clock, or carried over to it with an
+    /// error that has passed.
+    exact_from: u64,
     alarms: BTreeMap<u64, (u64, GroupCommand)>,
     records: Vec<State>,
     /// The time of last activity, by consumer id.
@@ -78,6 +83,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => (0_u64..3).prop_map(Step::Trim),
         5 => (1_u64..3_000, any::<u8>()).prop_map(|(ms, alive)| Step::Wait(ms, alive)),
         1 => Just(Step::NewLeader),
+        1 => Just(Step::Upgrade),
     ];
     prop::collection::vec(step, 1..120)
 }
@@ -86,7 +92,15 @@ impl World {
     fn new() -> Self {
         let topic = Topic::new(0, tight());
         let (alarms, members) = (BTreeMap::new(), BTreeMap::new());
-        Self { topic, now: 0, alarms, records: Vec::new(), members, delivered: Vec::new() }
+        Self {
+            topic,
+            now: 1,
+            exact_from: u64::MAX,
+            alarms,
+            records: Vec::new(),
+            members,
+            delivered: Vec::new(),
+        }
     }
 
     fn apply(&mut self, command: GroupCommand) -> GroupResponse {
@@ -124,7 +138,8 @@ impl World {
             Step::Leave(which) => {
                 let Some(member) = self.member(which) else { return };
                 self.apply(GroupCommand::Leave { group: g(), member });
-                self.gone(member);
+                let now = self.now;
+                self.gone(member, |_, _| now);
             }
             Step::Fetch(which, max) => self.fetch(which, max),
             Step::Settle(which, verdict) => self.settle(which, verdict),
@@ -132,11 +147,39 @@ impl World {
             Step::Drop(offset) => self.dead_letter(offset, false),
             Step::Trim(count) => self.trim(count),
             Step::Wait(ms, alive) => self.wait(ms, alive),
-            Step::NewLeader => {
+            Step::NewLeader if self.topic.now.is_none() => {
                 self.alarms.clear();
                 let alarms: Vec<_> = self.topic.groups.alarms().collect();
                 alarms.into_iter().for_each(|alarm| self.set(alarm));
             }
+            Step::NewLeader | Step::Upgrade => self.step_clock(),
+        }
+    }
+
+    fn step_clock(&mut self) {
+        self.exact_from = self.exact_from.min(self.now + 6_000 + ACK_MS);
+        self.topic.now = Some(self.now);
+        self.topic.groups.restart_timeouts(self.now);
+        self.alarms.clear();
+        self.members.values_mut().for_each(|heard| *heard = self.now);
+        for state in &mut self.records {
+            if let State::With { since, .. } = state {
+                *since = self.now;
+            }
+        }
+    }
+
+    fn set_time(&mut self, now: u64) {
+        self.now = now;
+        self.topic.now = self.topic.now.map(|_| now);
+    }
+
+    /// When a delivery that fails now, without a requested delay, may be retried.
+    fn after_backoff(&self) -> impl Fn(u32, u64) -> u64 + use<> {
+        let (now, has_clock) = (self.now, self.topic.now.is_some());
+        move |tries, delivery| {
+            let delay = u64::try_from(Backoff::default().delay(tries, delivery).as_millis());
+            if has_clock { now + delay.unwrap() } else { now }
         }
     }
 
@@ -146,7 +189,7 @@ impl World {
         let earlier = earlier.map(|(id, _)| *id);
         let response = self.apply(GroupCommand::Join { group: g(), name });
         let GroupResponse::Joined { member, .. } = response else { panic!("{response:?}") };
-        earlier.into_iter().for_each(|earlier| self.gone(earlier));
+        earlier.into_iter().for_each(|earlier| self.gone(earlier, self.after_backoff()));
         self.members.insert(member, self.now);
     }
 
@@ -282,7 +325,12 @@ impl World {
             self.apply(command);
             assert_eq!(self.topic.groups, before, "a tick was applied twice");
         }
-        self.now = until;
+        while let Some(due) = self.topic.groups.next_timer().filter(|due| *due <= until) {
+            self.set_time(due);
+            self.topic.groups.run_timers(due, self.topic.bounds.first);
+            self.expire();
+        }
+        self.set_time(until);
         for (number, member) in self.members.keys().copied().collect::<Vec<_>>().iter().enumerate()
         {
             if alive & (1 << (number % 8)) != 0 {
@@ -300,26 +348,26 @@ impl World {
         for member in lost {
             let silent = self.now - self.members[&member];
             assert!(silent >= SESSION_MS, "lost after {silent} ms");
-            self.gone(member);
+            self.gone(member, self.after_backoff());
         }
-        let group = Arc::clone(&self.topic.groups.groups["g"]);
+        let (group, after_backoff) =
+            (Arc::clone(&self.topic.groups.groups["g"]), self.after_backoff());
         for (offset, state) in self.records.iter_mut().enumerate() {
             let State::With { delivery, tries, since, .. } = *state else { continue };
             if !group.in_flight.contains_key(&(offset as u64)) {
                 assert!(self.now - since >= ACK_MS, "expired after {} ms", self.now - since);
-                *state = failed(tries, delivery, self.now);
+                *state = failed(tries, delivery, after_backoff(tries, delivery));
             }
         }
     }
 
-    fn gone(&mut self, member: u64) {
+    fn gone(&mut self, member: u64, not_before: impl Fn(u32, u64) -> u64) {
         self.members.remove(&member);
-        let now = self.now;
         for state in &mut self.records {
             if let State::With { member: its, delivery, tries, .. } = *state
                 && its == member
             {
-                *state = failed(tries, delivery, now);
+                *state = failed(tries, delivery, not_before(tries, delivery));
             }
         }
     }
@@ -342,6 +390,15 @@ impl World {
                 State::Done | State::Skipped => (None, false, false, false),
             };
             assert_eq!(found, expected, "record {offset} is {state:?}");
+            let is_late = match *state {
+                State::With { since, .. } => group.clock.is_some() && self.now > since + ACK_MS,
+                State::Waiting { not_before, .. } => {
+                    self.now > not_before.max(self.exact_from)
+                        && group.delayed.contains_key(&offset)
+                }
+                State::Fresh | State::Dead { .. } | State::Done | State::Skipped => false,
+            };
+            assert!(!is_late, "record {offset} is still {state:?} at {}", self.now);
         }
         assert!(group.pending() <= 6, "pending limit exceeded");
         let done = self.records.iter().filter(|state| **state == State::Done).count() as u64;
@@ -365,7 +422,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
 
     /// Every record is new, assigned to exactly one consumer, waiting, dead or done. None is lost
-    /// or assigned twice, and no timeout fires early.
+    /// or assigned twice, and no timer fires early or, on the clock, late.
     #[test]
     fn no_record_is_lost_or_assigned_twice(steps in steps()) {
         let mut world = World::new();
@@ -374,6 +431,7 @@ proptest! {
             world.check();
         }
         // With one working consumer and no further faults, the consumer group drains.
+        world.wait(20_000, 0);
         world.topic.apply(GroupCommand::Join { group: g(), name: "last".to_owned() });
         let member = world.topic.index;
         for _ in 0..400 {

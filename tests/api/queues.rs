@@ -1,0 +1,157 @@
+//! Retry delays and ordering by key, on real nodes.
+#![expect(clippy::disallowed_methods, reason = "measures delays, and polls with a deadline")]
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy, Refusal, Start};
+use zmesh::log::{Compaction, Log, Record, Topic, TopicOptions};
+use zmesh::testing::TestCluster;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+/// Far more than a retry is late, and less than a step of the timer wheels with default options.
+/// The model of the state machine checks the exact times.
+const LATE_MAX: Duration = Duration::from_secs(5);
+
+fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+async fn jobs(members: usize) -> (TestCluster, Topic) {
+    let cluster = TestCluster::builder(members).log_groups(1).start().await.unwrap();
+    let topic = Log::new(cluster.client()).with_timeout(DEADLINE).topic("jobs");
+    (cluster, topic)
+}
+
+async fn create(topic: &Topic, options: GroupOptions, policy: GroupPolicy) -> Group {
+    let group = topic.group("workers");
+    group.create_with(Start::First, options, policy).await.unwrap();
+    group
+}
+
+fn ordered() -> GroupPolicy {
+    GroupPolicy::default().ordered_by_key(true).backoff(Backoff::new(ms(5)))
+}
+
+#[track_caller]
+fn assert_on_time(began: Instant, delay: Duration) {
+    let waited = began.elapsed();
+    println!("asked for {delay:?}, waited {waited:?}");
+    assert!((delay..=delay + LATE_MAX).contains(&waited), "{waited:?} instead of {delay:?}");
+}
+
+#[tokio::test]
+async fn retry_comes_when_asked() {
+    let (_cluster, topic) = jobs(3).await;
+    topic.append(Record::new("hello")).await.unwrap();
+    let mut member = topic.group("senders").member("ada").join().await.unwrap();
+    let mut delivery = member.next().await.unwrap();
+    for delay in [200, 1, 15, 200].map(ms) {
+        let began = Instant::now();
+        delivery.nack(delay).await.unwrap();
+        delivery = member.next().await.unwrap();
+        assert_on_time(began, delay);
+    }
+}
+
+#[tokio::test]
+async fn dropped_and_timed_out_deliveries_follow_the_backoff() {
+    let (_cluster, topic) = jobs(3).await;
+    topic.append(Record::new("hello")).await.unwrap();
+    let backoff = Backoff::new(ms(100)).factor(3.0).maximum(ms(500)).jitter(0.0);
+    let options = GroupOptions { ack_timeout: ms(1_000), ..GroupOptions::default() };
+    let group = create(&topic, options, GroupPolicy::default().backoff(backoff)).await;
+    let mut member = group.member("ada").join().await.unwrap();
+
+    let (delivery, began) = (member.next().await.unwrap(), Instant::now());
+    drop(delivery);
+    let delivery = member.next().await.unwrap();
+    assert_on_time(began, ms(100));
+
+    let began = Instant::now();
+    delivery.retry().await.unwrap();
+    let kept = member.next().await.unwrap();
+    assert_on_time(began, ms(300));
+
+    let began = Instant::now();
+    kept.extend().await.unwrap();
+    assert_eq!(member.next().await.unwrap().tries, 4);
+    assert_on_time(began, ms(1_000 + 500));
+}
+
+#[tokio::test]
+async fn policy_is_part_of_a_consumer_groups_identity() {
+    let (_cluster, topic) = jobs(1).await;
+    let options = GroupOptions::default();
+    create(&topic, options, ordered()).await;
+    let group = create(&topic, options, ordered()).await;
+    assert_eq!(group.policy_status().await.unwrap().policy, ordered());
+    assert_eq!(group.create(Start::First, options).await, Err(Refusal::Differs.into()));
+    let missing = topic.group("other").policy_status().await;
+    assert_eq!(missing, Err(GroupError::Refused(Refusal::NoGroup)));
+}
+
+#[tokio::test]
+async fn keys_stay_in_order_through_retries_and_a_failover() {
+    const RECORDS: u64 = 300;
+    let (mut cluster, topic) = jobs(3).await;
+    let record = |number: u64| Record::with_key((number % 7).to_string(), "v");
+    topic.append_batch((0..RECORDS).map(record).collect()).await.unwrap();
+    let options =
+        GroupOptions { tries_max: 100, ack_timeout: ms(5_000), ..GroupOptions::default() };
+    let group = create(&topic, options, ordered()).await;
+    let (done, mut count) = tokio::sync::watch::channel(0);
+    let last = Arc::new(Mutex::new(BTreeMap::new()));
+    for number in 0..4 {
+        let member = group.member(format!("w{number}")).prefetch(number);
+        let (mut member, last, done) = (member.join().await.unwrap(), last.clone(), done.clone());
+        tokio::spawn(async move {
+            while let Ok(delivery) = member.next().await {
+                let (offset, key) = (delivery.offset, delivery.offset % 7);
+                if offset % 5 == 0 && delivery.tries == 1 {
+                    continue;
+                }
+                tokio::time::sleep(ms(offset % 3)).await;
+                let before = last.lock().unwrap().insert(key, offset);
+                assert!([offset.checked_sub(7), Some(offset)].contains(&before), "{offset}");
+                done.send_modify(|done| *done += u64::from(before != Some(offset)));
+                let _may_fail_over = delivery.ack().await;
+            }
+        });
+    }
+    timeout(DEADLINE, count.wait_for(|done| *done >= RECORDS / 2)).await.unwrap().unwrap();
+    cluster.kill(cluster.log_leader(0).await.unwrap());
+    timeout(DEADLINE * 2, count.wait_for(|done| *done == RECORDS)).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+#[ignore = "full tier: waits for compaction"]
+async fn key_whose_records_were_compacted_away_continues_with_its_last_one() {
+    let (_cluster, topic) = jobs(1).await;
+    let compaction = Compaction { after: Duration::ZERO, dirty_percent: 1, ..Default::default() };
+    let options = TopicOptions { compaction: Some(compaction), ..TopicOptions::default() };
+    topic.create(options).await.unwrap();
+    let group = create(&topic, GroupOptions::default(), ordered()).await;
+    for key in ["hot", "hot", "cold"] {
+        topic.append_batch(vec![Record::with_key(key, vec![0; 100]); 700]).await.unwrap();
+    }
+    let compacted = async {
+        while topic.read(0, Default::default()).await.unwrap().records[0].offset == 0 {
+            tokio::time::sleep(ms(500)).await;
+        }
+    };
+    timeout(DEADLINE, compacted).await.unwrap();
+    let mut member = group.member("ada").join().await.unwrap();
+    let last_hot = async {
+        loop {
+            let delivery = member.next().await.unwrap();
+            if delivery.record.key.as_deref() == Some(b"hot") {
+                return delivery.offset;
+            }
+            delivery.bury().await.unwrap();
+        }
+    };
+    assert_eq!(timeout(DEADLINE, last_hot).await.unwrap(), 1_399);
+}
