@@ -155,3 +155,30 @@ async fn key_whose_records_were_compacted_away_continues_with_its_last_one() {
     };
     assert_eq!(timeout(DEADLINE, last_hot).await.unwrap(), 1_399);
 }
+
+#[tokio::test]
+async fn policy_is_refused_until_an_upgrade_which_keeps_pending_retries() {
+    let builder = TestCluster::builder(1).log_groups(1).memory_disks().feature_level(3);
+    let mut cluster = builder.start().await.unwrap();
+    let topic = Log::new(cluster.client()).with_timeout(DEADLINE).topic("jobs");
+    let options = GroupOptions { ack_timeout: ms(1_000), ..GroupOptions::default() };
+    let refused = topic.group("ordered").create_with(Start::First, options, ordered()).await;
+    assert_eq!(refused, Err(GroupError::NoPolicy));
+
+    topic.append_batch(vec![Record::new("v"); 2]).await.unwrap();
+    let group = create(&topic, options, GroupPolicy::default()).await;
+    let mut member = group.member("ada").join().await.unwrap();
+    let (_held, delayed) = (member.next().await.unwrap(), member.next().await.unwrap());
+    delayed.nack(ms(1_000)).await.unwrap();
+    cluster.upgrade();
+    cluster.stop(0).await;
+    cluster.restart(0).await.unwrap();
+
+    let mut other = group.member("bob").join().await.unwrap();
+    for _ in 0..2 {
+        let delivery = timeout(DEADLINE, other.next()).await.unwrap().unwrap();
+        assert!(delivery.tries > 1);
+        delivery.ack().await.unwrap();
+    }
+    topic.group("ordered").create_with(Start::First, options, ordered()).await.unwrap();
+}

@@ -8,7 +8,7 @@ use serde_json::json;
 use zmesh::Headers;
 use zmesh::document::Documents;
 use zmesh::kv::Entry;
-use zmesh::log::groups::{GroupOptions, GroupPolicy};
+use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Compaction, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh_testkit::waiting::until;
 
@@ -270,7 +270,12 @@ async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
     write_topic(topic, 4).await?;
     let group = topic.group(READER);
     let options = GroupOptions { tries_max: 7, ..GroupOptions::default() };
-    group.create_with(Start::First, options, GroupPolicy::default().ordered_by_key(true)).await?;
+    let ordered = GroupPolicy::default().ordered_by_key(true);
+    match group.create_with(Start::First, options, ordered).await {
+        // The cluster is not upgraded yet.
+        Err(GroupError::NoPolicy) => group.create(Start::First, options).await?,
+        created => created?,
+    }
     let mut consumer = group.member("ada").prefetch(1).join().await?;
     consumer.next().await?.ack().await?;
     consumer.next().await?.bury().await?;
