@@ -32,6 +32,7 @@ mod outbox;
 mod ports;
 mod publish;
 mod publish_outages;
+mod queues;
 mod raft_groups;
 mod rebuilt;
 mod redis;
