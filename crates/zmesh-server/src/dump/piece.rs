@@ -9,7 +9,7 @@ use crate::kv::Kind;
 use crate::kv::command::edit::Shape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
 use crate::kv::whole::Part;
-use crate::log::{Record, TopicOptions};
+use crate::log::{Batch, Record, TopicOptions};
 
 /// Like an [`Item`], with types and expiry times. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -29,6 +29,8 @@ pub(super) enum Piece {
     /// Follows the topics.
     Outbox(outbox::Part),
     Record(Record),
+    /// A pending scheduled record, as an item of the log's commands.
+    Scheduled(Batch),
     String {
         key: Bytes,
         value: Bytes,
@@ -49,6 +51,7 @@ impl Piece {
             | Self::Outbox(_)
             | Self::Expiry { .. }
             | Self::Record(_)
+            | Self::Scheduled(_)
             | Self::Topic { .. } => None,
         }
     }
@@ -66,7 +69,7 @@ impl Piece {
             Self::Expiry { key, expires_at } => {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
-            Self::Outbox(_) => Vec::new(),
+            Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
             Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
             Self::String { key, value, expires_at } => {
                 let expiry =
