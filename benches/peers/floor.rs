@@ -42,13 +42,16 @@ impl Slot {
 
     pub(crate) async fn run(&mut self, operation: Operation) {
         let mut message = VALUE;
-        message[0] =
-            match operation {
-                Operation::Get | Operation::Request => ECHO,
-                Operation::Append | Operation::Pipeline { .. } | Operation::Set => {
-                    if self.is_synced { SYNC } else { WRITE }
+        message[0] = match operation {
+            Operation::Get | Operation::Request => ECHO,
+            Operation::Append | Operation::Job | Operation::Pipeline { .. } | Operation::Set => {
+                if self.is_synced {
+                    SYNC
+                } else {
+                    WRITE
                 }
-            };
+            }
+        };
         self.leader.stream.write_all(&message).unwrap();
         if operation == Operation::Get {
             self.other.stream.write_all(&message).unwrap();

@@ -32,6 +32,7 @@
 
 mod etcd;
 mod floor;
+mod jobs;
 mod libzmq;
 mod nats;
 mod pipe;
@@ -100,6 +101,8 @@ enum Operation {
     Set,
     Get,
     Append,
+    /// An append, its delivery to a worker, and its acknowledgement.
+    Job,
     /// A pipeline of SETs and GETs. `sets` is the percentage of SETs.
     Pipeline {
         sets: u64,
@@ -115,6 +118,7 @@ enum Peer {
     ZmeshNats,
     ZmeshManyKeys,
     ZmeshFewKeys,
+    ZmeshOrdered,
     Floor,
     FloorUnsynced,
     Libzmq,
@@ -136,6 +140,7 @@ impl Peer {
             Self::ZmeshNats => "zmesh --nats",
             Self::ZmeshManyKeys => "zmesh",
             Self::ZmeshFewKeys => "zmesh, 1,000 keys",
+            Self::ZmeshOrdered => "zmesh, ordered",
             Self::JetstreamSynced => "jetstream synced",
             Self::Floor | Self::FloorUnsynced => "floor",
             Self::Libzmq => "libzmq",
@@ -157,13 +162,14 @@ const REQUEST: [Peer; 5] = [Peer::Zmesh, Peer::Floor, Peer::Libzmq, Peer::Tcp, P
 const SET: [Peer; 5] = [Peer::Zmesh, Peer::Floor, Peer::Etcd, Peer::Redis, Peer::JetstreamKv];
 const GET: [Peer; 5] = SET;
 const APPEND: [Peer; 3] = [Peer::Zmesh, Peer::JetstreamSynced, Peer::Jetstream];
+const JOBS: [Peer; 3] = [Peer::Zmesh, Peer::ZmeshOrdered, Peer::JetstreamSynced];
 const RESP: [Peer; 2] = [Peer::ZmeshRedis, Peer::Redis];
 const NATS: [Peer; 2] = [Peer::ZmeshNats, Peer::Nats];
 const SIZES: [Peer; 2] = [Peer::ZmeshManyKeys, Peer::ZmeshFewKeys];
 const UNSYNCED: [Peer; 4] =
     [Peer::ZmeshUnsynced, Peer::FloorUnsynced, Peer::Jetstream, Peer::RedisEverysec];
 
-const CASES: [Case; 22] = [
+const CASES: [Case; 23] = [
     ("request", Operation::Request, 1, &REQUEST),
     ("request, 128 in flight", Operation::Request, 128, &[Peer::Zmesh, Peer::Nats]),
     ("nats request", Operation::Request, 1, &NATS),
@@ -186,6 +192,7 @@ const CASES: [Case; 22] = [
     ("resp set, 1 pipeline", Operation::Pipeline { sets: 100 }, 1, &RESP),
     ("resp set, 8 pipelines", Operation::Pipeline { sets: 100 }, 8, &RESP),
     ("resp mixed, 8 pipelines", Operation::Pipeline { sets: 50 }, 8, &RESP),
+    ("jobs, 16 workers", Operation::Job, 256, &JOBS),
 ];
 
 /// One logical client, which runs operations sequentially.
@@ -193,6 +200,7 @@ const CASES: [Case; 22] = [
 enum Slot {
     Etcd(etcd::Slot),
     Floor(floor::Slot),
+    Jobs(jobs::Slot),
     Libzmq(libzmq::Slot),
     Nats(nats::Slot),
     NatsKeys(nats::Slot),
@@ -246,7 +254,11 @@ async fn run(options: &Options) {
                 .connections
                 .filter(|_| !needs_own_connection)
                 .map_or(concurrency, usize::from);
-            systems.push((*peer, servers.slots(*peer, concurrency, connections).await));
+            let slots = match operation == Operation::Job {
+                true => servers.producers(*peer, concurrency).await,
+                false => servers.slots(*peer, concurrency, connections).await,
+            };
+            systems.push((*peer, slots));
         }
         // Populates the keys that are read, and warms up.
         for (_, slots) in &mut systems {
@@ -312,6 +324,7 @@ impl Slot {
         match self {
             Self::Etcd(slot) => slot.run(operation, key).await,
             Self::Floor(slot) => slot.run(operation).await,
+            Self::Jobs(slot) => slot.run(key).await,
             Self::Libzmq(slot) => slot.round_trip(),
             Self::Nats(slot) => slot.run(operation, key).await,
             Self::NatsKeys(slot) => slot.run_keys(operation, key).await,
@@ -325,6 +338,7 @@ impl Slot {
     fn share(&self) -> Self {
         match self {
             Self::Etcd(slot) => Self::Etcd(slot.clone()),
+            Self::Jobs(slot) => Self::Jobs(slot.clone()),
             Self::Nats(slot) => Self::Nats(slot.clone()),
             Self::NatsKeys(slot) => Self::NatsKeys(slot.clone()),
             Self::Redis(slot) => Self::Redis(slot.clone()),

@@ -2,6 +2,7 @@
 
 use tokio::io::{AsyncBufRead, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 use zmesh_testkit::bench;
 
 use super::pipe::{Incoming, Pipe, Protocol, block, line};
@@ -14,6 +15,8 @@ pub(crate) const STREAM: &str = "peers";
 /// The stream that backs the key-value bucket, and the subject prefix of its keys.
 pub(crate) const BUCKET: &str = "KV_peers";
 const KEYS: &str = "$KV.peers";
+/// The pull consumer of the stream.
+const CONSUMER: &str = "workers";
 const HELLO: &str = "CONNECT {\"verbose\":false,\"pedantic\":false}\r\n";
 
 /// The parser of server messages, for a client with one subscription.
@@ -50,9 +53,27 @@ impl Slot {
 
     /// Runs the operation on the stream.
     pub(crate) async fn run(&self, operation: Operation, _: u64) {
-        let is_request = operation == Operation::Request;
-        let reply = self.request(if is_request { ECHO } else { STREAM }, &VALUE).await.unwrap();
-        assert!(is_request || has(&reply, "\"seq\""), "{}", String::from_utf8_lossy(&reply));
+        match operation == Operation::Request {
+            true => drop(self.request(ECHO, &VALUE).await.unwrap()),
+            false => self.append(&VALUE).await,
+        }
+    }
+
+    /// Appends a message to the stream.
+    pub(crate) async fn append(&self, payload: &[u8]) {
+        let reply = self.request(STREAM, payload).await.unwrap();
+        assert!(has(&reply, "\"seq\""), "{}", String::from_utf8_lossy(&reply));
+    }
+
+    /// Creates a durable pull consumer for new messages. It has the stream's three replicas.
+    pub(crate) async fn create_consumer(&self) {
+        let config = serde_json::json!({
+            "stream_name": STREAM,
+            "config": { "durable_name": CONSUMER, "ack_policy": "explicit", "deliver_policy": "new" },
+        });
+        let subject = format!("$JS.API.CONSUMER.CREATE.{STREAM}.{CONSUMER}");
+        let reply = self.request(&subject, config.to_string().as_bytes()).await.unwrap();
+        assert!(!has(&reply, "\"error\""), "{}", String::from_utf8_lossy(&reply));
     }
 
     /// Runs the operation on the bucket. A GET queries the leader of its stream.
@@ -65,6 +86,7 @@ impl Slot {
             }
             Operation::Set
             | Operation::Append
+            | Operation::Job
             | Operation::Request
             | Operation::Pipeline { .. } => self.request(&key, &VALUE).await,
         };
@@ -99,7 +121,7 @@ impl Slot {
         info["cluster"]["leader"].as_str().map(str::to_owned)
     }
 
-    async fn request(&self, subject: &str, payload: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) async fn request(&self, subject: &str, payload: &[u8]) -> Option<Vec<u8>> {
         self.pipe.request(publish(&format!("{subject} {}", self.inbox), payload)).await.ok()
     }
 }
@@ -113,6 +135,34 @@ fn publish(to: &str, payload: &[u8]) -> Vec<u8> {
 
 fn has(reply: &[u8], text: &str) -> bool {
     reply.windows(text.len()).any(|it| it == text.as_bytes())
+}
+
+/// Pulls the consumer's messages into `out`, each with the subject that acknowledges it. Two pull
+/// requests are outstanding, so that the server never waits for one.
+pub(crate) async fn pull(port: u16, batch: usize, out: mpsc::UnboundedSender<(String, Vec<u8>)>) {
+    let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    let (reader, mut writer) = stream.into_split();
+    let to = format!("$JS.API.CONSUMER.MSG.NEXT.{STREAM}.{CONSUMER} _INBOX.pull");
+    let next = publish(&to, format!("{{\"batch\":{batch}}}").as_bytes());
+    let hello = format!("{HELLO}SUB _INBOX.pull 1\r\n");
+    writer.write_all(&[hello.as_bytes(), &next, &next].concat()).await.unwrap();
+    let (mut reader, mut received) = (BufReader::new(reader), 0_usize);
+    while let Some(header) = line(&mut reader).await {
+        match header.split(' ').collect::<Vec<_>>()[..] {
+            ["PING"] => writer.write_all(b"PONG\r\n").await.unwrap(),
+            ["MSG", _, _, reply, bytes] => {
+                let payload = block(&mut reader, bytes.parse().unwrap()).await.unwrap();
+                out.send((reply.to_owned(), payload)).unwrap();
+                received += 1;
+                if received.is_multiple_of(batch) {
+                    writer.write_all(&next).await.unwrap();
+                }
+            }
+            ["INFO", ..] => {}
+            _ => panic!("the pull failed: {header}"),
+        }
+    }
 }
 
 /// Starts an echo responder on a thread that runs until the process exits, and waits until it has

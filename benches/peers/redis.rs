@@ -38,7 +38,7 @@ impl Slot {
     pub(crate) async fn run(&self, operation: Operation, key: u64) {
         let (commands, sets) = match operation {
             Operation::Get => (1, 0),
-            Operation::Set | Operation::Append | Operation::Request => (1, 1),
+            Operation::Set | Operation::Append | Operation::Job | Operation::Request => (1, 1),
             Operation::Pipeline { sets } => (PIPELINE, PIPELINE * sets / 100),
         };
         let send = |number: u64| {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use zmesh_testkit::processes::Processes;
 
-use super::{Options, Peer, Slot, etcd, floor, libzmq, nats, redis, tcp, zmesh_peer};
+use super::{Options, Peer, Slot, etcd, floor, jobs, libzmq, nats, redis, tcp, zmesh_peer};
 
 /// A startup timeout that expires only if something is broken.
 const START_MAX: Duration = Duration::from_secs(30);
@@ -104,6 +104,7 @@ impl Servers {
             | Peer::ZmeshUnsynced
             | Peer::ZmeshManyKeys
             | Peer::ZmeshFewKeys
+            | Peer::ZmeshOrdered
             | Peer::ZmeshNats
             | Peer::ZmeshRedis => None,
         }
@@ -120,6 +121,7 @@ impl Servers {
                 | Peer::ZmeshUnsynced
                 | Peer::ZmeshManyKeys
                 | Peer::ZmeshFewKeys
+                | Peer::ZmeshOrdered
                 | Peer::ZmeshNats
                 | Peer::ZmeshRedis
         );
@@ -144,10 +146,22 @@ impl Servers {
         slots
     }
 
+    /// Starts the workers of a job queue, and creates `count` slots that enqueue its jobs.
+    pub(crate) async fn producers(&self, peer: Peer, count: usize) -> Vec<Slot> {
+        let producer = match self.cluster(peer) {
+            Some(cluster) => jobs::Slot::jetstream(cluster.port).await,
+            None => {
+                let log = &self.zmesh.as_ref().unwrap().log;
+                jobs::Slot::zmesh(log, peer == Peer::ZmeshOrdered).await
+            }
+        };
+        std::iter::repeat_n(producer, count).map(Slot::Jobs).collect()
+    }
+
     async fn slot(&self, peer: Peer) -> Slot {
         let port = || self.cluster(peer).unwrap().port;
         match peer {
-            Peer::Zmesh => Slot::Zmesh(self.zmesh.as_ref().unwrap().slot()),
+            Peer::Zmesh | Peer::ZmeshOrdered => Slot::Zmesh(self.zmesh.as_ref().unwrap().slot()),
             Peer::ZmeshUnsynced => Slot::Zmesh(self.zmesh_unsynced.as_ref().unwrap().slot()),
             Peer::ZmeshManyKeys => Slot::Zmesh(self.zmesh_many_keys.as_ref().unwrap().slot()),
             Peer::ZmeshFewKeys => Slot::Zmesh(self.zmesh_few_keys.as_ref().unwrap().slot()),

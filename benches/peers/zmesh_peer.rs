@@ -15,6 +15,7 @@ const ECHO: &str = "zmesh.echo";
 
 pub(crate) struct Cluster {
     slot: Slot,
+    pub(crate) log: Log,
     /// The leader's Redis port.
     pub(crate) redis_port: u16,
     /// Killed on drop.
@@ -48,9 +49,11 @@ impl Cluster {
         let leader = processes.leader(&node, None).await;
         let (redis_port, leader) = (redis_ports[leader], processes.id(leader).to_owned());
         let kv = Kv::new(&node).with_timeout(DEADLINE);
-        let topic = Log::new(&node).with_timeout(DEADLINE).topic("peers");
+        let log = Log::new(&node).with_timeout(DEADLINE);
+        let topic = log.topic("peers");
         Self {
             slot: Slot { node, kv, topic, leader, keys: KEYS },
+            log,
             redis_port,
             _processes: processes,
         }
@@ -82,6 +85,7 @@ impl Slot {
             Operation::Request => {
                 drop(self.node.request_raw(&self.leader, ECHO, value).await.unwrap());
             }
+            Operation::Job => panic!("jobs have their own slots"),
             Operation::Pipeline { .. } => panic!("only Redis clients have pipelines"),
             Operation::Set => drop(self.kv.set(key, value).await.unwrap()),
             Operation::Get => drop(self.kv.get(key).await.unwrap()),

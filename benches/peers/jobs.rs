@@ -1,0 +1,111 @@
+//! A job queue. One operation enqueues a job, and ends when a worker's acknowledgement of it is
+//! confirmed.
+//!
+//! Both systems get the same client: producers pipeline their jobs over one connection, 16 workers
+//! take jobs that were fetched in batches of about 128, and acknowledgements are pipelined. A job
+//! takes no time.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use zmesh::log::groups::{GroupOptions, GroupPolicy, Worker};
+use zmesh::log::{Log, Record, Start, Topic};
+
+use super::{VALUE, nats};
+
+const WORKERS: usize = 16;
+const BATCH: usize = 128;
+
+/// A producer of a queue whose workers are running.
+#[derive(Clone)]
+pub(crate) struct Slot {
+    queue: Queue,
+    pending: Arc<Pending>,
+}
+
+#[derive(Clone)]
+enum Queue {
+    Jetstream(nats::Slot),
+    Zmesh { topic: Topic, _worker: Arc<Worker> },
+}
+
+/// The last job id, and the producers that wait for their jobs. A job starts with its id.
+#[derive(Default)]
+struct Pending(Mutex<(u64, HashMap<u64, oneshot::Sender<()>>)>);
+
+impl Slot {
+    pub(crate) async fn zmesh(log: &Log, is_ordered: bool) -> Self {
+        let topic = log.topic(if is_ordered { "ordered-jobs" } else { "jobs" });
+        let (group, pending) = (topic.group("workers"), Arc::<Pending>::default());
+        let policy = GroupPolicy::default().ordered_by_key(is_ordered);
+        group.create_with(Start::End, GroupOptions::default(), policy).await.unwrap();
+        let shared = Arc::clone(&pending);
+        let worker = group.worker("w").concurrency(WORKERS).prefetch_max(BATCH).start(move |job| {
+            let (delivery, pending) = (job.into_delivery(), Arc::clone(&shared));
+            // The worker would do the same, but does not report the confirmation.
+            tokio::spawn(async move {
+                let value = delivery.record.value.clone();
+                delivery.ack().await.unwrap();
+                pending.complete(&value);
+            });
+            async { Ok(()) }
+        });
+        let _worker = Arc::new(worker.await.unwrap());
+        Self { queue: Queue::Zmesh { topic, _worker }, pending }
+    }
+
+    pub(crate) async fn jetstream(port: u16) -> Self {
+        let (out, messages) = mpsc::unbounded_channel();
+        let messages = Arc::new(tokio::sync::Mutex::new(messages));
+        let (acks, pending) = (nats::Slot::connect(port).await.unwrap(), Arc::<Pending>::default());
+        acks.create_consumer().await;
+        tokio::spawn(nats::pull(port, BATCH, out));
+        for _ in 0..WORKERS {
+            let (messages, acks, pending) = (messages.clone(), acks.clone(), pending.clone());
+            tokio::spawn(async move {
+                loop {
+                    let Some((reply, value)) = messages.lock().await.recv().await else { return };
+                    let (acks, pending) = (acks.clone(), Arc::clone(&pending));
+                    tokio::spawn(async move {
+                        acks.request(&reply, b"+ACK").await.unwrap();
+                        pending.complete(&value);
+                    });
+                }
+            });
+        }
+        Self { queue: Queue::Jetstream(nats::Slot::connect(port).await.unwrap()), pending }
+    }
+
+    pub(crate) async fn run(&self, key: u64) {
+        let (value, acknowledged) = self.pending.add();
+        match &self.queue {
+            Queue::Jetstream(slot) => slot.append(&value).await,
+            Queue::Zmesh { topic, .. } => {
+                topic.append(Record::with_key(format!("key-{key:012}"), value)).await.unwrap();
+            }
+        }
+        acknowledged.await.unwrap();
+    }
+}
+
+impl Pending {
+    /// Returns a new job, and the channel that reports its acknowledgement.
+    fn add(&self) -> (Vec<u8>, oneshot::Receiver<()>) {
+        let ((done, acknowledged), mut value) = (oneshot::channel(), VALUE.to_vec());
+        let (id, waiting) = &mut *self.0.lock();
+        *id += 1;
+        waiting.insert(*id, done);
+        value[..8].copy_from_slice(&id.to_le_bytes());
+        (value, acknowledged)
+    }
+
+    /// Reports the acknowledgement of a job. A redelivered job counts once.
+    fn complete(&self, value: &[u8]) {
+        let id = u64::from_le_bytes(*value.first_chunk().unwrap());
+        if let Some(done) = self.0.lock().1.remove(&id) {
+            done.send(()).unwrap();
+        }
+    }
+}
