@@ -506,3 +506,4 @@ mod model;
 mod ordered;
 mod recreated;
 mod relocated;
+mod scheduled;
