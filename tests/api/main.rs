@@ -37,6 +37,7 @@ mod raft_groups;
 mod rebuilt;
 mod redis;
 mod replica;
+mod scheduled;
 mod sessions;
 mod sites;
 mod storage;

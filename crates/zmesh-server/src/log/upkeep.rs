@@ -6,6 +6,7 @@
 
 pub(super) mod cleaner;
 mod key_scans;
+mod releaser;
 
 use std::collections::hash_map::RandomState;
 use std::sync::Arc;
@@ -98,9 +99,9 @@ pub fn try_start_on(
 }
 
 /// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is
-/// dropped. The task reads keys for ordered consumer groups, compacts topics, and
-/// relocates old retained records that keep the Raft log
-/// from being truncated; see [`Command::Carry`]. [`start`] already calls this function.
+/// dropped. The task appends scheduled records, reads keys for ordered consumer groups, compacts
+/// topics, and relocates old retained records that keep the Raft log from being truncated; see
+/// [`Command::Carry`]. [`start`] already calls this function.
 ///
 /// # Panics
 ///
@@ -111,6 +112,7 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
 
 fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
     tokio::spawn(key_scans::run(replica));
+    tokio::spawn(releaser::run(replica.downgrade(), replica.leadership()));
     let (weak, mut leadership) = (replica.downgrade(), replica.leadership());
     tokio::spawn(async move {
         loop {

@@ -53,6 +53,7 @@ impl LogMachine {
             match timer {
                 Timer::Age => self.age_by(self.step().unwrap_or(0), effects),
                 Timer::Groups(topic) => self.run_group_timers(&topic),
+                Timer::Scheduled(topic) => self.mark_due(&topic),
             }
         }
     }
@@ -61,6 +62,7 @@ impl LogMachine {
     /// after a change that may have moved one.
     pub(super) fn update_timers(&mut self, name: &Bytes) {
         self.update_group_timers(name);
+        self.update_schedule_timer(name);
     }
 
     /// Applies the command of the age alarm, unless age has advanced since the alarm was set.
