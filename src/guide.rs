@@ -13,6 +13,7 @@ pages! {
     embedding: "../docs/guide/embedding.md",
     locks: "../docs/guide/locks.md",
     messaging: "../docs/guide/messaging.md",
+    outbox: "../docs/guide/outbox.md",
     publish_subscribe: "../docs/guide/publish-subscribe.md",
     queues: "../docs/guide/queues.md",
     store: "../docs/guide/store.md",

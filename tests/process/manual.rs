@@ -57,6 +57,7 @@ pages! {
     guide_messaging: "guide/messaging.md",
     guide_publish_subscribe: "guide/publish-subscribe.md",
     guide_nats: "guide/nats.md",
+    guide_outbox: "guide/outbox.md",
     guide_python: "guide/python.md",
     guide_python_state: "guide/python-state.md",
     guide_queues: "guide/queues.md",

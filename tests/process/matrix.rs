@@ -33,6 +33,8 @@ axis!(Data {
     ExpiringStream: "Expiring stream",
     Document: "Document",
     Lock: "Lock",
+    Feed: "Feed",
+    PendingRecord: "Record in the outbox",
     Topic: "Topic",
     CompactedTopic: "Compacted topic",
     ConsumerGroup: "Consumer group",
@@ -93,7 +95,18 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         Failover => mirrored,
         CatchUp | Upgrade | Recovery | FullStore => Kept,
     };
+    let of_outbox = |when_full| match operation {
+        Dump | Restore | Merge | CatchUp | Recovery => Kept,
+        PrefixDump => only_keys,
+        Failover => {
+            NotApplicable("Mirrors copy keys and topics, but neither feeds nor the outbox.")
+        }
+        Upgrade => NotApplicable("It needs feature level 4, so it cannot exist before."),
+        FullStore => when_full,
+    };
     match data {
+        Data::Feed => of_outbox(Kept),
+        Data::PendingRecord => of_outbox(Refused),
         Data::PlainKey
         | Data::ExpiringKey
         | Data::Hash
@@ -146,7 +159,10 @@ fn faults(operation: Operation, evidence: &Evidence) -> Vec<String> {
     let (mut faults, mut omitted) = (Vec::new(), BTreeMap::new());
     for data in Data::ALL {
         let declared = outcome(*data, operation);
-        let (before, after) = (&evidence.before[data], evidence.after.get(data));
+        let (Some(before), after) = (evidence.before.get(data), evidence.after.get(data)) else {
+            assert!(matches!(declared, Outcome::NotApplicable(_)), "{data:?} was not written");
+            continue;
+        };
         let error = evidence.errors.get(data);
         let is_refused = error.is_some_and(|error| error.contains("limit"));
         let is_reply_right =

@@ -226,5 +226,7 @@ fn kv_failures() -> [Failure; 11] {
         Failure::NoCollection { step: 1 },
         Failure::Outdated,
         Failure::WrongType { kind: Kind::Hash },
+        Failure::FeedExists,
+        Failure::FeedsFull,
     ]
 }

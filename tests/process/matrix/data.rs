@@ -7,9 +7,10 @@ use std::time::Duration;
 use serde_json::json;
 use zmesh::Headers;
 use zmesh::document::Documents;
-use zmesh::kv::Entry;
+use zmesh::kv::{Backlog, Entry};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Compaction, ReadLimits, Record, Start, Topic, TopicOptions};
+use zmesh::replica::FEATURE_LEVEL;
 use zmesh_testkit::waiting::until;
 
 use super::Data;
@@ -49,8 +50,10 @@ enum Recipe {
     ConsumerGroup,
     Cursor,
     Document,
+    Feed,
     LeasedKey,
     Lock,
+    PendingRecord,
     PlainKey,
     Redis { commands: Commands, expires: bool },
     Topic,
@@ -112,6 +115,17 @@ impl Data {
                 document.set(&json!({ "share": 0.1, "tasks": [] })).await?;
                 document.patch(json!([{ "op": "add", "path": "/tasks/-", "value": 1 }])).await?;
             }
+            Recipe::Feed => to.kv.create_feed(&name, format!("{name}/"), &topic).await?,
+            Recipe::PendingRecord => {
+                to.kv
+                    .txn()
+                    .then_append(&topic.existing(), Record::with_key("key", "waits"))
+                    .await?;
+                // The relay writes the reason, which must not look like a change by a later step.
+                let is_blocked = |it: &Backlog| it.topic == name && it.blocked.is_some();
+                until("a reason", async || to.kv.outbox().await.ok()?.into_iter().find(is_blocked))
+                    .await;
+            }
             Recipe::LeasedKey => {
                 let lease = to.kv.grant(TTL).await?.id;
                 to.kv.set(name, "present").lease(lease).await?;
@@ -134,6 +148,7 @@ impl Data {
         let name = self.name(set);
         match self.recipe() {
             Recipe::CompactedTopic | Recipe::LeasedKey | Recipe::Lock => {}
+            Recipe::Feed | Recipe::PendingRecord => {}
             Recipe::ConsumerGroup | Recipe::Cursor | Recipe::Topic => {
                 write_topic(&to.log.topic(name), 2).await?;
             }
@@ -176,6 +191,15 @@ impl Data {
                 Some(of(offset.to_string()))
             }
             Recipe::Document => read_document(from, &name).await.map(of),
+            Recipe::Feed => {
+                let feed = from.kv.feeds().await.unwrap().into_iter().find(|it| it.name == name)?;
+                Some(of(format!("{:?}", (feed.prefix == format!("{name}/"), feed.topic == name))))
+            }
+            Recipe::PendingRecord => {
+                let pending = from.kv.pending_records(&name).await.unwrap().into_iter();
+                let records = Vec::from_iter(pending.map(|it| it.record));
+                (!records.is_empty()).then(|| of(format!("{records:?}")))
+            }
             Recipe::LeasedKey | Recipe::PlainKey => {
                 let (entry, attributes) = from.kv.get(name).with_attributes().await.unwrap()?;
                 Some(read_entry(from, &entry, attributes.expires_at).await)
@@ -198,6 +222,10 @@ impl Data {
         }
     }
 
+    fn needs_level_4(self) -> bool {
+        matches!(self, Self::Feed | Self::PendingRecord)
+    }
+
     fn recipe(self) -> Recipe {
         let redis = |commands, expires| Recipe::Redis { commands, expires };
         match self {
@@ -216,6 +244,8 @@ impl Data {
             Self::ExpiringStream => redis(STREAM, true),
             Self::Document => Recipe::Document,
             Self::Lock => Recipe::Lock,
+            Self::Feed => Recipe::Feed,
+            Self::PendingRecord => Recipe::PendingRecord,
             Self::Topic => Recipe::Topic,
             Self::CompactedTopic => Recipe::CompactedTopic,
             Self::ConsumerGroup => Recipe::ConsumerGroup,
@@ -226,11 +256,13 @@ impl Data {
 
 /// Writes one item of each kind, and returns how they read.
 pub(super) async fn write_all(to: &mut Clients, set: &str) -> BTreeMap<Data, Reading> {
-    for data in Data::ALL {
+    let (mut written, is_outdated) = (0, to.kv.client().agreed_level() < FEATURE_LEVEL);
+    for data in Data::ALL.iter().filter(|data| !(is_outdated && data.needs_level_4())) {
         data.write(to, set).await.unwrap_or_else(|error| panic!("writing {data:?}: {error}"));
+        written += 1;
     }
     let all = read_all(to, set).await;
-    assert_eq!(all.len(), Data::ALL.len(), "{all:?}");
+    assert_eq!(all.len(), written, "{all:?}");
     all
 }
 

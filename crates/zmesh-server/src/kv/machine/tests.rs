@@ -23,6 +23,7 @@ mod expiry;
 mod keys;
 mod model;
 mod notifications;
+mod outbox;
 mod revision_jump;
 mod scan;
 mod steps;
