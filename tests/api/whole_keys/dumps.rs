@@ -230,3 +230,15 @@ async fn abandoned_restore_frees_its_unfinished_collection() {
     import.abandon().await;
     until("an empty store", async || (bytes().await == 0).then_some(())).await;
 }
+
+#[tokio::test]
+async fn dump_of_any_version_restores_numbered_databases() {
+    let from = Store::start().await;
+    from.redis(&format!("SET app:plain zero; SELECT 11; {EVERY_TYPE}")).await;
+    let read = format!("GET app:plain; DBSIZE; SELECT 11; DBSIZE; {READ_EVERY_TYPE}");
+    for dump in [dumped(from.export()).await, dump_of_rows(&from).await] {
+        let to = Store::start().await;
+        merge(&to, &dump).await.unwrap();
+        assert_eq!(to.redis(&read).await, from.redis(&read).await);
+    }
+}

@@ -195,3 +195,18 @@ async fn leased_keys_expire_at_the_end_of_a_chain_too() {
     first.abort();
     second.abort();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mirror_of_all_keys_copies_and_protects_numbered_databases() {
+    let (source, target) = (Store::start().await, Store::start().await);
+    source.redis(&format!("SELECT 1; {EVERY_TYPE}")).await;
+    let all = What::Keys(String::new());
+    let running = run(Mirror::new(source.cluster.client(), target.cluster.client(), all));
+    catch_up(&source, &target).await;
+    source.redis("SELECT 1; RPOP app:jobs; MOVE app:plain 2; COPY app:user u DB 2").await;
+    catch_up(&source, &target).await;
+    let read = format!("SELECT 1; {READ_EVERY_TYPE}; SELECT 2; KEYS *; HGETALL u");
+    assert_eq!(target.redis(&read).await, source.redis(&read).await);
+    assert!(target.redis("SELECT 2; HSET u f v").await.contains("-READONLY"));
+    running.abort();
+}
