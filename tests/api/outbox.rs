@@ -257,6 +257,16 @@ async fn records_wait_for_a_missing_topic_and_block_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn relay_that_trims_too_early_loses_records() {
+    mutant::relay_trims_unconfirmed::plant(true);
+    let site = Site::start(1).await;
+    let missing = site.log.topic("missing").existing();
+    site.kv.txn().then_append(&missing, Record::new("lost")).await.unwrap();
+    site.drained().await;
+    mutant::relay_trims_unconfirmed::plant(false);
+}
+
+#[tokio::test(start_paused = true)]
 async fn refused_record_waits_until_it_is_discarded() {
     let site = Site::start(1).await;
     let topic = site.log.topic("state").existing();

@@ -12,6 +12,6 @@ zmesh_base::mutant! {
 }
 
 zmesh_base::mutant! {
-    /// The relay removes records from the outbox even if the log has not confirmed the append.
+    /// The relay removes records from the outbox before the log has confirmed the append.
     shared mod relay_trims_unconfirmed
 }

@@ -42,10 +42,8 @@ struct Ends {
 impl Relay {
     /// Starts relaying from a replica of the store to the replicas of the log.
     pub(crate) fn start(node: &Node, store: &Replica, log: &[Replica]) -> Self {
-        // The commands are idempotent, so they need no session.
-        let client = |(group, replica)| {
-            Client::local(node, service(group), replica).with_timeout(TIMEOUT).at_most_once()
-        };
+        let client =
+            |(group, replica)| Client::local(node, service(group), replica).with_timeout(TIMEOUT);
         let log = (0..).zip(log).map(client).collect();
         let ends = Ends { node: node.clone(), store: store.clone(), log };
         let task = node.spawn(async move {

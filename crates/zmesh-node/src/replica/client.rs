@@ -216,6 +216,11 @@ impl Client {
         Self { key: Some(key), ..self.clone() }
     }
 
+    /// Reverses [`once`](Self::once), for an idempotent operation that takes several writes.
+    pub(crate) fn without_key(&self) -> Self {
+        Self { key: None, ..self.clone() }
+    }
+
     /// The cluster that operations are sent to; `None` before the first operation.
     pub fn cluster(&self) -> Option<Uuid> {
         let local = || self.local.as_ref().and_then(Replica::cluster);

@@ -12,7 +12,7 @@ use crate::kv::command::outbox::{
     Entry, GroupId, Item, Lane, OutboxCommand, OutboxQuery, OutboxResponse, REASON_BYTES_MAX,
 };
 use crate::log::relayed::{
-    Intake, LEVEL, RelayCommand, RelayQuery, RelayedAppend, Reply, revision_of,
+    Intake, LEVEL, RelayCommand, RelayQuery, RelayedAppend, Reply, SettledOffsets, revision_of,
 };
 use crate::log::{self, Append, decode_reply, group_of, unexpected_answer};
 use crate::mutant::relay_trims_unconfirmed;
@@ -21,6 +21,8 @@ use crate::replica::{Applied, Client, ClientError, ReplicaError};
 /// The first and the longest delay before a failed step is repeated.
 const DELAY_MIN: Duration = Duration::from_millis(20);
 const DELAY_MAX: Duration = Duration::from_secs(1);
+
+type Settled = Vec<(GroupId, SettledOffsets)>;
 
 /// Why a step failed.
 #[derive(Debug, thiserror::Error)]
@@ -75,19 +77,30 @@ impl Sender {
             return Ok(false);
         };
         self.reason = reason;
-        let command = match entries.last().map(|(sequence, _)| *sequence) {
-            None if is_copying => OutboxCommand::CopyKeys { topic: self.lane.topic.clone() },
+        match entries.last().map(|(sequence, _)| *sequence) {
+            None if is_copying => {}
             None => return Ok(false),
-            Some(through) if self.lane.is_acks => self.acknowledge(entries, through).await?,
-            Some(last) => {
-                let through = match self.append(source, &entries).await {
-                    Err(_) if relay_trims_unconfirmed::is_planted() => last,
-                    through => through?,
-                };
-                OutboxCommand::Confirm { lane: self.lane.clone(), through, settled: Vec::new() }
+            Some(last) if self.lane.is_acks => {
+                let settled = self.acknowledge(entries).await?;
+                self.confirm(last, settled).await?;
             }
-        };
-        self.propose(&command).await.map(|()| true)
+            Some(last) => {
+                if relay_trims_unconfirmed::is_planted() {
+                    self.confirm(last, Vec::new()).await?;
+                }
+                let through = self.append(source, &entries).await?;
+                self.confirm(through, Vec::new()).await?;
+            }
+        }
+        // One step per append: the copy neither outruns the topic nor starves behind other changes.
+        if is_copying {
+            self.propose(&OutboxCommand::CopyKeys { topic: self.lane.topic.clone() }).await?;
+        }
+        Ok(true)
+    }
+
+    async fn confirm(&self, through: u128, settled: Settled) -> Result<(), Failure> {
+        self.propose(&OutboxCommand::Confirm { lane: self.lane.clone(), through, settled }).await
     }
 
     /// Appends some of the entries, and returns the last sequence number that the topic has.
@@ -113,12 +126,8 @@ impl Sender {
         Ok(appended?.through)
     }
 
-    /// Acknowledges the jobs, and returns the confirmation with what their consumer groups report.
-    async fn acknowledge(
-        &self,
-        entries: Vec<(u128, Entry)>,
-        through: u128,
-    ) -> Result<OutboxCommand, Failure> {
+    /// Acknowledges the jobs, and returns what their consumer groups have settled.
+    async fn acknowledge(&self, entries: Vec<(u128, Entry)>) -> Result<Settled, Failure> {
         let (client, mut settled) = (self.client()?, Vec::new());
         let mut groups = BTreeMap::<GroupId, Vec<u64>>::new();
         for (_, entry) in entries {
@@ -139,7 +148,7 @@ impl Sender {
                 (node, _) => return Err(unexpected_answer(node).into()),
             }
         }
-        Ok(OutboxCommand::Confirm { lane: self.lane.clone(), through, settled })
+        Ok(settled)
     }
 
     /// Stores the reason why the lane is blocked, where every member can report it.

@@ -161,8 +161,8 @@ impl Kv {
         // Records that are committed from now on must not keep the loop going.
         let revision = revision.min(self.state().await?.revision);
         let command = OutboxCommand::Discard { topic: topic.to_owned().into(), revision };
-        let mut discarded = 0;
-        while let count @ 1.. = self.remove(&command).await? {
+        let (kv, mut discarded) = (Self { client: self.client.without_key(), ..self.clone() }, 0);
+        while let count @ 1.. = kv.remove(&command).await? {
             discarded += count;
         }
         Ok(discarded)

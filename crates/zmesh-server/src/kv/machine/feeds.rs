@@ -129,8 +129,8 @@ impl Draft<'_> {
         u64::from(self.remove(row(name)))
     }
 
-    /// Runs one step of the initial copy. It needs no free space, because the relay asks for it only
-    /// when the topic's lane is empty.
+    /// Runs one step of the initial copy. It needs no free space, because the relay asks for the
+    /// next only when the topic has accepted a batch.
     pub(super) fn copy_keys(&mut self, view: View<'_>, stamp: Stamp, topic: &[u8]) {
         let index = self.index;
         let Some((feed, created)) = index.feeds.copying(topic) else { return };
