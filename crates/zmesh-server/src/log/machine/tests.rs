@@ -503,6 +503,7 @@ mod consumers;
 mod controlled;
 mod copied;
 mod model;
+mod ordered;
 mod recreated;
 mod relocated;
 mod scheduled;
