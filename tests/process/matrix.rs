@@ -39,6 +39,7 @@ axis!(Data {
     CompactedTopic: "Compacted topic",
     ConsumerGroup: "Consumer group",
     Cursor: "Cursor",
+    ScheduledRecord: "Scheduled record",
 });
 
 axis!(Operation {
@@ -95,13 +96,14 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         Failover => mirrored,
         CatchUp | Upgrade | Recovery | FullStore => Kept,
     };
+    let needs_level_4 = NotApplicable("It needs feature level 4, so it cannot exist before.");
     let of_outbox = |when_full| match operation {
         Dump | Restore | Merge | CatchUp | Recovery => Kept,
         PrefixDump => only_keys,
         Failover => {
             NotApplicable("Mirrors copy keys and topics, but neither feeds nor the outbox.")
         }
-        Upgrade => NotApplicable("It needs feature level 4, so it cannot exist before."),
+        Upgrade => needs_level_4,
         FullStore => when_full,
     };
     match data {
@@ -128,7 +130,8 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             "Each cluster has its own locks, and no mirror covers them. After a failover, programs \
              acquire their locks again.",
         )),
-        Data::Topic => of_log(Kept),
+        Data::ScheduledRecord if operation == Upgrade => needs_level_4,
+        Data::ScheduledRecord | Data::Topic => of_log(Kept),
         Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
         Data::ConsumerGroup => of_log(LeftOut(Omission::ConsumerGroup)),
         Data::Cursor => of_log(LeftOut(Omission::Cursor)),

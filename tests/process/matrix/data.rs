@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
 use zmesh::Headers;
@@ -56,6 +56,7 @@ enum Recipe {
     PendingRecord,
     PlainKey,
     Redis { commands: Commands, expires: bool },
+    ScheduledRecord,
     Topic,
 }
 
@@ -138,6 +139,7 @@ impl Data {
                     to.redis(&name, EXPIRE).await?;
                 }
             }
+            Recipe::ScheduledRecord => write_scheduled(&topic).await?,
             Recipe::Topic => write_topic(&topic, 4).await?,
         }
         Ok(())
@@ -149,7 +151,7 @@ impl Data {
         match self.recipe() {
             Recipe::CompactedTopic | Recipe::LeasedKey | Recipe::Lock => {}
             Recipe::Feed | Recipe::PendingRecord => {}
-            Recipe::ConsumerGroup | Recipe::Cursor | Recipe::Topic => {
+            Recipe::ConsumerGroup | Recipe::Cursor | Recipe::ScheduledRecord | Recipe::Topic => {
                 write_topic(&to.log.topic(name), 2).await?;
             }
             Recipe::Document => {
@@ -219,11 +221,12 @@ impl Data {
                 let content = from.redis(&name, commands.read).await.unwrap_or_else(|it| it);
                 Some(Reading { lifetime, ..of(content) })
             }
+            Recipe::ScheduledRecord => read_scheduled(&existing(from, &name).await?).await.map(of),
         }
     }
 
     fn needs_level_4(self) -> bool {
-        matches!(self, Self::Feed | Self::PendingRecord)
+        matches!(self, Self::Feed | Self::PendingRecord | Self::ScheduledRecord)
     }
 
     fn recipe(self) -> Recipe {
@@ -250,6 +253,7 @@ impl Data {
             Self::CompactedTopic => Recipe::CompactedTopic,
             Self::ConsumerGroup => Recipe::ConsumerGroup,
             Self::Cursor => Recipe::Cursor,
+            Self::ScheduledRecord => Recipe::ScheduledRecord,
         }
     }
 }
@@ -312,6 +316,26 @@ async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
     consumer.next().await?.ack().await?;
     consumer.next().await?.bury().await?;
     Ok(consumer.leave().await?)
+}
+
+/// Schedules two records for the year 2100, and cancels the first.
+async fn write_scheduled(topic: &Topic) -> Result<(), Box<dyn Error>> {
+    write_topic(topic, 4).await?;
+    let headers = Headers::from_pairs([("tenant", "a")])?;
+    let records =
+        ["never", "later"].map(|it| Record::with_key("key", it).with_headers(headers.clone()));
+    let due = UNIX_EPOCH + Duration::from_millis(4_102_444_800_123);
+    let scheduled = topic.append_batch(records.to_vec()).deliver_at(due).await?;
+    assert!(topic.cancel_scheduled(scheduled.id).await?);
+    Ok(())
+}
+
+async fn read_scheduled(topic: &Topic) -> Option<String> {
+    let pending = topic.scheduled_with_records(0, 10).await.unwrap().into_iter().map(|it| {
+        let found = it.record.unwrap();
+        format!("{:?}", (it.due, found.record, found.headers.get("tenant")))
+    });
+    pending.reduce(|all, next| all + &next)
 }
 
 async fn existing(from: &Clients, name: &str) -> Option<Topic> {
