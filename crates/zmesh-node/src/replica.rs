@@ -57,6 +57,8 @@ mod members;
 #[cfg(feature = "replica")]
 mod options;
 #[cfg(feature = "replica")]
+mod preparation;
+#[cfg(feature = "replica")]
 mod rejoin;
 #[cfg(feature = "replica")]
 mod service;
@@ -139,6 +141,9 @@ pub use machine::{
 };
 #[cfg(feature = "replica")]
 pub use options::{Options, ReplicaSettings, SyncMode};
+#[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use preparation::{Preparer, Stage};
 #[cfg(feature = "replica")]
 pub use rejoin::{may_rejoin, prepare_rejoin};
 #[cfg(feature = "replica")]

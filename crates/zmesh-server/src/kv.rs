@@ -9,7 +9,7 @@ pub(crate) mod outbox;
 pub mod script;
 pub(crate) mod whole;
 
-#[doc(hidden)]
-pub use machine::notifications;
 pub use machine::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, redis};
+#[doc(hidden)]
+pub use machine::{Rehearsal, notifications, rehearse};
 pub use zmesh_node::kv::*;

@@ -5,6 +5,8 @@
 
 mod map;
 mod queue;
+mod set;
 
 pub use map::{Map, Range};
 pub use queue::Queue;
+pub use set::Set;

@@ -33,6 +33,7 @@ use crate::wal;
 use acks::Acknowledgements;
 use contact::Contact;
 use leadership::LeadershipTransfer;
+use preparing::Preparing;
 use responses::Responses;
 use slow_disk::SlowDiskDetector;
 use snapshots::Snapshots;
@@ -51,6 +52,7 @@ mod deadlines;
 mod inquiry;
 mod leadership;
 mod members;
+mod preparing;
 mod proposals;
 mod reads;
 mod responses;
@@ -98,10 +100,11 @@ pub struct Core<M, T, L: Log = SharedLog> {
     has_more: bool,
     /// Commands accepted for the next proposal.
     queued: Vec<Operation<T>>,
+    preparing: Preparing<T>,
     /// Proposed commands, by index and term.
     proposed: BTreeMap<(u64, u64), Operation<T>>,
     acks: Acknowledgements<T>,
-    /// Bytes of the commands in `queued` and `proposed`.
+    /// Bytes of the commands in `preparing`, `queued` and `proposed`.
     command_bytes: usize,
     /// Reads accepted for the next read round.
     reads: Vec<Operation<T>>,
@@ -240,6 +243,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             has_space: true,
             has_more: false,
             queued: Vec::new(),
+            preparing: Preparing::default(),
             proposed: BTreeMap::new(),
             acks,
             command_bytes: 0,
@@ -437,6 +441,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.has_more = false;
         let mut waiting = std::mem::take(&mut self.queued);
         waiting.extend(std::mem::take(&mut self.proposed).into_values());
+        waiting.append(&mut self.preparing.take_all());
         waiting.extend(self.take_unconfirmed_reads());
         waiting.extend(std::mem::take(&mut self.confirmed).into_values().flatten());
         waiting.append(&mut self.pending);
@@ -545,7 +550,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             hashes: self.marks.status(),
             scrub: self.scrub.clone(),
             waiting: Waiting {
-                proposals: self.queued.len() + self.proposed.len(),
+                proposals: self.undecided(),
                 bytes: self.command_bytes,
                 reads: self.read_count,
             },

@@ -115,6 +115,7 @@ pub(super) async fn run<M: Machine>(
         syncing: None,
         written: None,
         job: None,
+        preparation: None,
         scrub_limiter,
         pass: Pass::Idle,
         membership_changes: 0,
@@ -130,6 +131,14 @@ pub(super) async fn run<M: Machine>(
     driver.end_write().await;
     driver.end_job().await;
     ended
+}
+
+/// Waits for background work, if there is any, and clears its handle.
+async fn joined<D>(work: &mut Option<tokio::task::JoinHandle<D>>) -> Result<D, Stopped> {
+    let Some(handle) = work else { return std::future::pending().await };
+    let done = handle.await;
+    *work = None;
+    done.map_err(|error| Stopped::new(StopCause::Failed, &error))
 }
 
 /// Waits for disk I/O, answering status requests from the cached status meanwhile. A fresh status
@@ -217,6 +226,8 @@ struct Driver<M> {
     written: Option<Written>,
     /// Snapshot work on another thread, which keeps the directory locked until it finishes.
     job: Option<tokio::task::JoinHandle<JobDone>>,
+    /// The commands that another thread is preparing.
+    preparation: Option<tokio::task::JoinHandle<Vec<Bytes>>>,
     /// The schedule and rate limit of scrubbing, and the state of the current pass.
     scrub_limiter: RateLimiter,
     pass: Pass,
@@ -257,12 +268,7 @@ impl<M: Machine> Driver<M> {
             {
                 timer.as_mut().reset(due);
             }
-            let job = async {
-                match &mut self.job {
-                    Some(job) => job.await,
-                    None => std::future::pending().await,
-                }
-            };
+            let (job, preparation) = (joined(&mut self.job), joined(&mut self.preparation));
             let scrub = async {
                 match &mut self.pass {
                     Pass::Reading(job) => job.await,
@@ -286,11 +292,10 @@ impl<M: Machine> Driver<M> {
                     self.scrubbed(scrubber, &step);
                 }
                 done = job => {
-                    self.job = None;
                     // A job that panicked would panic on every retry, so stop the replica.
-                    let done = done.map_err(|error| Stopped::new(StopCause::Failed, &error))?;
-                    self.core.job_done(done);
+                    self.core.job_done(done?);
                 }
+                commands = preparation => self.core.prepared(self.shared.clock.now(), commands?),
                 written = write => (self.syncing, self.written) = (None, Some(written)),
                 () = self.shared.wake.notified() => {}
                 () = &mut timer, if due.is_some() => {}
@@ -396,6 +401,10 @@ impl<M: Machine> Driver<M> {
         }
         self.flush_outputs();
         self.begin_job();
+        if let Some(preparation) = self.core.take_preparation() {
+            let blocks = self.store.files().blocks();
+            self.preparation = Some(spawn_background(blocks, move || preparation.run()));
+        }
         if self.core.may_leave() {
             for resigned in self.resigning.drain(..) {
                 // The caller may have stopped waiting.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::applied_log::AppliedLog;
+use super::preparation::{Preparer, Stage};
 use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
 use crate::member::{LEVEL_MAX, LEVEL_MIN};
@@ -113,6 +114,19 @@ pub trait Machine {
         None
     }
 
+    /// Whether the leader rewrites a command. Only for state machines that use the replicated clock.
+    #[doc(hidden)]
+    fn stage(&self, _command: &Bytes) -> Stage {
+        Stage::Plain
+    }
+
+    /// Captures the current state for commands that run at the log time `now`. This must be cheap.
+    /// A prepared command has at most `bytes_max` bytes.
+    #[doc(hidden)]
+    fn preparer(&self, _now: u64, _bytes_max: usize) -> Preparer {
+        Box::new(|command| Some(command.clone()))
+    }
+
     /// A no-op command that [marks](Effects::mark) its position in the log, if the state machine
     /// has one. The leader proposes it periodically.
     fn mark(&self) -> Option<Bytes> {
@@ -204,6 +218,7 @@ pub(super) fn own_level() -> u32 {
 pub struct Effects {
     pub(super) alarms: Vec<(u64, Option<Alarm>)>,
     pub(super) marked: bool,
+    pub(super) is_stale: bool,
     pub(super) level: u32,
     /// The offset added to a log index to get the command's [number](Self::number).
     pub(super) lift: u64,
@@ -220,7 +235,7 @@ impl Effects {
     /// Creates effects for a cluster that has agreed on `level`, for callers that apply commands
     /// themselves.
     pub fn at_level(level: u32) -> Self {
-        Self { alarms: Vec::new(), marked: false, level, lift: 0 }
+        Self { alarms: Vec::new(), marked: false, is_stale: false, level, lift: 0 }
     }
 
     /// The feature level that the cluster has agreed on; see [`FEATURE_LEVEL`].
@@ -247,6 +262,13 @@ impl Effects {
     /// Makes the replicas compare their states after this command.
     pub fn mark(&mut self) {
         self.marked = true;
+    }
+
+    /// Reports that a prepared command has changed nothing, because it does not fit the state. Its
+    /// response is discarded.
+    #[doc(hidden)]
+    pub fn reject_as_stale(&mut self) {
+        self.is_stale = true;
     }
 
     /// Cancels a timer, if it is set.

@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use super::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use super::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
+use super::preparation::{Preparer, Stage};
 use super::stamp::{self, Logged, Stamp};
 use crate::replica::submission::CommandId;
 
@@ -36,6 +37,8 @@ use super::submission::{
 
 /// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
 const LEAP: u64 = 1 << 40;
+/// The size of a submission without its command.
+const ENVELOPE_BYTES_MAX: usize = 25;
 
 /// Limits on session state. They are part of the replicated state machine, so they must be equal on
 /// all replicas.
@@ -227,7 +230,10 @@ impl<M: Machine> Sessions<M> {
         if id.serial < session.lowest {
             return Err(SessionError::Stale);
         }
-        let body = Fingerprint::of(command);
+        // Each submission of a command is prepared anew, with a different result.
+        let is_prepared =
+            effects.level() >= stamp::LEVEL && self.inner.stage(command) == Stage::Prepared;
+        let body = Fingerprint::of(if is_prepared { &[] } else { command });
         if let Some(kept) = session.kept.get(&id.serial) {
             let same = kept.body == body;
             return if same {
@@ -241,6 +247,9 @@ impl<M: Machine> Sessions<M> {
             return Err(SessionError::Full);
         }
         let response = self.apply_inner(index, command, effects);
+        if effects.is_stale {
+            return Ok((index, response));
+        }
         let session = self
             .sessions
             .get_mut(&id.session)
@@ -262,8 +271,10 @@ impl<M: Machine> Sessions<M> {
             return Ok((known.index, known.response.clone()));
         }
         let response = self.apply_inner(index, command, effects);
-        let named = Named { id, index, began, response: response.clone() };
-        self.names.keep(named, &self.limits);
+        if !effects.is_stale {
+            let named = Named { id, index, began, response: response.clone() };
+            self.names.keep(named, &self.limits);
+        }
         Ok((index, response))
     }
 
@@ -313,6 +324,7 @@ impl<M: Machine> Sessions<M> {
     ) -> T {
         let mut inner = Effects { lift: self.lift, ..Effects::at_level(effects.level()) };
         let response = change(&mut self.inner, &mut inner);
+        effects.is_stale = inner.is_stale;
         if inner.marked {
             effects.mark();
         }
@@ -414,6 +426,20 @@ impl<M: Machine> Machine for Sessions<M> {
         inner_command(command).is_some_and(|command| self.inner.may_start_ttl(&command))
     }
 
+    fn stage(&self, command: &Bytes) -> Stage {
+        inner_command(command).map_or(Stage::Plain, |command| self.inner.stage(&command))
+    }
+
+    fn preparer(&self, now: u64, bytes_max: usize) -> Preparer {
+        let mut prepare = self.inner.preparer(now, bytes_max.saturating_sub(ENVELOPE_BYTES_MAX));
+        Box::new(move |submission| {
+            // The command is the last field of a submission.
+            let command = inner_command(submission).unwrap_or_default();
+            let envelope = &submission[..submission.len() - command.len()];
+            Some([envelope, &prepare(&command)?].concat().into())
+        })
+    }
+
     fn next_timer(&self, after: u64) -> Option<u64> {
         self.inner.next_timer(after)
     }
@@ -476,7 +502,7 @@ impl Session {
 }
 
 impl Fingerprint {
-    fn of(command: &Bytes) -> Self {
+    fn of(command: &[u8]) -> Self {
         Self { bytes: command.len() as u64, checksum: crc32c::crc32c(command) }
     }
 }

@@ -18,8 +18,6 @@ pub(super) const PORT_COMMANDS: &[(&str, i8)] = &[
     ("config", -2),
     ("discard", 1),
     ("echo", 2),
-    ("eval", -3),
-    ("evalsha", -3),
     ("exec", 1),
     ("function", -2),
     ("hello", -1),
@@ -82,8 +80,7 @@ impl Request {
                         (words[0], words[1]) = ("_scan".into(), key);
                     }
                 }
-                "eval" => words[0] = scripts::command(&scripts::load(&words.remove(1))?)?.into(),
-                "evalsha" => words[0] = scripts::command(&words.remove(1))?.into(),
+                "script" if !scripts::is_kill(&words) => {}
                 _ => return Ok(Self { name, executor: Executor::Port, is_write: false, words }),
             }
         }

@@ -1,58 +1,203 @@
-//! The Lua scripts of lock libraries, recognized by SHA-1. No Lua runs: each maps to an equivalent
-//! store command.
+//! Shell: The port's part in scripts. The store's leader runs them.
 //!
-//! Pure.
+//! Below feature level 4 no member can, but the locks of client libraries must keep working. The
+//! port then runs a script itself, if it only uses strings that it names in `KEYS`: it watches and
+//! reads these, runs the script on a copy, and sends its writes as a transaction.
 
-use bytes::Bytes;
+use std::collections::VecDeque;
 
-use crate::kv::redis::args::Args;
-use crate::kv::redis::reply::{Answer, OK, Reply};
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 
-const KNOWN: &[(&str, &str)] = &[
-    // redis-py 5 and 8
-    ("c3f8721cbb97f72bc19e972846bd7aaf91901658", "_lock.release"),
-    ("a4e8783852e6b949f9ef3a97212805108459a890", "_lock.extend"),
-    ("1cac51482acf5858da00f6d685d68f886cd6b6b2", "_lock.renew"),
-    ("f335028e570b0f7f958d558097d9857b8dd9b09b", "_lock.extend"),
-    ("86adac77e1e4eac7090cbbe12386ad98a2b4124c", "_lock.extend"),
-    // redlock-py
-    ("4e92fdc63815b3a0a2dd1c1df3694de73607c88d", "_lock.release"),
-    // redlock 4 and 5, for Node.js
-    ("e5a322e2634ef59a516e8ea150cb085afafee684", "_lock.acquire"),
-    ("0f0f23b9048b36752b5be114f357ba083449f908", "_lock.release"),
-    ("ce46f80993d5dac20dd066eb301a4e37994bdbed", "_lock.renew"),
-    ("96da70f7716f27d278a5218544df37fd8b0a5e4c", "_lock.acquire"),
-    ("e4612211c9f8f51c257e26e056b0a654b3187242", "_lock.release"),
-    ("aed6f382e410db8ba7926d4e5e9aab410bf2a78a", "_lock.renew"),
-    // redsync 4, for Go
-    ("00583931c4e4d483f6233879c133c71ed5393f9d", "_lock.release"),
-    ("e950836ed1e694540c503ef9972b8de518044d3b", "_lock.release-or-gone"),
-    ("d75bb8b5bd13532ddedd17762e772346e39b321e", "_lock.renew"),
-    // rslock 0.10, for Rust
-    ("daf86bbf8740dd3ca86733367a016364b2110627", "_lock.release"),
-    ("17a49af0c4b1a9034503fa84f3570f5ca76c4cbf", "_lock.renew"),
-];
+use super::channels::{self, Kind};
+use super::requeue::scalars;
+use super::store::Store;
+use crate::kv;
+use crate::kv::redis::args::{Args, parsed};
+use crate::kv::redis::batch::{Batch, End, KILL, Outcome};
+use crate::kv::redis::commands;
+use crate::kv::redis::reply::{Answer, OK, Reply, require};
+use crate::kv::redis::scripts::{NO_SCRIPT, NOT_BUSY, name_of, needs_lua};
+use crate::kv::{Rehearsal, rehearse};
+use crate::node::Node;
+use crate::port::problem::Problem;
 
-/// Returns the command that implements the script with this hash.
-pub(super) fn command(hash: &[u8]) -> Answer<&'static str> {
-    let known = KNOWN.iter().find(|(known, _)| hash.eq_ignore_ascii_case(known.as_bytes()));
-    Ok(known.ok_or("NOSCRIPT No matching script. Please use EVAL.")?.1)
-}
+/// The number and the size of the scripts that the port keeps below feature level 4.
+const SOURCES_MAX: usize = 64;
+const SOURCE_BYTES_MAX: usize = 16 << 10;
+/// How often the port runs a script whose keys keep changing.
+const ATTEMPTS_MAX: usize = 32;
+/// The commands that such a script may call. Each names only one key, or only keys.
+const ON_ONE_KEY: &str = "decr decrby expire get incr incrby persist pexpire pttl set setnx ttl";
+const ON_KEYS: &str = "del exists unlink";
 
-/// Returns the hash of a script, if the script is recognized.
-pub(super) fn load(script: &[u8]) -> Answer<Bytes> {
-    let hash = sha1_smol::Sha1::from(script).digest().to_string();
-    match command(hash.as_bytes()) {
-        Ok(_) => Ok(hash.into()),
-        Err(_) => Err(format!("ERR zmesh runs no Lua, and {hash} is no script of a known lock library: use WATCH and MULTI").into()),
+/// The scripts that clients have sent below feature level 4, by name, newest first.
+#[derive(Default)]
+pub(super) struct Sources(Mutex<VecDeque<(String, Bytes)>>);
+
+impl Sources {
+    fn get(&self, name: &[u8]) -> Option<Bytes> {
+        let sources = self.0.lock();
+        sources.iter().find(|it| name.eq_ignore_ascii_case(it.0.as_bytes())).map(|it| it.1.clone())
+    }
+
+    fn insert(&self, source: &[u8]) {
+        let (name, mut sources) = (name_of(source), self.0.lock());
+        sources.retain(|it| it.0 != name);
+        sources.truncate(SOURCES_MAX - 1);
+        sources.push_front((name, Bytes::copy_from_slice(source)));
     }
 }
 
-/// Runs `SCRIPT`.
-pub(super) fn manage(args: &mut Args<'_>) -> Answer {
-    match args.option(&["LOAD", "EXISTS", "FLUSH"]).ok_or_else(|| args.unknown_subcommand())? {
-        "LOAD" => load(args.word()?).map(Reply::Bulk),
-        "EXISTS" => Ok(Reply::array(args.rest().iter().map(|hash| command(hash).is_ok()))),
-        _ => Ok(OK),
+/// Whether a command is `SCRIPT KILL`, which must not wait behind the script.
+pub(super) fn is_kill(words: &[Bytes]) -> bool {
+    matches!(words, [_, verb] if verb.eq_ignore_ascii_case(b"kill"))
+}
+
+/// Runs `SCRIPT KILL`.
+pub(super) async fn kill(store: &Store) -> Answer {
+    let answer = store.kv.client().query(Bytes::from_static(KILL)).await;
+    let (_, applied) = answer.map_err(|error| Problem::from(kv::Error::from(error)).of_read())?;
+    require(applied.response[..] == [1], NOT_BUSY).map(|()| OK)
+}
+
+/// Publishes the messages of scripts that have committed.
+pub(super) async fn publish(node: &Node, published: Vec<Vec<Bytes>>) {
+    for words in published {
+        let kind =
+            if words[0].eq_ignore_ascii_case(b"spublish") { Kind::Shard } else { Kind::Channel };
+        if let Err(error) = channels::publish(node, kind, &mut Args::new(&words)).await {
+            tracing::debug!(error = error.text(), "a script's message was not published");
+        }
     }
+}
+
+/// Whether a command is `SCRIPT`, or runs a script.
+pub(super) fn is_about_scripts(words: &[Bytes]) -> bool {
+    needs_lua(words) || words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"script"))
+}
+
+/// Runs a pipeline up to its first command about scripts, or that command, below feature level 4.
+/// Returns `None` if the store has to run the batch.
+pub(super) async fn run_at_port(store: &Store, batch: &Batch) -> Answer<Option<Outcome>> {
+    let position = batch.commands.iter().position(|words| is_about_scripts(words));
+    let words = match position.filter(|_| batch.watched.is_none() && batch.database.is_none()) {
+        None => return Ok(None),
+        Some(0) => &batch.commands[0],
+        Some(count) => {
+            let mut before = Batch { commands: batch.commands[..count].to_vec(), ..batch.clone() };
+            return store.send(&mut before, true, None, true).await.map(Some);
+        }
+    };
+    // A client learns the level with its first response.
+    transact(store, Vec::new(), Vec::new(), false).await?;
+    if store.has_level_4() {
+        return Ok(None);
+    }
+    let reply = match words[0].eq_ignore_ascii_case(b"script") {
+        true => manage(store, &mut Args::new(words)),
+        false => evaluate(store, words, batch.is_resp3).await?,
+    };
+    Ok(reply.map(|reply| {
+        let mut out = BytesMut::new();
+        reply.write(batch.is_resp3, &mut out);
+        Outcome { replies: vec![out.freeze()], ..Outcome::default() }
+    }))
+}
+
+fn manage(store: &Store, args: &mut Args<'_>) -> Option<Reply> {
+    Some(match (args.option(&["EXISTS", "FLUSH", "LOAD"])?, args.rest()) {
+        ("EXISTS", names) => Reply::array(names.iter().map(|it| store.scripts.get(it).is_some())),
+        ("FLUSH", _) => {
+            store.scripts.0.lock().clear();
+            OK
+        }
+        (_, [source]) if source.len() <= SOURCE_BYTES_MAX => {
+            store.scripts.insert(source);
+            name_of(source).into()
+        }
+        _ => return None,
+    })
+}
+
+async fn evaluate(store: &Store, words: &[Bytes], is_resp3: bool) -> Answer<Option<Reply>> {
+    let (mut words, name) = (words.to_vec(), words[0].to_ascii_lowercase());
+    if let Some(suffix) = name.strip_prefix(b"evalsha") {
+        let Some(source) = store.scripts.get(&words[1]) else { return Ok(Some(NO_SCRIPT.into())) };
+        (words[0], words[1]) = ([b"eval", suffix].concat().into(), source);
+    } else if words[1].len() <= SOURCE_BYTES_MAX {
+        store.scripts.insert(&words[1]);
+    }
+    let Some(keys) = parsed(&words[2]).and_then(|count: usize| words[3..].get(..count)) else {
+        return Ok(None);
+    };
+    for _ in 0..ATTEMPTS_MAX {
+        let Some((watched, mut commands)) = read(store, keys).await? else { return Ok(None) };
+        commands.push(words.clone());
+        let (now, seed) = (store.kv.client().node().wall().unix_ms(), store.seed());
+        let copy = Batch { now, seed, is_resp3, watched: Some(vec![]), commands, database: None };
+        let rehearsal = tokio::task::spawn_blocking(|| rehearse(copy)).await;
+        let Rehearsal { reply, mut calls } =
+            rehearsal.map_err(|error| format!("ERR {error}"))??;
+        if !calls.iter().all(|call| stays_within(call, keys)) {
+            return Ok(None);
+        }
+        calls.retain(|call| commands::find(call).is_ok_and(|command| command.is_write));
+        let is_write = !calls.is_empty();
+        match transact(store, watched, calls, is_write).await?.end {
+            End::Conflict => {}
+            End::Failed(limit) => return Err(limit),
+            End::Again | End::Blocked(_) | End::Done | End::Writes => {
+                return Ok(Some(Reply::Encoded(reply)));
+            }
+        }
+    }
+    Err("TRYAGAIN the script's keys kept changing (nothing was done)".into())
+}
+
+type Versions = Vec<(u64, Bytes)>;
+
+/// Returns the versions of keys and the commands that recreate them, unless one is no string.
+async fn read(store: &Store, keys: &[Bytes]) -> Answer<Option<(Versions, Vec<Vec<Bytes>>)>> {
+    let reads = keys.iter().flat_map(|key| ["pttl", "get"].map(|it| vec![it.into(), key.clone()]));
+    let commands = reads.chain([[&[Bytes::from("_watch")][..], keys].concat()]).collect();
+    let Outcome { replies, numbered, .. } = transact(store, Vec::new(), commands, false).await?;
+    if replies.len() <= 2 * keys.len() {
+        return Ok(None);
+    }
+    let mut commands = Vec::new();
+    for (key, [ttl, value]) in keys.iter().zip(replies.as_chunks::<2>().0) {
+        if value.starts_with(b"-") {
+            return Ok(None);
+        }
+        let [ttl, value] = [ttl, value].map(|it| scalars(it.clone()).pop().unwrap_or_default());
+        let set = vec!["set".into(), key.clone(), value];
+        match parsed::<i64>(&ttl) {
+            Some(-1) => commands.push(set),
+            Some(ttl @ 0..) => {
+                commands.push([set, vec!["px".into(), ttl.max(1).to_string().into()]].concat());
+            }
+            _ => {}
+        }
+    }
+    Ok(Some((numbered, commands)))
+}
+
+async fn transact(
+    store: &Store,
+    watched: Versions,
+    commands: Vec<Vec<Bytes>>,
+    is_write: bool,
+) -> Answer<Outcome> {
+    let mut batch = Batch { watched: Some(watched), commands, ..Batch::default() };
+    store.send(&mut batch, is_write, None, true).await
+}
+
+/// Whether a call depends on nothing but these strings.
+fn stays_within(call: &[Bytes], keys: &[Bytes]) -> bool {
+    let is_in =
+        |names: &str| names.split(' ').any(|it| call[0].eq_ignore_ascii_case(it.as_bytes()));
+    let count = if is_in(ON_KEYS) { usize::MAX } else { 1 };
+    (is_in(ON_KEYS) || is_in(ON_ONE_KEY))
+        && call[1..].iter().take(count).all(|it| keys.contains(it))
 }

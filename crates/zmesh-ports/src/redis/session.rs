@@ -274,7 +274,7 @@ impl Session<'_> {
             let started = self.now();
             let outcome = self.store(&mut batch, requests.iter().any(|it| it.is_write), None).await;
             let took = self.now() - started;
-            let Ok(Outcome { replies, numbered, end }) = outcome else {
+            let Ok(Outcome { replies, numbered, end, .. }) = outcome else {
                 requests.iter().for_each(|it| {
                     self.reply(it.name, it.is_write, outcome.clone().map(|_| OK), took)
                 });
@@ -353,7 +353,7 @@ impl Session<'_> {
                 port.clients.lock().get(self.id).reset();
                 Ok(Reply::Status("RESET"))
             }
-            "script" => scripts::manage(args),
+            "script" => scripts::kill(&port.store).await,
             "time" => {
                 let usage = port.store.kv.usage().await;
                 let usage = usage.map_err(|error| Problem::from(error).of_read())?;

@@ -11,12 +11,14 @@ use uuid::Uuid;
 use super::cursors::Cursors;
 use super::plain_reads;
 use super::requeue::scalars;
+use super::scripts::{self, Sources};
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::command::extension::LEVEL;
-use crate::kv::redis::batch::{Batch, End, Outcome};
+use crate::kv::redis::batch::{Batch, End, Outcome, SCRIPTED};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
+use crate::kv::redis::scripts::needs_lua;
 use crate::port::problem::Problem;
 
 /// The interval between sweeps for expired keys, below the feature level of the replicated clock.
@@ -32,6 +34,7 @@ pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
     pub(super) cursors: Cursors,
+    pub(super) scripts: Sources,
     /// Whether the members are known to have agreed on feature level 4.
     has_level_4: AtomicBool,
 }
@@ -45,7 +48,11 @@ impl Store {
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
         let (rng, (cursors, has_level_4)) = (fastrand::Rng::with_seed(seed), Default::default());
-        Self { kv, rng: Mutex::new(rng), cursors, has_level_4 }
+        Self { kv, rng: Mutex::new(rng), cursors, scripts: Sources::default(), has_level_4 }
+    }
+
+    pub(super) fn seed(&self) -> u64 {
+        self.rng.lock().u64(..)
     }
 
     pub(super) fn has_level_4(&self) -> bool {
@@ -69,7 +76,19 @@ impl Store {
         is_write: bool,
         cluster: Option<Uuid>,
     ) -> Answer<Outcome> {
-        self.send(batch, is_write, cluster, true).await
+        // Boxed, because this future is large and rarely needed.
+        if !self.has_level_4()
+            && batch.commands.iter().any(|words| scripts::is_about_scripts(words))
+            && let Some(outcome) = Box::pin(scripts::run_at_port(self, batch)).await?
+        {
+            return Ok(outcome);
+        }
+        let mut outcome = self.send(batch, is_write, cluster, true).await?;
+        if !outcome.published.is_empty() {
+            let published = std::mem::take(&mut outcome.published);
+            Box::pin(scripts::publish(self.kv.client().node(), published)).await;
+        }
+        Ok(outcome)
     }
 
     /// Runs a batch as a query. It ends with [`End::Writes`] instead of writing.
@@ -77,7 +96,7 @@ impl Store {
         self.send(batch, false, None, false).await
     }
 
-    async fn send(
+    pub(super) async fn send(
         &self,
         batch: &mut Batch,
         mut is_write: bool,
@@ -97,10 +116,10 @@ impl Store {
             let is_plain = !is_write && plain_reads::are_all(batch) && self.has_level_4();
             (batch.now, batch.seed) = match is_plain {
                 true => plain_reads::time_and_seed(now),
-                false => (now, self.rng.lock().u64(..)),
+                false => (now, self.seed()),
             };
             let answer = match is_write {
-                true => client.command(batch.encode()).await,
+                true => client.command(encode(batch)).await,
                 false => client.query(batch.encode()).await,
             };
             let (_, applied) =
@@ -147,6 +166,14 @@ impl Store {
             {
             }
         }
+    }
+}
+
+/// Encodes a batch as a command. The leader prepares one that has scripts.
+fn encode(batch: &Batch) -> Bytes {
+    match batch.commands.iter().any(|words| needs_lua(words)) {
+        true => batch.encode_as(SCRIPTED),
+        false => batch.encode(),
     }
 }
 

@@ -11,6 +11,7 @@
 //! o | ...             the outbox and feeds, see `kv/outbox.rs`
 //! r | id | part       a trim: the elements from this part up to the part in the value, exclusive,
 //!                     are deleted and still to be reclaimed
+//! s | name            a cached script: loaded u8 | source
 //! t | expiry | key    an index of expiry times, which feature level 3 maintains
 //! v | number u32      a part of the keyspace notifications of the last revision that had any
 //! w                   the setting `notify-keyspace-events`
@@ -37,6 +38,7 @@ pub const ELEMENTS: &[u8] = b"\xffredis/e";
 pub const GARBAGE: &[u8] = b"\xffredis/g";
 pub const HEADERS: &[u8] = b"\xffredis/h";
 pub const TRIMS: &[u8] = b"\xffredis/r";
+pub const SCRIPTS: &[u8] = b"\xffredis/s";
 pub const EXPIRIES: &[u8] = b"\xffredis/t";
 pub const NOTIFICATIONS: &[u8] = b"\xffredis/v";
 pub const NOTIFIED: &[u8] = b"\xffredis/w";

@@ -11,6 +11,8 @@
 //! snapshots.
 
 use std::io::Read;
+#[cfg(feature = "lua")]
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -22,7 +24,11 @@ use super::command::{
 };
 use super::layout::{Row, header_row};
 use crate::codec::Malformed;
-use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
+#[cfg(feature = "lua")]
+use crate::replica::Preparer;
+use crate::replica::{
+    Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stage, Stamp,
+};
 
 mod capacity;
 mod draft;
@@ -48,6 +54,7 @@ mod queries;
 #[doc(hidden)]
 pub mod redis;
 mod scan_order;
+mod scripted;
 mod snapshot;
 mod store;
 mod timers;
@@ -57,6 +64,8 @@ mod version;
 mod view;
 
 pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
+#[doc(hidden)]
+pub use scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::Gauge;
 use draft::{Access, Changes, Draft, Drafted};
@@ -68,7 +77,8 @@ use notifications::GENERIC;
 use outbox::Outputs;
 use pins::Pins;
 use queries::Request;
-use redis::batch::{BATCH, Batch};
+use redis::batch::{BATCH, Batch, KILL, PREPARED, SCRIPTED};
+use redis::scripts::{Mode, Scripting};
 use store::{NewValue, Store};
 use transaction::Transactor;
 use version::cost;
@@ -89,6 +99,9 @@ pub struct KvMachine {
     gauge: Gauge,
     /// Whether the stamp of the entry that is being applied has started the clock.
     is_first_stamp: bool,
+    /// Runs scripts while this replica is the leader.
+    #[cfg(feature = "lua")]
+    interpreter: Arc<redis::lua::Interpreter>,
 }
 
 /// The offset `by` that is added to a log index to get a revision, and the log index `from` at
@@ -294,7 +307,13 @@ impl KvMachine {
     }
 
     /// Runs a batch of Redis commands, and returns the changes and the response.
-    fn run_batch(&self, batch: &Bytes, moment: &Moment, may_write: bool) -> (Drafted, Bytes) {
+    fn run_batch(
+        &self,
+        batch: &Bytes,
+        moment: &Moment,
+        may_write: bool,
+        scripting: &mut Scripting,
+    ) -> (Drafted, Bytes) {
         let batch = match Batch::decode(batch.clone()) {
             Ok(batch) if batch.database.is_none() || moment.has_clock() => batch,
             Ok(_) | Err(Malformed) => {
@@ -303,8 +322,12 @@ impl KvMachine {
         };
         let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
         let draft = Draft::new(&self.store, &self.index, moment.has_clock(), Access::Redis);
-        let keyspace = Keyspace::new(draft, if moment.has_clock() { moment } else { &of_port });
-        let (drafted, outcome) = redis::run(keyspace, &batch, may_write);
+        let mut keyspace = Keyspace::new(draft, if moment.has_clock() { moment } else { &of_port });
+        if matches!(scripting.mode, Mode::Replay) {
+            // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
+            keyspace.now = keyspace.now.min(batch.now);
+        }
+        let (drafted, outcome) = redis::run(keyspace, &batch, may_write, scripting);
         (drafted, outcome.encode())
     }
 
@@ -406,9 +429,16 @@ impl Machine for KvMachine {
         self.revision_offset.observe(index, revision);
         let refused = |reason: InvalidCommand| Response::Refused(reason).encode();
         let response = if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {
-            let (drafted, response) = self.run_batch(command, &Moment::new(self.time, None), true);
+            let (drafted, response) = self.run_batch(
+                command,
+                &Moment::new(self.time, None),
+                true,
+                &mut Scripting::default(),
+            );
             self.commit_draft(revision, drafted);
             response
+        } else if matches!(command.first(), Some(&(PREPARED | SCRIPTED))) && self.has_clock() {
+            self.apply_scripted(revision, command, effects)
         } else if ExtendedCommand::is_one(command) && self.has_clock() {
             ExtendedCommand::decode(command)
                 .map_or_else(refused, |it| self.change_extended(revision, it, effects))
@@ -424,6 +454,9 @@ impl Machine for KvMachine {
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
+        if query == KILL {
+            return self.kill_script();
+        }
         let moment = Moment::new(self.time, past.now());
         let response = self.answer(query, &moment);
         if moment.is_ahead_of_log() {
@@ -497,6 +530,15 @@ impl Machine for KvMachine {
             || OutboxCommand::starts_ttl(command)
     }
 
+    fn stage(&self, command: &Bytes) -> Stage {
+        scripted::stage(command)
+    }
+
+    #[cfg(feature = "lua")]
+    fn preparer(&self, now: u64, bytes_max: usize) -> Preparer {
+        self.script_preparer(now, bytes_max)
+    }
+
     fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {
         self.advance_clock(stamp, effects);
     }
@@ -518,6 +560,8 @@ impl Machine for KvMachine {
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
         let (restored, pins) = (snapshot::read(snapshot)?, std::mem::take(&mut self.pins));
+        #[cfg(feature = "lua")]
+        let restored = Self { interpreter: Arc::clone(&self.interpreter), ..restored };
         *self = Self { pins, gauge: self.gauge, ..restored };
         self.update_gauge();
         Ok(())

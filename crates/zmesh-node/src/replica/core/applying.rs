@@ -132,12 +132,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if std::mem::take(&mut self.effects.marked) {
             self.mark(wal::Point { index: entry.index, term: entry.term });
         }
+        let is_stale = std::mem::take(&mut self.effects.is_stale);
         while let Some(waiting) = self.proposed.first_entry() {
             let (index, term) = *waiting.key();
             if index > entry.index {
                 break;
             }
             let operation = waiting.remove();
+            if is_stale && (index, term) == (entry.index, entry.term) && !operation.bytes.is_empty()
+            {
+                self.preparing.stale.push_back(operation);
+                continue;
+            }
             self.command_bytes -= operation.size;
             let Some(ticket) = operation.ticket else { continue };
             if (index, term) == (entry.index, entry.term) {

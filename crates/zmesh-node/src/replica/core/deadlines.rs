@@ -29,13 +29,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             reads.extend(waiting.extract_if(.., due));
         }
         for operation in writes {
-            self.command_bytes -= operation.size;
-            self.answer(operation.ticket, Err(ReplicaError::QuorumFailed));
+            self.reject(operation, ReplicaError::QuorumFailed);
         }
         for operation in self.queued.extract_if(.., due).collect::<Vec<_>>() {
-            self.command_bytes -= operation.size;
-            self.answer(operation.ticket, Err(ReplicaError::NoQuorum));
+            self.reject(operation, ReplicaError::NoQuorum);
         }
+        self.expire_unprepared();
         for operation in reads {
             self.read_count -= 1;
             self.answer(operation.ticket, Err(ReplicaError::NoQuorum));
@@ -53,6 +52,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let rest = rest.chain(self.transfer_requests.iter().map(|(_, operation)| operation));
         let rest = rest.chain(&self.queued).chain(self.rounds.values().flatten());
         let rest = rest.chain(self.confirmed.values().flatten());
+        let rest = rest.chain(self.preparing.iter().filter(|operation| operation.deadline > now));
         let expiry = rest.map(|operation| operation.deadline).min();
         self.expiry = crate::time::earliest(expiry, self.acks.expiry());
     }

@@ -24,7 +24,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Whether the command is queued or proposed here, and undecided. A linear scan suffices, since
     /// inquiries are rare.
     pub(super) fn is_in_flight(&self, id: CommandId) -> bool {
-        let mut waiting = self.queued.iter().chain(self.proposed.values());
+        let mut waiting =
+            self.queued.iter().chain(self.proposed.values()).chain(self.preparing.iter());
         waiting.any(|operation| operation.id == Some(id))
     }
 }

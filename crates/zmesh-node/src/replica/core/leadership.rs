@@ -49,7 +49,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Whether a replica that has resigned can stop: no transfer is in progress, and all waiting
     /// operations have completed.
     pub fn may_leave(&self) -> bool {
-        let writes = self.queued.len() + self.proposed.len();
+        let writes = self.undecided();
         let reads = self.reads.len() + self.rounds.len() + self.confirmed.len();
         !self.consensus.is_transferring() && writes + reads == 0
     }

@@ -2,6 +2,8 @@
 //!
 //! Pure.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 use super::{Core, Operation};
@@ -10,6 +12,7 @@ use crate::replica::ack::Applied;
 use crate::replica::ack::{AckLevel, Acks};
 use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
+use crate::replica::preparation::Stage;
 use crate::replica::stamp::Stamp;
 use crate::time::Time;
 
@@ -39,7 +42,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             let applied = Applied { index: 0, term, level: AckLevel::None, response };
             self.answer(operation.ticket.take(), Ok(applied));
         }
-        self.queued.push(operation);
+        match self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_clock() {
+            true => self.preparing.fresh.push_back(operation),
+            false => self.queued.push(operation),
+        }
     }
 
     pub(super) fn may_propose(&self, command: &Bytes) -> Result<(), ReplicaError> {
@@ -54,8 +60,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if !self.quorum_has_space() && !self.awaits_voter_with_space() {
             return Err(ReplicaError::NoSpace);
         }
-        let proposals = self.queued.len() + self.proposed.len();
-        let full = proposals >= self.options.proposals_max
+        let full = self.undecided() >= self.options.proposals_max
             || self.consensus.is_disk_behind()
             || self.command_bytes + bytes > self.options.proposal_bytes_max.max(bytes);
         if full { Err(ReplicaError::ProposalsFull) } else { Ok(()) }
@@ -68,14 +73,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             || self.consensus.is_transferring()
             || self.awaits_voter_with_space()
             || self.awaits_clock()
+            || self.preparing.is_exclusive
         {
             return;
         }
         let queued = std::mem::take(&mut self.queued);
         if self.is_leader() && !self.has_space {
             for operation in queued {
-                self.command_bytes -= operation.size;
-                self.answer(operation.ticket, Err(ReplicaError::NoSpace));
+                self.reject(operation, ReplicaError::NoSpace);
             }
             return;
         }
@@ -89,33 +94,63 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             }
             None => operation.bytes.clone(),
         });
-        match self.consensus.propose(commands.collect()) {
+        let entries = commands.collect();
+        if let Some(indexes) = self.propose_operations(queued, entries, false) {
+            self.stamping.clock.stamped();
+            if let Some(position) = last_timed {
+                self.proposed_ttl(indexes.start() + position as u64);
+            }
+        }
+    }
+
+    /// Proposes one entry for each operation and returns their indexes, or rejects them all.
+    /// Prepared operations keep their command, in case they turn out stale.
+    pub(super) fn propose_operations(
+        &mut self,
+        operations: Vec<Operation<T>>,
+        entries: Vec<Bytes>,
+        are_prepared: bool,
+    ) -> Option<RangeInclusive<u64>> {
+        match self.consensus.propose(entries) {
             Ok((first, term)) => {
-                self.stamping.clock.stamped();
-                if let Some(position) = last_timed {
-                    self.proposed_ttl(first + position as u64);
-                }
-                for (index, mut operation) in (first..).zip(queued) {
-                    operation.bytes = Bytes::new();
+                let indexes = first..=first + operations.len() as u64 - 1;
+                for (index, mut operation) in (first..).zip(operations) {
+                    if !are_prepared {
+                        operation.bytes = Bytes::new();
+                    }
                     match operation.acks {
                         Acks::All { .. } => self.consensus.send_to_all(),
+                        // A prepared command has no effect until it is validated.
+                        Acks::Leader if are_prepared => operation.acks = Acks::Quorum,
                         Acks::Leader => self.await_leader((index, term)),
                         Acks::None | Acks::Quorum => {}
                     }
                     self.proposed.insert((index, term), operation);
                 }
+                Some(indexes)
             }
             Err(error) => {
-                for operation in queued {
-                    self.command_bytes -= operation.size;
+                for operation in operations {
                     let error = match error == ProposeError::NotLeader {
                         true => self.not_leader(),
                         false => ReplicaError::ProposalsFull,
                     };
-                    self.answer(operation.ticket, Err(error));
+                    self.reject(operation, error);
                 }
+                None
             }
         }
+    }
+
+    /// Fails a command that was accepted.
+    pub(super) fn reject(&mut self, operation: Operation<T>, error: ReplicaError) {
+        self.command_bytes -= operation.size;
+        self.answer(operation.ticket, Err(error));
+    }
+
+    /// The number of commands that are accepted and not yet decided.
+    pub(super) fn undecided(&self) -> usize {
+        self.preparing.len() + self.queued.len() + self.proposed.len()
     }
 
     /// Proposes the commands of expired timers. No caller waits for them, and lost proposals are

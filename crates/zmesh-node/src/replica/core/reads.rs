@@ -178,6 +178,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             }
             None => self.evaluate(&read.bytes, now),
         };
+        if depends_on_now && self.preparing.is_exclusive {
+            return self.await_exclusive_round(read);
+        }
         match depends_on_now.then(|| self.require_tick()) {
             Some(Ok(tick)) => {
                 let read = Operation { waited: Waited::Tick, ..read };

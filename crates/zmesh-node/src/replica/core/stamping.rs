@@ -71,7 +71,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.stamping.clock.skew().filter(|_| self.has_clock())
     }
 
-    fn has_clock(&self) -> bool {
+    pub(super) fn has_clock(&self) -> bool {
         self.stamping.clock.wall(self.now).is_some() && self.level() >= stamp::LEVEL
     }
 
@@ -172,7 +172,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// When the leader next proposes a tick.
     fn tick_due(&self) -> Option<Time> {
-        let first = self.machine.next_timer(0)?;
+        let first = self.machine.next_timer(0).filter(|_| !self.preparing.is_exclusive)?;
         let Stamp { time: now, step } = self.stamping.clock.stamp(self.now)?;
         let (index, last) = self.stamping.last_tick;
         let due = match (index > self.applied, self.queued.is_empty()) {

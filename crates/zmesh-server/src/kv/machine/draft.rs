@@ -156,6 +156,24 @@ impl<'a> Draft<'a> {
         self.work.get().saturating_add(self.free_work.get()) > WORK_ENOUGH
     }
 
+    /// Whether all work, including that of deletions, exceeds the budget.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.work.get().saturating_add(self.free_work.get()) > WORK_MAX
+    }
+
+    /// A mark, and the work up to it.
+    #[cfg(feature = "lua")]
+    pub(super) fn savepoint(&self) -> [usize; 3] {
+        [self.mark(), self.work.get(), self.free_work.get()]
+    }
+
+    /// Rolls back, and also forgets the work and the limit that was reached since.
+    #[cfg(feature = "lua")]
+    pub(super) fn restore(&mut self, [mark, work, free_work]: [usize; 3]) {
+        self.roll_back(mark);
+        (self.work, self.free_work, self.limit) = (work.into(), free_work.into(), OnceCell::new());
+    }
+
     /// Ends a Redis command. Other commands are not affected.
     pub(super) fn fail(&self, limit: Limit) {
         if matches!(self.access, Access::Redis | Access::Shrinking) {

@@ -3,8 +3,6 @@
 //! Pure. Invariant: the index depends only on the current rows, leases and eviction policy, so a
 //! replica that restores a snapshot builds the same index as one that applied every command.
 
-use std::collections::BTreeSet;
-
 use super::feeds::Feeds;
 use super::key::Key;
 use super::moment::Moment;
@@ -14,6 +12,7 @@ use super::scan_order::ScanOrder;
 use super::store::Store;
 use super::timers::{Timer, Timers};
 use super::version::Version;
+use crate::cow::Set;
 use crate::kv::command::{Eviction, KeyRange, Kind, RESERVED, is_internal};
 use crate::kv::layout::{
     DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, split_key,
@@ -41,7 +40,7 @@ pub(super) struct Index {
     pub(super) backlogs: Backlogs,
     pub(super) feeds: Feeds,
     /// If eviction is on, the keys that have an expiry, by the revision of their header.
-    pub(super) evictable: Option<BTreeSet<(u64, Key)>>,
+    pub(super) evictable: Option<Set<(u64, Key)>>,
 }
 
 /// The totals of one Redis database, including expired keys that no tick has deleted yet.
@@ -98,7 +97,7 @@ impl Index {
             self.tally(key).into_iter().for_each(|tally| count(&mut tally.keys, &is_key));
         }
         if let Some((row, (time, key))) = before.and_then(|row| Some((row, expiry(row)?))) {
-            self.evictable.as_mut().map(|keys| keys.remove(&(row.revision, key.clone())));
+            self.evictable.iter_mut().for_each(|keys| keys.remove(&(row.revision, key.clone())));
             if let Some(tally) = self.tally(key.bytes()) {
                 tally.expiring -= 1;
                 tally.expiries -= u128::from(time);
@@ -106,7 +105,7 @@ impl Index {
             self.timers.remove(time, Timer::Key(key));
         }
         if let Some((row, (time, key))) = after.and_then(|row| Some((row, expiry(row)?))) {
-            self.evictable.as_mut().map(|keys| keys.insert((row.revision, key.clone())));
+            self.evictable.iter_mut().for_each(|keys| keys.insert((row.revision, key.clone())));
             if let Some(tally) = self.tally(key.bytes()) {
                 tally.expiring += 1;
                 tally.expiries += u128::from(time);

@@ -13,6 +13,7 @@ use super::super::command::{
 use super::events::Lens;
 use super::moment::Moment;
 use super::redis::batch::BATCH;
+use super::redis::scripts::Scripting;
 use super::view::View;
 use super::{KvMachine, capacity, failed};
 
@@ -52,7 +53,7 @@ impl Request {
 impl KvMachine {
     pub(super) fn answer(&self, bytes: &Bytes, moment: &Moment) -> Bytes {
         match Request::decode(bytes) {
-            Ok(Request::Batch) => self.run_batch(bytes, moment, false).1,
+            Ok(Request::Batch) => self.run_batch(bytes, moment, false, &mut Scripting::default()).1,
             Ok(Request::Native { query, lens, as_of }) => {
                 let mut annotations = Vec::new();
                 let reader = Reader { machine: self, lens, moment, as_of };

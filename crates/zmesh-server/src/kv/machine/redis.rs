@@ -10,7 +10,10 @@ pub mod batch;
 pub mod commands;
 mod db;
 pub mod glob;
+#[cfg(feature = "lua")]
+pub(super) mod lua;
 pub mod reply;
+pub mod scripts;
 mod watch;
 
 use bytes::{Bytes, BytesMut};
@@ -23,6 +26,7 @@ use args::Args;
 use batch::{Batch, End, Outcome};
 use db::Db;
 use reply::{Error, OK, Reply};
+use scripts::Scripting;
 
 /// The first [feature level](crate::replica::FEATURE_LEVEL) that supports Redis batches.
 pub(crate) const LEVEL: u32 = 3;
@@ -35,9 +39,15 @@ const FLUSH_TOO_LARGE: Error =
     Error::new("ERR too many keys to flush in a transaction: send the command outside MULTI");
 
 /// Runs a batch. Unless `may_write` is set, stops before the first command that writes.
-pub(super) fn run(keyspace: Keyspace<'_>, batch: &Batch, may_write: bool) -> (Drafted, Outcome) {
+pub(super) fn run(
+    keyspace: Keyspace<'_>,
+    batch: &Batch,
+    may_write: bool,
+    scripting: &mut Scripting,
+) -> (Drafted, Outcome) {
     let mut db = Db::new(keyspace, batch.seed);
     db.is_query = !may_write;
+    db.scripting = std::mem::take(scripting);
     db.draft.database = batch.database.unwrap_or(0);
     let mut replies = Replies { is_resp3: batch.is_resp3, ..Replies::default() };
     let end = match &batch.watched {
@@ -48,11 +58,14 @@ pub(super) fn run(keyspace: Keyspace<'_>, batch: &Batch, may_write: bool) -> (Dr
             if matches!(end, End::Failed(_) | End::Writes) {
                 db.draft.roll_back(0);
                 replies.all.clear();
+                db.scripting.published.clear();
             }
             end
         }
     };
-    (db.keyspace.draft.finish(), Outcome { replies: replies.all, numbered: db.numbered, end })
+    let (numbered, published) = (db.numbered, std::mem::take(&mut db.scripting.published));
+    *scripting = db.scripting;
+    (db.keyspace.draft.finish(), Outcome { replies: replies.all, numbered, end, published })
 }
 
 /// Runs a pipeline, in which each command is atomic on its own.
@@ -63,7 +76,7 @@ fn pipeline(
     replies: &mut Replies,
 ) -> End {
     for words in commands {
-        let mark = db.draft.mark();
+        let (mark, published) = (db.draft.mark(), db.scripting.published.len());
         let reply = call(db, words);
         if !may_write && db.draft.has_written_since(mark) {
             db.draft.roll_back(mark);
@@ -85,6 +98,7 @@ fn pipeline(
         }
         if let Err(limit) = reply.and_then(|reply| replies.push(&reply)) {
             db.draft.roll_back(mark);
+            db.scripting.published.truncate(published);
             // The command reached a batch limit. If it was the first in the batch, reply with the
             // error. Otherwise it is retried in a new batch, with a fresh budget.
             if replies.all.is_empty() {
@@ -92,7 +106,8 @@ fn pipeline(
             }
             return End::Done;
         }
-        if db.end != End::Done || replies.bytes > REPLIES_BYTES || db.draft.has_done_enough() {
+        let has_done_enough = db.draft.has_done_enough() || db.scripting.has_done_enough();
+        if db.end != End::Done || replies.bytes > REPLIES_BYTES || has_done_enough {
             break;
         }
     }
@@ -139,7 +154,9 @@ fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
         }
         db.draft.spend(words.len() * draft::STEP);
         let reply = (command.run)(db, &mut Args::new(words))?;
-        commands::events::notify(&mut db.draft, mark, command.name, words);
+        if !command.is_script {
+            commands::events::notify(&mut db.draft, mark, command.name, words);
+        }
         Ok(reply)
     });
     if reply.is_err() {

@@ -2,9 +2,8 @@
 //!
 //! Pure. The queue is derived from the keys and leases, so snapshots do not contain it.
 
-use std::collections::BTreeSet;
-
 use super::key::Key;
+use crate::cow::Set;
 
 /// What ends when a timer fires.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -16,9 +15,9 @@ pub(super) enum Timer {
 /// The timers, each with the last log time at which its key or lease exists.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Timers {
-    keys: BTreeSet<(u64, Timer)>,
+    keys: Set<(u64, Timer)>,
     /// Kept apart, so that a lease does not wait behind a million keys that expire together.
-    leases: BTreeSet<(u64, Timer)>,
+    leases: Set<(u64, Timer)>,
 }
 
 impl Timers {
@@ -56,7 +55,7 @@ impl Timers {
         self.keys.len()
     }
 
-    fn lane(&mut self, timer: &Timer) -> &mut BTreeSet<(u64, Timer)> {
+    fn lane(&mut self, timer: &Timer) -> &mut Set<(u64, Timer)> {
         match timer {
             Timer::Lease(_) => &mut self.leases,
             Timer::Key(_) => &mut self.keys,

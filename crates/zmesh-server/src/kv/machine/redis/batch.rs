@@ -3,7 +3,7 @@
 //! ```text
 //! batch     10 | now u64 | seed u64 | mode u8 | transaction u8 | if so: numbered | list of words
 //! mode      RESP3 + 2 * (0, or 1 + database)
-//! outcome   11 | replies: words | numbered | end
+//! outcome   11 | replies: words | numbered | end | if scripts published: list of words
 //! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
 //! words     list of values
 //! numbered  list of: u64 | value
@@ -20,6 +20,11 @@ use crate::kv::layout::DATABASE_COUNT;
 /// The first byte of a batch, as a command and as a query.
 pub(crate) const BATCH: u8 = 10;
 const OUTCOME: u8 = 11;
+/// The byte before a batch that has scripts, and before its prepared form.
+pub const SCRIPTED: u8 = 21;
+pub(crate) const PREPARED: u8 = 22;
+/// The query that ends the running script.
+pub const KILL: &[u8] = &[SCRIPTED];
 
 /// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -38,7 +43,7 @@ pub struct Batch {
 }
 
 /// The result of running a batch.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Outcome {
     /// The RESP replies, one for each command that ran. Any later commands of the batch have not
     /// run.
@@ -47,6 +52,8 @@ pub struct Outcome {
     /// 3, `SCAN` cursors, each with its key.
     pub numbered: Vec<(u64, Bytes)>,
     pub end: End,
+    /// The `PUBLISH` commands of scripts, for the port to run.
+    pub published: Vec<Vec<Bytes>>,
 }
 
 /// Why a batch stopped.
@@ -95,6 +102,11 @@ impl Batch {
         out.freeze()
     }
 
+    /// Encodes the batch behind the byte `kind`.
+    pub fn encode_as(&self, kind: u8) -> Bytes {
+        [&[kind], &self.encode()[..]].concat().into()
+    }
+
     pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let (BATCH, now @ 0..=0x7fff_ffff_ffff) = (input.u8()?, input.u64()?) else {
             return Err(Malformed);
@@ -132,6 +144,9 @@ impl Outcome {
                 put_words(&mut out, words);
             }
         }
+        if !self.published.is_empty() {
+            out.put_list(&self.published, |out, words| put_words(out, words));
+        }
         out.freeze()
     }
 
@@ -152,7 +167,8 @@ impl Outcome {
             }),
             _ => return Err(Malformed),
         };
-        input.end().map(|()| Self { replies, numbered, end })
+        let published = if input.is_empty() { Vec::new() } else { input.list(words)? };
+        input.end().map(|()| Self { replies, numbered, end, published })
     }
 }
 

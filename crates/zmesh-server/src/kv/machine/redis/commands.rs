@@ -19,6 +19,7 @@ mod pops;
 mod rdb;
 mod scan;
 mod scores;
+mod scripts;
 mod sets;
 mod sort;
 mod sorted_sets;
@@ -53,6 +54,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         lists::COMMANDS,
         locks::COMMANDS,
         scan::COMMANDS,
+        scripts::COMMANDS,
         sets::COMMANDS,
         sort::COMMANDS,
         sorted_sets::COMMANDS,

@@ -15,6 +15,7 @@ use super::super::merge::merged;
 use super::batch::{Blocked, End, size};
 use super::glob::Glob;
 use super::reply::{Answer, Error, require};
+use super::scripts::Scripting;
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED};
 use crate::kv::layout::{
@@ -34,7 +35,7 @@ pub(super) const WRONG_TYPE: Error =
 /// The execution context of a command.
 pub(crate) struct Db<'a> {
     pub(super) keyspace: Keyspace<'a>,
-    seed: u64,
+    pub(super) seed: u64,
     /// How much of the reserve the running command may use.
     pub(super) priority: Priority,
     pub(super) numbered: Vec<(u64, Bytes)>,
@@ -43,6 +44,7 @@ pub(crate) struct Db<'a> {
     pub(super) is_query: bool,
     /// The database of a flush that has ended with [`End::Again`], unless it is of all databases.
     pub(super) flushed: Option<u8>,
+    pub(super) scripting: Scripting,
 }
 
 impl<'a> Db<'a> {
@@ -55,6 +57,7 @@ impl<'a> Db<'a> {
             end: End::Done,
             is_query: false,
             flushed: None,
+            scripting: Scripting::default(),
         }
     }
 

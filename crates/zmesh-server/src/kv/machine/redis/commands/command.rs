@@ -22,6 +22,8 @@ pub struct Command {
     pub(in crate::kv::machine) priority: Priority,
     /// Whether the command is unknown below feature level 4.
     pub needs_level_4: bool,
+    /// Whether the command runs other commands, which report their own keyspace events.
+    pub(in crate::kv::machine) is_script: bool,
     pub(crate) run: Run,
 }
 
@@ -40,12 +42,18 @@ pub(super) const fn read(name: &'static str, arity: i8, run: Run) -> Command {
         shrinks: false,
         priority: Priority::Ordinary,
         needs_level_4: false,
+        is_script: false,
         run,
     }
 }
 
 pub(super) const fn write(name: &'static str, arity: i8, run: Run) -> Command {
     Command { is_write: true, ..read(name, arity, run) }
+}
+
+/// A command about scripts. It counts as a write, because the leader prepares only those.
+pub(super) const fn scripted(name: &'static str, arity: i8, run: Run) -> Command {
+    Command { is_script: true, ..write(name, arity, run).since_level_4() }
 }
 
 /// A write that deletes data.

@@ -1,5 +1,5 @@
-//! Native equivalents of the scripts used by Redis lock libraries. A lock is a string that holds
-//! its owner's token.
+//! `DELIFEQ`, and the commands that the ports of earlier releases send for the scripts of lock
+//! libraries. A lock is a string that holds its owner's token.
 //!
 //! The arguments are a key count, the keys, the token, and any further arguments of the script.
 //!

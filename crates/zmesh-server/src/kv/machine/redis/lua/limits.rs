@@ -1,0 +1,172 @@
+//! Shell: The limits of a running script, and its state outside Lua.
+//!
+//! A hook reads the clock every few instructions, and native functions that loop do the same.
+//!
+//! Invariant: once a limit is exceeded, every check fails, and so does catching an error. The script
+//! cannot continue.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::{Duration, Instant};
+
+use mlua::{AppDataRefMut, HookTriggers, Lua, Table, Value, VmState};
+
+use super::super::reply::Error;
+use super::{Invocation, json};
+
+/// Two attempts must fit into the timeout of a request.
+const TIME_MAX: Duration = Duration::from_secs(2);
+const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// The largest buffer that a native function builds.
+const BUFFER_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
+/// One instruction can copy or compare many megabytes, so the hook runs often.
+const HOOK_INSTRUCTIONS: u32 = 100;
+
+const TIME: Error = Error::new(
+    "ERR the script exceeded its time limit of 2 s: do less at a time (nothing was changed)",
+);
+pub(super) const MEMORY: Error = Error::new(
+    "ERR the script exceeded its memory limit of 64 MiB: do less at a time (nothing was changed)",
+);
+pub(super) const STACK: Error =
+    Error::new("ERR the script's recursion caused a stack overflow (nothing was changed)");
+const KILLED: Error =
+    Error::new("ERR Script killed by user with SCRIPT KILL... (nothing was changed)");
+
+/// The start of the time that scripts may take.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct Stopwatch(Instant);
+
+/// Lets another thread end the running script.
+#[derive(Debug, Default)]
+pub(super) struct Switch(AtomicU8);
+
+/// The state of the running script.
+pub(super) struct Run {
+    stopwatch: Stopwatch,
+    switch: Arc<Switch>,
+    pub(super) exceeded: Option<Error>,
+    /// The protocol of the replies to its calls.
+    pub(super) is_resp3: bool,
+    pub(super) rng: fastrand::Rng,
+    pub(super) json: json::Settings,
+}
+
+impl Stopwatch {
+    #[expect(clippy::disallowed_methods, reason = "the limit must also hold while time is paused")]
+    pub(in super::super) fn start() -> Self {
+        Self(Instant::now())
+    }
+}
+
+impl Switch {
+    const IDLE: u8 = 0;
+    const RUNNING: u8 = 1;
+    const KILLED: u8 = 2;
+
+    pub(super) fn kill(&self) -> bool {
+        let kill = |state| (state != Self::IDLE).then_some(Self::KILLED);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, kill).is_ok()
+    }
+}
+
+impl Run {
+    pub(super) fn new(invocation: &Invocation<'_>, switch: Arc<Switch>) -> Self {
+        switch.0.store(Switch::RUNNING, Ordering::Relaxed);
+        Self {
+            stopwatch: invocation.stopwatch,
+            switch,
+            exceeded: None,
+            is_resp3: false,
+            rng: fastrand::Rng::with_seed(invocation.seed),
+            json: json::Settings::default(),
+        }
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.switch.0.store(Switch::IDLE, Ordering::Relaxed);
+    }
+}
+
+pub(super) fn register(lua: &Lua, native: &Table) -> mlua::Result<()> {
+    native.set("caught", lua.create_function(caught)?)?;
+    let clock = |lua: &Lua, ()| Ok(run_of(lua)?.stopwatch.0.elapsed().as_secs_f64());
+    native.set("clock", lua.create_function(clock)?)
+}
+
+/// Starts to limit the memory and time of everything that runs, including coroutines.
+pub(super) fn enforce(lua: &Lua) -> mlua::Result<()> {
+    lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+    let triggers = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
+    lua.set_global_hook(triggers, |lua, _| check(lua).map(|()| VmState::Continue))
+}
+
+pub(super) fn run_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, Run>> {
+    lua.app_data_mut().ok_or_else(|| mlua::Error::runtime("no script is running"))
+}
+
+/// Fails if the script must end.
+pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
+    let mut run = run_of(lua)?;
+    if run.switch.0.load(Ordering::Relaxed) == Switch::KILLED {
+        run.exceeded.get_or_insert(KILLED);
+    } else if run.stopwatch.0.elapsed() > TIME_MAX {
+        run.exceeded.get_or_insert(TIME);
+    }
+    run.exceeded.as_ref().map_or(Ok(()), |limit| Err(mlua::Error::runtime(limit.text())))
+}
+
+/// Fails if a native buffer of this size is too large.
+pub(super) fn check_size(lua: &Lua, bytes: usize) -> mlua::Result<()> {
+    if bytes > BUFFER_BYTES_MAX { Err(exceed(lua, MEMORY)) } else { Ok(()) }
+}
+
+/// Ends the script. Returns the error that unwinds it.
+pub(super) fn exceed(lua: &Lua, limit: Error) -> mlua::Error {
+    let error = mlua::Error::runtime(limit.text());
+    if let Ok(mut run) = run_of(lua) {
+        run.exceeded.get_or_insert(limit);
+    }
+    error
+}
+
+/// Returns an error as a script may see it, or fails if it cannot be caught.
+pub(super) fn caught(lua: &Lua, error: Value) -> mlua::Result<Value> {
+    check(lua)?;
+    let error = match error.as_error() {
+        Some(native) => Value::String(lua.create_string(message(native))?),
+        None => error,
+    };
+    match error.as_string().is_some_and(|text| *text.as_bytes() == *NO_MEMORY.as_bytes()) {
+        true => Err(exceed(lua, MEMORY)),
+        false => Ok(error),
+    }
+}
+
+/// How Lua reports a failed allocation.
+const NO_MEMORY: &str = "not enough memory";
+
+/// The message of a native error, without a traceback.
+pub(super) fn message(error: &mlua::Error) -> String {
+    if let mlua::Error::CallbackError { cause, .. } = error {
+        message(cause)
+    } else if let mlua::Error::RuntimeError(message) | mlua::Error::SyntaxError { message, .. } =
+        error
+    {
+        message.clone()
+    } else if let mlua::Error::MemoryError(_) = error {
+        NO_MEMORY.to_owned()
+    } else {
+        error.to_string()
+    }
+}
+
+/// The reply for an error of the interpreter itself.
+pub(super) fn failure(error: &mlua::Error) -> Error {
+    match message(error).as_str() {
+        NO_MEMORY => MEMORY,
+        message => format!("ERR the script failed: {message} (nothing was changed)").into(),
+    }
+}

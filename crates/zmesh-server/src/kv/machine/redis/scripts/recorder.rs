@@ -1,0 +1,248 @@
+//! Shell: Runs the scripts of a batch on the leader's draft, and records what they do.
+//!
+//! Invariant: a script that reaches a limit leaves the draft as replaying its record will: unchanged.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use tokio::time::Instant;
+
+use super::super::args::Args;
+use super::super::batch::{self, Batch};
+use super::super::commands;
+use super::super::db::Db;
+use super::super::lua::{Compiled, Interpreter, Invocation, Stopwatch};
+use super::super::reply::{Answer, Error, Reply, require};
+use super::{Mode, NO_SCRIPT, RECORD, Record, Session, cache, digest, encoded, name_of, needs_lua};
+use crate::codec::Writer;
+
+/// The size of the records after which a pipeline continues in another batch.
+const RECORDS_BYTES: usize = 256 << 10;
+/// An upper bound on the size of a batch without its commands, or of a record of an error.
+const OVERHEAD_BYTES: usize = 256;
+
+const TOO_LARGE: Error = Error::new(
+    "ERR the script's commands and reply exceed 8 MiB: do less at a time (nothing was changed)",
+);
+const NOT_ALLOWED: Error = Error::new("ERR This Redis command is not allowed from script");
+/// The commands of connections and servers that Redis refuses in scripts, or that the port answers.
+const FORBIDDEN: &str = "auth client cluster command config discard eval eval_ro evalsha evalsha_ro \
+    exec function hello info multi psubscribe pubsub punsubscribe quit readonly readwrite reset \
+    script ssubscribe subscribe sunsubscribe unsubscribe unwatch watch";
+
+/// The records of a batch's scripts, and what the scripts may still use.
+pub(in crate::kv::machine) struct Recorder {
+    interpreter: Arc<Interpreter>,
+    is_resp3: bool,
+    /// One for each command that [needs Lua](needs_lua) and has run.
+    records: Vec<Bytes>,
+    bytes: usize,
+    bytes_max: usize,
+    /// When a pipeline starts no further command.
+    end: Instant,
+    /// The scripts of a batch share one time limit.
+    stopwatch: Stopwatch,
+}
+
+/// One script while it runs.
+struct Recording<'a, 'b> {
+    db: &'a mut Db<'b>,
+    session: Session,
+    record: Record,
+    /// The size by which the record may still grow.
+    bytes_left: usize,
+}
+
+impl Recorder {
+    pub(in crate::kv::machine) fn new(
+        interpreter: Arc<Interpreter>,
+        batch: &Batch,
+        end: Instant,
+        bytes_max: usize,
+    ) -> Self {
+        let size =
+            |words: &Vec<Bytes>| if needs_lua(words) { OVERHEAD_BYTES } else { batch::size(words) };
+        let watched = batch.watched.iter().flatten().map(|(_, key)| 12 + key.len());
+        let fixed = OVERHEAD_BYTES + batch.commands.iter().map(size).chain(watched).sum::<usize>();
+        Self {
+            interpreter,
+            is_resp3: batch.is_resp3,
+            records: Vec::new(),
+            bytes: 0,
+            bytes_max: bytes_max.saturating_sub(fixed),
+            end,
+            stopwatch: Stopwatch::start(),
+        }
+    }
+
+    pub(super) fn has_done_enough(&self) -> bool {
+        self.bytes > RECORDS_BYTES || Instant::now() >= self.end
+    }
+
+    /// Replaces the scripts by their records. Those that did not run lose their arguments.
+    pub(in crate::kv::machine) fn rewrite(self, commands: &mut [Vec<Bytes>]) {
+        let mut records = self.records.into_iter();
+        for words in commands.iter_mut().filter(|words| needs_lua(words)) {
+            *words = match records.next() {
+                Some(record) => vec![RECORD.into(), record],
+                None => vec!["eval".into(), Bytes::new(), "0".into()],
+            };
+        }
+    }
+}
+
+/// Runs a command that needs Lua, and appends its record.
+pub(super) fn record(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let Mode::Record(mut recorder) = std::mem::take(&mut db.scripting.mode) else {
+        return Err(super::NO_LUA);
+    };
+    let session = Session::begin(db);
+    let bytes_left = recorder.bytes_max.saturating_sub(recorder.bytes);
+    let mut recording = Recording { db, session, record: Record::default(), bytes_left };
+    let reply = recording.run(&recorder, args);
+    let Recording { db, session, mut record, .. } = recording;
+    session.end(db);
+    record.reply = reply.unwrap_or_else(|error| encoded(&error.into(), false));
+    let bytes = record.encode();
+    recorder.bytes += bytes.len();
+    recorder.records.push(bytes);
+    db.scripting.mode = Mode::Record(recorder);
+    Ok(Reply::Encoded(record.reply))
+}
+
+impl Recording<'_, '_> {
+    fn run(&mut self, recorder: &Recorder, args: &mut Args<'_>) -> Answer<Bytes> {
+        let (command, interpreter) = (args.name(), &recorder.interpreter);
+        if command == "script" {
+            let source = &args.all[2];
+            let name = name_of(source);
+            interpreter.compile(&name, || Some(source.clone()))?;
+            if !cache::is_loaded(self.db, name.as_bytes()) {
+                self.cache(cache::Script { is_loaded: true, source: source.clone() })?;
+            }
+            return Ok(encoded(&name.into(), false));
+        }
+        let (script, count) = (args.word()?, args.integer()?);
+        let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
+        let keys = (args.words(count))
+            .map_err(|_| "ERR Number of keys can't be greater than number of args")?;
+        let script = self.find(interpreter, script, command.starts_with("evalsha"))?;
+        let is_read_only = command.ends_with("_ro");
+        require(
+            !is_read_only || script.may_write != Some(true),
+            "ERR Can not execute a script with write flag using *_ro command.",
+        )?;
+        let may_write = !is_read_only && script.may_write != Some(false);
+        let invocation = Invocation {
+            keys,
+            args: args.rest(),
+            is_resp3: recorder.is_resp3,
+            seed: self.session.seed,
+            stopwatch: recorder.stopwatch,
+        };
+        self.atomically(|this| {
+            let mut call = |words, is_resp3| this.call(words, is_resp3, may_write);
+            let reply = interpreter.run(&script, &invocation, &mut call)?;
+            this.spend(reply.len()).map(|()| reply)
+        })
+    }
+
+    /// Returns a script by its name, or compiles and caches a source.
+    fn find(&mut self, interpreter: &Interpreter, word: &Bytes, is_name: bool) -> Answer<Compiled> {
+        if is_name {
+            require(word.len() == 40 && cache::has(self.db, word), NO_SCRIPT)?;
+            let name = String::from_utf8_lossy(word).to_ascii_lowercase();
+            return interpreter.compile(&name, || cache::source(self.db, word));
+        }
+        let name = name_of(word);
+        let script = interpreter.compile(&name, || Some(word.clone()))?;
+        if !cache::has(self.db, name.as_bytes()) {
+            // A script runs even if there is no space to cache it.
+            drop(self.cache(cache::Script { is_loaded: false, source: word.clone() }));
+        }
+        Ok(script)
+    }
+
+    fn cache(&mut self, script: cache::Script) -> Answer<()> {
+        self.atomically(|this| {
+            this.spend(script.source.len())?;
+            this.session.cache(this.db, &script)
+        })?;
+        self.record.cached = Some(script);
+        Ok(())
+    }
+
+    /// Undoes a step if it fails.
+    fn atomically<T>(&mut self, step: impl FnOnce(&mut Self) -> Answer<T>) -> Answer<T> {
+        let (savepoint, seed) = (self.db.draft.savepoint(), self.db.seed);
+        let (published, bytes_left) = (self.db.scripting.published.len(), self.bytes_left);
+        step(self).inspect_err(|_| {
+            self.db.draft.restore(savepoint);
+            self.db.scripting.published.truncate(published);
+            self.record.calls.clear();
+            (self.db.seed, self.bytes_left) = (seed, bytes_left);
+        })
+    }
+
+    /// Runs a command of the script, and returns its reply in RESP. `Err` ends the script.
+    fn call(&mut self, words: Vec<Bytes>, is_resp3: bool, may_write: bool) -> Answer<Bytes> {
+        if let Err(refusal) = admit(&words, may_write) {
+            return Ok(encoded(&refusal.into(), false));
+        }
+        let reply = self.session.call(self.db, &words)?;
+        let resp2 = encoded(&reply, false);
+        let digest = digest(&resp2);
+        self.spend(batch::size(&words) + size_of::<u32>() + digest.len())?;
+        self.record.calls.push((words, digest));
+        Ok(if is_resp3 { encoded(&reply, true) } else { resp2 })
+    }
+
+    fn spend(&mut self, bytes: usize) -> Answer<()> {
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(TOO_LARGE)?;
+        Ok(())
+    }
+}
+
+impl Record {
+    fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_value(&self.reply);
+        out.put_u8(self.cached.is_some().into());
+        if let Some(cache::Script { is_loaded, source }) = &self.cached {
+            out.put_u8((*is_loaded).into());
+            out.put_value(source);
+        }
+        out.put_list(&self.calls, |out, (words, digest)| {
+            batch::put_words(out, words);
+            out.put_value(digest);
+        });
+        out.freeze()
+    }
+}
+
+/// Checks that a script may call a command, whatever the store contains.
+fn admit(words: &[Bytes], may_write: bool) -> Answer<()> {
+    let name = Args::new(words).name();
+    require(!FORBIDDEN.split(' ').any(|it| it == name), NOT_ALLOWED)?;
+    if super::CONNECTION_COMMANDS.contains(&name.as_str()) {
+        return Ok(());
+    }
+    // The port serves these streams from the log.
+    let keys = match name.as_str() {
+        "xread" | "xreadgroup" => words.get(1..),
+        "xgroup" | "xinfo" => words.get(2..3),
+        _ => words.get(1..2).filter(|_| name.starts_with('x')),
+    };
+    require(
+        !keys.unwrap_or_default().iter().any(|key| key.starts_with(b"zmesh:")),
+        "ERR a script cannot use the streams zmesh:TOPIC",
+    )?;
+    let command = commands::named(name.as_bytes()).filter(|_| !name.starts_with('_'));
+    let command = command.ok_or("ERR Unknown command called from script")?;
+    (Args::new(words).check_arity(command.arity))
+        .map_err(|_| "ERR Wrong number of args calling command from script")?;
+    require(
+        may_write || !command.is_write,
+        "ERR Write commands are not allowed from read-only scripts.",
+    )
+}

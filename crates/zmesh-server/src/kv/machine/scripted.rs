@@ -1,0 +1,58 @@
+//! Batches of Redis commands that contain scripts: their preparation, and applying the result.
+//!
+//! ```text
+//! scripted   21 | batch      from a port; as a query, 21 alone is `SCRIPT KILL`
+//! prepared   22 | batch      in the log: each script is replaced by its record
+//! ```
+//!
+//! Applying is pure and deterministic. A preparer runs Lua, on the leader only.
+
+use bytes::Bytes;
+
+use super::KvMachine;
+use super::moment::Moment;
+use super::redis::batch::{PREPARED, SCRIPTED};
+use super::redis::scripts::{Mode, Scripting};
+use crate::replica::{Effects, Stage};
+
+#[cfg(feature = "lua")]
+mod preparer;
+pub(super) mod rehearsal;
+
+pub(super) fn stage(command: &[u8]) -> Stage {
+    match command.first().copied() {
+        Some(PREPARED) => Stage::Prepared,
+        Some(SCRIPTED) if cfg!(feature = "lua") => Stage::Unprepared,
+        _ => Stage::Plain,
+    }
+}
+
+impl KvMachine {
+    /// Applies a scripted or a prepared batch. The former is in the log only if the leader has no
+    /// Lua, and its scripts fail.
+    pub(super) fn apply_scripted(
+        &mut self,
+        revision: u64,
+        command: &Bytes,
+        effects: &mut Effects,
+    ) -> Bytes {
+        let mode = if stage(command) == Stage::Prepared { Mode::Replay } else { Mode::Refuse };
+        let (moment, mut scripting) = (Moment::new(self.time, None), Scripting::new(mode));
+        let (drafted, response) =
+            self.run_batch(&command.slice(1..), &moment, true, &mut scripting);
+        match scripting.is_stale {
+            true => effects.reject_as_stale(),
+            false => self.commit_draft(revision, drafted),
+        }
+        response
+    }
+
+    /// Stops the script that this replica is running. The response is 1 if there was one.
+    pub(super) fn kill_script(&self) -> Bytes {
+        #[cfg(feature = "lua")]
+        if self.interpreter.kill() {
+            return Bytes::from_static(&[1]);
+        }
+        Bytes::from_static(&[0])
+    }
+}

@@ -1,0 +1,80 @@
+//! Shell: Runs scripted batches on a copy of the store, and rewrites them for the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::super::draft::{Access, Drafted};
+use super::super::moment::Moment;
+use super::super::redis::batch::{Batch, PREPARED};
+use super::super::redis::scripts::recorder::Recorder;
+use super::super::redis::scripts::{Mode, Scripting};
+use super::super::{KvMachine, redis};
+use crate::kv::command::LogTime;
+use crate::kv::layout::Row;
+use crate::replica::Preparer;
+
+/// The time and the size after which a round starts no further batch or script.
+const ROUND_TIME: Duration = Duration::from_millis(100);
+const ROUND_BYTES: usize = 4 << 20;
+
+impl KvMachine {
+    pub(in crate::kv::machine) fn script_preparer(&self, now: u64, bytes_max: usize) -> Preparer {
+        // Redis commands do not read the leases, which are expensive to copy.
+        let mut copy = Self {
+            store: self.store.clone(),
+            time: LogTime { now: self.time.now.max(now), ..self.time },
+            index: self.index.clone(),
+            interpreter: Arc::clone(&self.interpreter),
+            ..Self::default()
+        };
+        let (mut end, mut bytes, mut last) = (None, 0, None::<Drafted>);
+        Box::new(move |command| {
+            let is_over = bytes > ROUND_BYTES || end.is_some_and(|end| Instant::now() >= end);
+            if is_over || last.as_ref().is_some_and(|last| last.purge.is_some()) {
+                return None;
+            }
+            // The changes of a round's last batch are never read, so they are committed late.
+            if let Some(drafted) = last.take() {
+                copy.commit_copy(drafted);
+            }
+            let Ok(batch) = Batch::decode(command.slice(1..)) else { return Some(command.clone()) };
+            let end = *end.get_or_insert_with(|| Instant::now() + ROUND_TIME);
+            let (drafted, batch) = copy.prepare(batch, end, bytes_max);
+            let prepared = batch.encode_as(PREPARED);
+            (last, bytes) = (Some(drafted), bytes + prepared.len());
+            Some(prepared)
+        })
+    }
+
+    /// Runs a batch, and returns its changes and the batch that repeats them.
+    pub(super) fn prepare(
+        &self,
+        mut batch: Batch,
+        end: Instant,
+        bytes_max: usize,
+    ) -> (Drafted, Batch) {
+        batch.now = self.time.now;
+        let recorder = Recorder::new(Arc::clone(&self.interpreter), &batch, end, bytes_max);
+        let mut scripting = Scripting::new(Mode::Record(Box::new(recorder)));
+        let moment = Moment::new(self.time, None);
+        let keyspace = self.keyspace(&moment, Access::Redis);
+        let (drafted, outcome) = redis::run(keyspace, &batch, true, &mut scripting);
+        if batch.watched.is_none() {
+            batch.commands.truncate(outcome.replies.len());
+        }
+        if let Mode::Record(recorder) = scripting.mode {
+            recorder.rewrite(&mut batch.commands);
+        }
+        (drafted, batch)
+    }
+
+    fn commit_copy(&mut self, drafted: Drafted) {
+        let Self { store, index, .. } = self;
+        let is_traced = |row: &[u8]| Row::of(row).key().is_some();
+        store.commit(store.revision + 1, drafted.changes, is_traced, |before, after| {
+            index.replaced(before, after);
+        });
+    }
+}

@@ -1,0 +1,36 @@
+//! Shell: Runs a script on a few strings, outside any store.
+//!
+//! Below feature level 4, the Redis port uses this to turn a script into commands that released
+//! members know.
+
+use bytes::Bytes;
+
+use super::super::redis::batch::Batch;
+use super::super::redis::reply::Answer;
+
+/// What a script did.
+#[derive(Debug)]
+pub struct Rehearsal {
+    /// Its reply, in RESP.
+    pub reply: Bytes,
+    pub calls: Vec<Vec<Bytes>>,
+}
+
+/// Runs a transaction on an empty store, and returns what its last command, a script, did. This
+/// blocks for up to the script's time limit.
+#[cfg(feature = "lua")]
+pub fn rehearse(batch: Batch) -> Answer<Rehearsal> {
+    let mut machine = super::KvMachine::new();
+    machine.time.now = batch.now;
+    let (_, batch) = machine.prepare(batch, tokio::time::Instant::now(), 1 << 20);
+    let record = batch.commands.last().and_then(|words| words.get(1)).cloned();
+    let record = super::super::redis::scripts::Record::decode(record.unwrap_or_default());
+    let record = record.map_err(|_| "ERR the script's keys are too large (nothing was done)")?;
+    Ok(Rehearsal { reply: record.reply, calls: record.calls.into_iter().map(|it| it.0).collect() })
+}
+
+/// Fails, because this build has no Lua.
+#[cfg(not(feature = "lua"))]
+pub fn rehearse(_: Batch) -> Answer<Rehearsal> {
+    Err("ERR this node was built without the feature `lua` (nothing was done)".into())
+}

@@ -1,0 +1,68 @@
+//! A copy-on-write sorted set.
+//!
+//! Pure.
+
+use std::fmt;
+use std::ops::RangeBounds;
+
+use super::Map;
+
+/// A sorted set that is cheap to clone.
+#[derive(Clone)]
+pub struct Set<T>(Map<T, ()>);
+
+impl<T: Ord> Set<T> {
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().map(|(item, ())| item)
+    }
+
+    pub fn range(&self, bounds: impl RangeBounds<T>) -> impl Iterator<Item = &T> {
+        self.0.range(bounds).map(|(item, ())| item)
+    }
+}
+
+impl<T: Clone + Ord> Set<T> {
+    pub fn insert(&mut self, item: T) {
+        self.0.insert(item, ());
+    }
+
+    pub fn remove(&mut self, item: &T) {
+        self.0.remove(item);
+    }
+}
+
+impl<T: fmt::Debug + Ord> fmt::Debug for Set<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.iter()).finish()
+    }
+}
+
+impl<T> Default for Set<T> {
+    fn default() -> Self {
+        Self(Map::default())
+    }
+}
+
+impl<T: Ord> Eq for Set<T> {}
+
+impl<T: Clone + Ord> FromIterator<T> for Set<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        let mut set = Self::default();
+        items.into_iter().for_each(|item| set.insert(item));
+        set
+    }
+}
+
+impl<T: Ord> PartialEq for Set<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
