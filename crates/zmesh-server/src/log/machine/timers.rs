@@ -11,6 +11,8 @@ pub(super) enum Timer {
     Age,
     /// Runs the timeouts and delays of the consumer groups of this topic.
     Groups(bytes::Bytes),
+    /// Finds that the first scheduled record of this topic is due.
+    Scheduled(bytes::Bytes),
 }
 
 /// The timers, each with the first log time at which it is due.
