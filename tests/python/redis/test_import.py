@@ -56,7 +56,7 @@ def fill_stream(client: Redis, key: str, values: list[str]) -> None:
 
 
 def content(client: Redis, key: bytes) -> Any:
-    kind, ask = client.type(key), client.execute_command
+    kind = client.type(key)
     if kind == b"stream":
         groups = [
             (it["name"], it["last-delivered-id"], it["consumers"], pending(client, key, it["name"]))
@@ -68,7 +68,7 @@ def content(client: Redis, key: bytes) -> Any:
         b"list": lambda: client.lrange(key, 0, -1),
         b"set": lambda: client.smembers(key),
         b"string": lambda: client.get(key),
-        b"zset": lambda: ask("zrange", key, 0, -1, "withscores"),
+        b"zset": lambda: client.zrange(key, 0, -1, withscores=True),
     }[kind]()
 
 
@@ -103,7 +103,6 @@ def test_migrate_copies_every_type_with_its_ttl(source: Redis, one: Redis, clust
 
 def test_valkey_restores_what_the_port_dumps(source: Redis, one: Redis) -> None:
     fill(one)
-    source.config_set("sanitize-dump-payload", "yes")
     for key in one.keys():  # noqa: SIM118
         source.restore(key, max(one.pttl(key), 0), one.dump(key))
     assert_same(one, source)

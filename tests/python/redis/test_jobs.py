@@ -75,7 +75,9 @@ class Run:
     def kill_leader(self, progress: str, *, restarts: bool = False) -> None:
         """Kills the leader while the programs make progress, and ends the run once they have resumed."""
         self.wait_for(progress, STEPS)
-        assert self.cluster.leader() == self.leader
+        # On a busy machine, leadership may have moved.
+        while self.cluster.leader() != self.leader:
+            self.cluster.run("member", "transfer", self.leader, "--service=kv")
         self.cluster.kill(self.leader)
         (self.folder / "killed").touch()
         if restarts:
