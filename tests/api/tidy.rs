@@ -14,7 +14,7 @@ use imports::Imports;
 /// Top-level modules, lowest layer first. A module may import from its own layer and lower ones.
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
-    &["memory", "tier"],
+    &["memory", "tier", "timestamp"],
     &["keys"],
     &["transport"],
     &["protocol"],
@@ -26,7 +26,7 @@ const LAYERS: &[&[&str]] = &[
     &["replica"],
     &["kv", "log", "publish"],
     &["call", "document", "service"],
-    &["status"],
+    &["status", "relay"],
     &["host", "start"],
     &["dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],

@@ -10,17 +10,25 @@ pub mod name;
 pub mod options;
 pub mod placement;
 pub mod record;
+#[doc(hidden)]
+pub mod relayed;
+#[doc(hidden)]
+pub mod schedule;
 
 pub use batch::Batch;
 pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
 /// The client side of consumer groups.
 pub mod groups {
+    pub use super::client::consumers::dead_letters::DeadRecord;
     pub use super::client::consumers::delivery::Delivery;
     pub use super::client::consumers::error::GroupError;
     pub use super::client::consumers::group::Group;
     pub use super::client::consumers::member::{Member, MemberBuilder};
     #[doc(hidden)]
     pub use super::client::consumers::receipt::{Fetched, Receipt};
+    pub use super::client::consumers::worker::job::{Job, JobError};
+    pub use super::client::consumers::worker::{Worker, WorkerBuilder};
+    pub use super::consumers::policy::{Backoff, GroupPolicy, PolicyStatus};
     pub use super::consumers::{
         BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
         GroupQuery, GroupResponse, GroupStatus, InvalidGroupResponse, MEMBERS_MAX, MemberStatus,
@@ -30,9 +38,14 @@ pub mod groups {
 }
 
 pub use bookmark::{Bookmark, InvalidBookmark};
+#[doc(hidden)]
+pub use client::consumers::claim::{Claim, GroupId, Job};
+#[doc(hidden)]
+pub use client::relayed::decode_reply;
 pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
+pub use client::{Appending, Scheduled, ScheduledRecord, Scheduling};
 #[doc(hidden)]
 pub use client::{decode_answer, unexpected_answer};
 pub use command::query::{PAGE_ROWS_MAX, Query, Read};
@@ -47,3 +60,4 @@ pub use record::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
     WithHeaders,
 };
+pub use schedule::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};

@@ -6,16 +6,15 @@ use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
 use zmesh::log::Topic;
-use zmesh::log::groups::{
-    BATCH_MAX, DeadLetter, Group, GroupError, GroupOptions, GroupStatus, MemberStatus, Outcome,
-    PENDING_MAX,
-};
+use zmesh::log::groups::{Backoff, GroupPolicy, PolicyStatus};
+use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus, PENDING_MAX};
 
-use super::super::failure::{Exit, Failure};
+use super::super::failure::Failure;
 use super::super::output::Record;
 use super::super::{Connect, Context};
+use super::dead_letters::{self, OffsetArgs, Settle};
 use super::from::Position;
-use super::{ErrorCode, Session, changed, count, out_of_limits};
+use super::{Session, count, out_of_limits};
 
 /// Subcommands of `zmesh log groups`.
 #[derive(Debug, clap::Subcommand)]
@@ -26,7 +25,10 @@ pub(in crate::cli) enum Command {
     Show(GroupArgs),
     /// List dead letters: records that exceeded the delivery limit.
     Dead(GroupArgs),
-    /// Requeue dead letters for delivery.
+    /// Show dead letters with their keys, headers and values.
+    Inspect(OffsetArgs),
+    /// Requeue (redrive) dead letters for delivery.
+    #[command(alias = "redrive")]
     Requeue(OffsetArgs),
     /// Discard dead letters; the records stay in the topic.
     Drop(OffsetArgs),
@@ -52,23 +54,6 @@ pub(in crate::cli) struct GroupArgs {
     topic: String,
     /// Consumer group name.
     group: String,
-    #[command(flatten)]
-    connect: Connect,
-}
-
-/// Selects dead letters of a consumer group.
-#[derive(Debug, clap::Args)]
-pub(in crate::cli) struct OffsetArgs {
-    /// Topic name.
-    topic: String,
-    /// Consumer group name.
-    group: String,
-    /// Offsets of the dead letters.
-    #[arg(required_unless_present = "all")]
-    offsets: Vec<u64>,
-    /// Select all dead letters.
-    #[arg(long, conflicts_with = "offsets")]
-    all: bool,
     #[command(flatten)]
     connect: Connect,
 }
@@ -103,7 +88,51 @@ pub(in crate::cli) struct CreateArgs {
     #[arg(long, value_name = "N")]
     dead_max: Option<u32>,
     #[command(flatten)]
+    policy: PolicyArgs,
+    #[command(flatten)]
     connect: Connect,
+}
+
+/// The retry backoff and ordering of a new consumer group.
+#[derive(Debug, clap::Args)]
+struct PolicyArgs {
+    /// Deliver the records of each key one at a time, in order; a dead letter blocks its key.
+    #[arg(long)]
+    ordered_by_key: bool,
+    /// Delay before the first retry of a failed delivery [default: 1s].
+    #[arg(long, value_name = "DURATION")]
+    backoff: Option<Period>,
+    /// Growth of the delay with each attempt [default: 2].
+    #[arg(long, value_name = "FACTOR")]
+    backoff_factor: Option<f64>,
+    /// Longest delay [default: 1min, or --backoff if that is longer].
+    #[arg(long, value_name = "DURATION")]
+    backoff_max: Option<Period>,
+    /// Largest fraction by which a delay is lengthened [default: 0.2].
+    #[arg(long, value_name = "FRACTION")]
+    backoff_jitter: Option<f64>,
+}
+
+impl PolicyArgs {
+    fn resolve(&self) -> Result<GroupPolicy, Failure> {
+        let policy = GroupPolicy::default().ordered_by_key(self.ordered_by_key);
+        let checked = |backoff: Backoff, option, limit| match policy.backoff(backoff).check() {
+            Ok(()) => Ok(backoff),
+            Err(_) => Err(out_of_limits(option, limit)),
+        };
+        let mut backoff = self.backoff.map_or_else(Backoff::default, |it| Backoff::new(it.0));
+        backoff = checked(backoff, "--backoff", "0s to 24h")?;
+        if let Some(factor) = self.backoff_factor {
+            backoff = checked(backoff.factor(factor), "--backoff-factor", "1 to 1000")?;
+        }
+        if let Some(maximum) = self.backoff_max {
+            backoff = checked(backoff.maximum(maximum.0), "--backoff-max", "--backoff to 24h")?;
+        }
+        if let Some(jitter) = self.backoff_jitter {
+            backoff = checked(backoff.jitter(jitter), "--backoff-jitter", "0 to 1")?;
+        }
+        Ok(policy.backoff(backoff))
+    }
 }
 
 /// Runs `zmesh log groups`.
@@ -113,8 +142,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Dead(args) => {
             let session = Session::open(&args.connect).await?;
             let group = session.log.topic(args.topic.clone()).group(args.group.clone());
-            let rows = session.read(all_dead(&group)).await?;
-            context.out.table_or_json(&rows)
+            dead_letters::print(session.read(group.all_dead_letters()).await?, context)
         }
         Command::Delete(args) => {
             let session = Session::open(&args.connect).await?;
@@ -122,7 +150,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             session.change(group.delete()).await?;
             print_done(&args.group, context)
         }
-        Command::Drop(args) => settle(args, Settle::Drop, context).await,
+        Command::Drop(args) => dead_letters::settle(args, Settle::Drop, context).await,
+        Command::Inspect(args) => dead_letters::inspect(args, context).await,
         Command::List(args) => {
             let session = Session::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
@@ -134,7 +163,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             });
             context.out.table_or_json(&rows.await?.into_iter().map(Row).collect::<Vec<_>>())
         }
-        Command::Requeue(args) => settle(args, Settle::Requeue, context).await,
+        Command::Requeue(args) => dead_letters::settle(args, Settle::Requeue, context).await,
         Command::Show(args) => {
             let session = Session::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
@@ -143,10 +172,10 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             let found = session.read(async {
                 let mut status = group.status().await?;
                 count_lags(&topic, std::slice::from_mut(&mut status), within).await?;
-                Ok::<_, GroupError>((status, group.members().await?))
+                Ok::<_, GroupError>((status, group.policy_status().await?, group.members().await?))
             });
-            let (status, members) = found.await?;
-            show(&status, &members, context)
+            let (status, policy, members) = found.await?;
+            show(&status, &policy, &members, context)
         }
     }
 }
@@ -219,92 +248,40 @@ async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
         member_pending_max: args.member_pending_max.unwrap_or(defaults.member_pending_max),
         dead_max: args.dead_max.unwrap_or(defaults.dead_max),
     };
+    let policy = args.policy.resolve()?;
     let session = Session::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let group = topic.group(args.group.clone());
     let creating = async {
         let start = args.from.resolve(&topic).await?;
-        group.create(start, options).await
+        group.create_with(start, options, policy).await
     };
     session.change(creating).await?;
     print_done(&args.group, context)
 }
 
-/// The action to apply to dead letters.
-#[derive(Clone, Copy, Debug)]
-enum Settle {
-    Drop,
-    Requeue,
-}
-
-async fn settle(args: &OffsetArgs, settle: Settle, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
-    let group = session.log.topic(args.topic.clone()).group(args.group.clone());
-    let within = session.client.timeout();
-    let settling = async {
-        let offsets = match args.all {
-            true => all_dead(&group).await?.iter().map(|dead| dead.0.offset).collect(),
-            false => args.offsets.clone(),
-        };
-        let mut rows = Vec::new();
-        for batch in offsets.chunks(BATCH_MAX) {
-            let outcomes = match settle {
-                Settle::Drop => group.drop_dead(batch).await?,
-                Settle::Requeue => group.requeue(batch).await?,
-            };
-            rows.extend(
-                batch
-                    .iter()
-                    .zip(outcomes)
-                    .map(|(offset, outcome)| Settled { offset: *offset, outcome }),
-            );
-        }
-        Ok::<_, GroupError>(rows)
-    };
-    let rows = changed(settling, within).await;
-    session.client.close().await;
-    let rows = rows?;
-    let done = rows.iter().filter(|row| row.outcome == Outcome::Done).count();
-    match context.out.is_json() {
-        true => context.out.table_or_json(&rows)?,
-        false => context.out.text(&format!("OK {done} of {}", rows.len()))?,
-    }
-    let find = |outcome| rows.iter().find(|row| row.outcome == outcome);
-    if let Some(full) = find(Outcome::Full) {
-        let message = format!("record {} and others would exceed the pending limit", full.offset);
-        return Err(Failure::coded(Exit::Refused, ErrorCode::GroupFull, message)
-            .next("retry when the consumers have caught up"));
-    }
-    match find(Outcome::Stale) {
-        Some(stale) => {
-            let message = format!("record {} is not a dead letter", stale.offset);
-            Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message)
-                .next(format!("see `zmesh log groups dead {} {}`", args.topic, args.group)))
-        }
-        None => Ok(()),
-    }
-}
-
-async fn all_dead(group: &Group) -> Result<Vec<Dead>, GroupError> {
-    let mut all: Vec<Dead> = Vec::new();
-    loop {
-        let from = all.last().map_or(0, |last| last.0.offset + 1);
-        let page = group.dead_letters(from).await?;
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page.into_iter().map(Dead));
-    }
-}
-
-fn show(status: &GroupStatus, members: &[MemberStatus], context: &Context) -> Result<(), Failure> {
+fn show(
+    status: &GroupStatus,
+    policy: &PolicyStatus,
+    members: &[MemberStatus],
+    context: &Context,
+) -> Result<(), Failure> {
     if context.out.is_json() {
         let mut value = serde_json::to_value(status).unwrap_or_default();
+        value["policy"] = json!(policy);
         value["members"] = json!(members);
         return context.out.json(&value);
     }
     let GroupStatus { floor, next, lag, in_flight, available, delayed, dead, .. } = status;
     let (options, counts) = (&status.options, &status.counts);
+    let PolicyStatus { policy, blocked_keys, blocked_records, .. } = policy;
+    let Backoff { initial, factor, maximum, jitter, .. } = policy.backoff;
+    let order = match policy.ordered_by_key {
+        true => {
+            format!("by key; dead letters block {blocked_keys} keys, {blocked_records} records")
+        }
+        false => "none".to_owned(),
+    };
     let mut text = format!(
         "group      {}\n\
          offsets    floor {floor}, next {next}, lag {lag}\n\
@@ -312,6 +289,8 @@ fn show(status: &GroupStatus, members: &[MemberStatus], context: &Context) -> Re
          of at most {}\n\
          dead       {dead}\n\
          tries      at most {}, {} each, {} silence\n\
+         backoff    {} times {factor}, at most {}, jitter {jitter}\n\
+         order      {order}\n\
          so far     {} acked, {} redelivered, {} expired, {} buried, {} dropped, {} skipped, \
          {} members lost\n\
          members    {}",
@@ -320,6 +299,8 @@ fn show(status: &GroupStatus, members: &[MemberStatus], context: &Context) -> Re
         options.tries_max,
         Period(options.ack_timeout),
         Period(options.session_timeout),
+        Period(initial),
+        Period(maximum),
         counts.acked,
         counts.redelivered,
         counts.expired,
@@ -364,31 +345,5 @@ impl Record for Row {
         std::iter::once(status.name.clone())
             .chain(numbers.map(|number| number.to_string()))
             .collect()
-    }
-}
-
-#[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct Dead(DeadLetter);
-
-impl Record for Dead {
-    const COLUMNS: &'static [&'static str] = &["offset", "tries"];
-
-    fn cells(&self) -> Vec<String> {
-        vec![self.0.offset.to_string(), self.0.tries.to_string()]
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct Settled {
-    offset: u64,
-    outcome: Outcome,
-}
-
-impl Record for Settled {
-    const COLUMNS: &'static [&'static str] = &["offset", "outcome"];
-
-    fn cells(&self) -> Vec<String> {
-        vec![self.offset.to_string(), format!("{:?}", self.outcome).to_lowercase()]
     }
 }

@@ -1,7 +1,9 @@
 //! Errors of operations on the key-value store.
 
 use crate::error::{Effect, ErrorCode};
+use crate::log::{self, groups::GroupError};
 use crate::node::HandlerError;
+use crate::protocol::payload::PayloadError;
 use crate::replica::ClientError;
 
 use super::command::{Failure, InvalidCommand, Response};
@@ -35,6 +37,36 @@ pub enum Error {
         /// The name of the lock.
         name: String,
     },
+    /// A topic would refuse the records, or the log is unavailable. No key was changed.
+    #[error(transparent)]
+    Log(#[from] log::Error),
+    /// The consumer group of a delivery was deleted, or could not be identified. Nothing was
+    /// changed.
+    #[error(transparent)]
+    Group(#[from] GroupError),
+    /// The transaction is committed, but its records have not reached a topic in time. They are
+    /// appended as soon as the topic accepts them.
+    #[error(
+        "the transaction is committed, but its records have not reached topic {topic} yet: see \
+         `zmesh kv outbox`"
+    )]
+    NotRelayed {
+        /// The topic.
+        topic: String,
+    },
+    /// The transaction is committed, and its records have left the outbox, but the log does not
+    /// know their offsets.
+    #[error(
+        "the transaction is committed, but the offsets of its records in topic {topic} are \
+         unknown: they were appended long ago, or discarded"
+    )]
+    OffsetsUnknown {
+        /// The topic.
+        topic: String,
+    },
+    /// A value cannot be encoded, or is not of the expected type. Nothing was changed.
+    #[error(transparent)]
+    Payload(#[from] PayloadError),
 }
 
 impl Error {
@@ -44,8 +76,11 @@ impl Error {
             Self::Client(error) => error.code(),
             Self::Conflict { .. } => ErrorCode::CasFailed,
             Self::Failed(failure) => failure.code(),
-            Self::Invalid(_) => ErrorCode::InvalidPayload,
+            Self::Invalid(_) | Self::Payload(_) => ErrorCode::InvalidPayload,
             Self::LockLost { .. } => ErrorCode::LockLost,
+            Self::Log(error) => error.code(),
+            Self::Group(error) => error.code(),
+            Self::NotRelayed { .. } | Self::OffsetsUnknown { .. } => ErrorCode::NotRelayed,
         }
     }
 
@@ -53,9 +88,13 @@ impl Error {
     pub const fn effect(&self) -> Effect {
         match self {
             Self::Client(error) => error.effect(),
-            Self::Conflict { .. } | Self::Failed(_) | Self::Invalid(_) | Self::LockLost { .. } => {
-                Effect::None
-            }
+            Self::Conflict { .. }
+            | Self::Failed(_)
+            | Self::Invalid(_)
+            | Self::LockLost { .. }
+            | Self::Payload(_) => Effect::None,
+            Self::Group(_) | Self::Log(_) => Effect::None,
+            Self::NotRelayed { .. } | Self::OffsetsUnknown { .. } => Effect::Unknown,
         }
     }
 
@@ -63,9 +102,14 @@ impl Error {
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Client(error) => error.is_retryable(),
-            Self::Conflict { .. } | Self::Failed(_) | Self::Invalid(_) | Self::LockLost { .. } => {
-                self.code().is_retryable()
-            }
+            Self::Conflict { .. }
+            | Self::Failed(_)
+            | Self::Invalid(_)
+            | Self::LockLost { .. }
+            | Self::Payload(_) => self.code().is_retryable(),
+            Self::Group(error) => error.is_retryable(),
+            Self::Log(error) => error.is_retryable(),
+            Self::NotRelayed { .. } | Self::OffsetsUnknown { .. } => false,
         }
     }
 }
@@ -91,9 +135,9 @@ impl Failure {
             Self::Behind { .. } => ErrorCode::Behind,
             Self::Compacted { .. } => ErrorCode::Compacted,
             Self::Fenced => ErrorCode::Fenced,
-            Self::LeaseFull | Self::Quota { .. } => ErrorCode::QuotaExceeded,
+            Self::FeedsFull | Self::LeaseFull | Self::Quota { .. } => ErrorCode::QuotaExceeded,
             Self::LeaseUnknown { .. } => ErrorCode::LeaseNotFound,
-            Self::Mirrored => ErrorCode::Refused,
+            Self::FeedExists | Self::Mirrored => ErrorCode::Refused,
             Self::NoCollection { .. } => ErrorCode::NotFound,
             Self::NotNumber => ErrorCode::NotANumber,
             Self::Outdated => ErrorCode::Outdated,

@@ -17,18 +17,24 @@ use crate::node::route::Filter;
 use crate::replica::{Acks, Client, ClientError, Replica};
 
 mod appended;
+mod appending;
 mod batch;
 pub(super) mod consumers;
 mod cursor;
 mod known_topic;
 mod lag;
 mod lookup;
+pub(super) mod relayed;
+mod schedule;
 mod tail;
 mod topic;
+mod typed;
 
 pub use appended::{Accepted, Appended};
+pub use appending::Appending;
 pub use cursor::Cursor;
 pub use lag::{Lag, OnLag};
+pub use schedule::{Scheduled, ScheduledRecord, Scheduling};
 pub use tail::Tail;
 pub use topic::{ReadLimits, Records, Stored, Topic};
 
@@ -71,6 +77,7 @@ pub struct Log {
     groups: Arc<OnceLock<u16>>,
     /// One client per Raft group, created on first use.
     clients: Arc<Mutex<Vec<Option<Client>>>>,
+    lookups: Arc<relayed::Lookups>,
 }
 
 impl Log {
@@ -85,6 +92,7 @@ impl Log {
             local: Arc::default(),
             groups: Arc::default(),
             clients: Arc::default(),
+            lookups: Arc::default(),
         }
     }
 

@@ -38,7 +38,8 @@ pub const HEADERS_LEVEL: u32 = 3;
 /// A record: an opaque value and an optional key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Record {
-    /// An optional key of up to 4,096 bytes, such as an order id. It does not affect ordering.
+    /// An optional key of up to 4,096 bytes, such as an order id. A consumer group can
+    /// [order](super::groups::GroupPolicy) its deliveries by it.
     pub key: Option<Bytes>,
     /// The payload.
     pub value: Bytes,
@@ -217,6 +218,12 @@ pub(super) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, Inva
     let mut records = Vec::with_capacity(bytes.len().min(count as usize * 64) / 64);
     walk(bytes, count, HEADERS_LEVEL, |record| records.push(record))?;
     Ok(records)
+}
+
+/// Decodes the record at the start of `bytes`.
+#[doc(hidden)]
+pub fn first(bytes: &Bytes) -> Result<WithHeaders, InvalidRecord> {
+    WithHeaders::take(&mut bytes.clone(), HEADERS_LEVEL)
 }
 
 /// The encoded size of the first `count` records and whether any has headers, or `None` if the

@@ -13,13 +13,16 @@ use super::response::{self, Body};
 use super::routes::Route;
 
 mod conditional;
+mod dead_letters;
 pub(super) mod events;
 mod groups;
 mod idempotency;
 mod keys;
 mod leases;
 mod messages;
+mod outbox;
 mod publications;
+mod scheduled;
 mod status;
 mod topics;
 mod ttl;
@@ -41,6 +44,12 @@ pub(super) async fn handle(
     contract::check(route, request)?;
     let result = match route {
         Route::Call { subject } => messages::call(mesh, request, subject).await,
+        Route::DeadLetter { topic, group, offset } => {
+            dead_letters::one(mesh, request, groups::named(mesh, topic, group)?, offset).await
+        }
+        Route::DeadLetters { topic, group } => {
+            dead_letters::many(mesh, request, groups::named(mesh, topic, group)?).await
+        }
         Route::Deliveries { topic, group } => {
             groups::fetch(mesh, request, groups::named(mesh, topic, group)?).await
         }
@@ -50,6 +59,10 @@ pub(super) async fn handle(
         Route::Group { topic, group } => {
             groups::one(request, groups::named(mesh, topic, group)?).await
         }
+        Route::Feed { name } => outbox::feed(mesh, request, name).await,
+        Route::Feeds => outbox::feeds(mesh).await,
+        Route::Outbox => outbox::backlogs(mesh).await,
+        Route::OutboxTopic { topic } => outbox::pending(mesh, request, topic).await,
         Route::Key { key } => keys::one(mesh, request, key).await,
         Route::Keys => keys::list(mesh, request).await,
         Route::Lease { lease } => leases::one(mesh, request, lease).await,
@@ -74,6 +87,8 @@ pub(super) async fn handle(
         Route::Record { topic, offset } => topics::record(mesh, request, topic, offset).await,
         Route::Records { topic } => topics::records(mesh, request, topic).await,
         Route::Request { subject } => messages::request(mesh, request, subject).await,
+        Route::Schedule { topic } => scheduled::list(mesh, request, topic).await,
+        Route::Scheduled { topic, id } => scheduled::cancel(mesh, topic, id).await,
         Route::Status => status::status(mesh, request).await,
         Route::Tick { subject } => messages::tick(mesh, request, subject),
         Route::Topic { topic } => topics::one(mesh, topic).await,

@@ -59,9 +59,31 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
         | Route::Metrics
         | Route::OpenApi
         | Route::Readyz => vec![Contract { parameters: None, ..get(&[]) }],
+        Route::DeadLetter { .. } => vec![get(&[]), post(&[]), delete(&[])],
+        Route::DeadLetters { .. } => {
+            vec![get(&["from", "limit"]), post(&["offsets", "all"]), delete(&["offsets", "all"])]
+        }
         Route::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
         Route::Delivery { .. } => vec![post(&["verdict", "after"])],
-        Route::Group { .. } => vec![get(&[]), put(&["from", "timeout", "tries"]), delete(&[])],
+        Route::Group { .. } => vec![
+            get(&[]),
+            put(&[
+                "from",
+                "timeout",
+                "tries",
+                "ordered_by_key",
+                "backoff",
+                "backoff_factor",
+                "backoff_max",
+                "backoff_jitter",
+            ]),
+            delete(&[]),
+        ],
+        Route::Feed { .. } => {
+            vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
+        }
+        Route::Feeds | Route::Outbox => vec![get(&[])],
+        Route::OutboxTopic { .. } => vec![get(&[]), delete(&["through"])],
         Route::Key { .. } => vec![
             get(&["at"]).guards(CONDITIONAL_READ).stream(&["after"]),
             put(&["ttl", "lease"]).guards(CONDITIONAL_WRITE).body(),
@@ -79,10 +101,12 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
         Route::Record { .. } | Route::Topic { .. } => vec![get(&[])],
         Route::Records { .. } => vec![
             get(&["from", "limit"]).stream(&["from"]),
-            post(&["key", "at"]).guards(IDEMPOTENT).body(),
+            post(&["key", "at", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
         ],
         Route::Call { .. } => vec![post(&["idempotent", "timeout"]).body()],
         Route::Request { .. } => vec![post(&["to", "any", "timeout"]).body()],
+        Route::Schedule { .. } => vec![get(&["after", "limit", "records"])],
+        Route::Scheduled { .. } => vec![delete(&[])],
         Route::Status => vec![get(&["all"])],
         Route::Tick { .. } => vec![post(&["to", "any", "all"]).body()],
         Route::Topics => vec![get(&["prefix", "after", "limit"])],

@@ -8,12 +8,13 @@ mod consumers;
 mod memory;
 mod messaging;
 mod mirrors;
+mod outbox;
 mod text;
 
 use std::time::Duration;
 
 use crate::host::Host;
-use crate::kv::Usage;
+use crate::kv::{Backlog, Usage};
 use crate::log::groups::GroupStatus;
 use crate::mirror;
 use crate::node::Direction;
@@ -68,6 +69,9 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     numbers.store(&mut text);
     numbers.consumers(&mut text);
     mirrors::mirrors(&numbers.mirrors, &mut text);
+    if let Some(host) = &mesh.host {
+        outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
+    }
     durations(mesh, &mut text);
     requests(mesh, traffic, &mut text);
     tcp(&mesh.tcp.lock(), &mut text);
@@ -176,7 +180,7 @@ impl Numbers {
     }
 
     fn consumers(&self, text: &mut Text) {
-        let Consumers { topics, groups, cursors, is_cut } = &self.consumers;
+        let Consumers { topics, groups, cursors, scheduled, is_cut } = &self.consumers;
         if self.status.log.is_empty() {
             return;
         }
@@ -193,6 +197,11 @@ impl Numbers {
         let mut bytes = text.gauge("zmesh_topic_bytes", "Bytes of retained records.");
         for (topic, view) in topics {
             bytes.with(&[("topic", topic)], view.bytes);
+        }
+        let mut pending =
+            text.gauge("zmesh_topic_scheduled_records", "Scheduled records that are pending.");
+        for (topic, _) in topics {
+            pending.with(&[("topic", topic)], scheduled.get(topic).copied().unwrap_or(0));
         }
         let mut lag = text.gauge("zmesh_cursor_lag_records", "Lag of a cursor in records.");
         for (topic, cursor, records) in cursors {

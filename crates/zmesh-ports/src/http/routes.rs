@@ -8,9 +8,13 @@ use super::problem::Problem;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Route<'a> {
     Call { subject: &'a str },
+    DeadLetter { topic: &'a str, group: &'a str, offset: &'a str },
+    DeadLetters { topic: &'a str, group: &'a str },
     Deliveries { topic: &'a str, group: &'a str },
     Delivery { topic: &'a str, group: &'a str, delivery: &'a str },
     Group { topic: &'a str, group: &'a str },
+    Feed { name: &'a str },
+    Feeds,
     Key { key: &'a str },
     Keys,
     Lease { lease: &'a str },
@@ -19,6 +23,8 @@ pub(super) enum Route<'a> {
     Lock { name: &'a str },
     Metrics,
     OpenApi,
+    Outbox,
+    OutboxTopic { topic: &'a str },
     Console,
     ConsoleScript,
     ConsoleStyle,
@@ -27,6 +33,8 @@ pub(super) enum Route<'a> {
     Record { topic: &'a str, offset: &'a str },
     Records { topic: &'a str },
     Request { subject: &'a str },
+    Schedule { topic: &'a str },
+    Scheduled { topic: &'a str, id: &'a str },
     Status,
     Tick { subject: &'a str },
     Topic { topic: &'a str },
@@ -58,9 +66,13 @@ impl<'a> Route<'a> {
             ["openapi.json"] => Self::OpenApi,
             ["readyz"] => Self::Readyz,
             ["v1", "calls", subject] => Self::Call { subject },
+            ["v1", "feeds"] => Self::Feeds,
+            ["v1", "feeds", name] => Self::Feed { name },
             ["v1", "keys"] => Self::Keys,
             ["v1", "leases", lease] => Self::Lease { lease },
             ["v1", "leases"] => Self::Leases,
+            ["v1", "outbox"] => Self::Outbox,
+            ["v1", "outbox", topic] => Self::OutboxTopic { topic },
             ["v1", "publications", subject] => Self::Publications { subject },
             ["v1", "requests", subject] => Self::Request { subject },
             ["v1", "status"] => Self::Status,
@@ -69,6 +81,12 @@ impl<'a> Route<'a> {
             ["v1", "topics", topic] => Self::Topic { topic },
             ["v1", "topics", topic, "records"] => Self::Records { topic },
             ["v1", "topics", topic, "records", offset] => Self::Record { topic, offset },
+            ["v1", "topics", topic, "scheduled"] => Self::Schedule { topic },
+            ["v1", "topics", topic, "scheduled", id] => Self::Scheduled { topic, id },
+            ["v1", "topics", topic, "groups", group, "dead"] => Self::DeadLetters { topic, group },
+            ["v1", "topics", topic, "groups", group, "dead", offset] => {
+                Self::DeadLetter { topic, group, offset }
+            }
             ["v1", "topics", topic, "groups", group, "deliveries"] => {
                 Self::Deliveries { topic, group }
             }
@@ -85,9 +103,13 @@ impl<'a> Route<'a> {
     pub(super) const fn pattern(self) -> &'static str {
         match self {
             Self::Call { .. } => "/v1/calls/{subject}",
+            Self::DeadLetter { .. } => "/v1/topics/{topic}/groups/{group}/dead/{offset}",
+            Self::DeadLetters { .. } => "/v1/topics/{topic}/groups/{group}/dead",
             Self::Deliveries { .. } => "/v1/topics/{topic}/groups/{group}/deliveries",
             Self::Delivery { .. } => "/v1/topics/{topic}/groups/{group}/deliveries/{delivery}",
             Self::Group { .. } => "/v1/topics/{topic}/groups/{group}",
+            Self::Feed { .. } => "/v1/feeds/{name}",
+            Self::Feeds => "/v1/feeds",
             Self::Key { .. } => "/v1/keys/{key}",
             Self::Keys => "/v1/keys",
             Self::Lease { .. } => "/v1/leases/{lease}",
@@ -96,6 +118,8 @@ impl<'a> Route<'a> {
             Self::Lock { .. } => "/v1/locks/{name}",
             Self::Metrics => "/metrics",
             Self::OpenApi => "/openapi.json",
+            Self::Outbox => "/v1/outbox",
+            Self::OutboxTopic { .. } => "/v1/outbox/{topic}",
             Self::Console => "/",
             Self::ConsoleScript => "/page.js",
             Self::ConsoleStyle => "/style.css",
@@ -104,6 +128,8 @@ impl<'a> Route<'a> {
             Self::Record { .. } => "/v1/topics/{topic}/records/{offset}",
             Self::Records { .. } => "/v1/topics/{topic}/records",
             Self::Request { .. } => "/v1/requests/{subject}",
+            Self::Schedule { .. } => "/v1/topics/{topic}/scheduled",
+            Self::Scheduled { .. } => "/v1/topics/{topic}/scheduled/{id}",
             Self::Status => "/v1/status",
             Self::Tick { .. } => "/v1/ticks/{subject}",
             Self::Topic { .. } => "/v1/topics/{topic}",

@@ -99,7 +99,7 @@ impl Import {
     }
 
     /// Returns how many records of the dump a merge did not restore, because their topics had
-    /// already passed their offsets and no longer have them.
+    /// already passed their offsets, or their ids if they are scheduled, and no longer have them.
     pub fn removed_records(&self) -> u64 {
         self.removed_records
     }
@@ -223,10 +223,20 @@ impl Import {
                 Piece::Expiry { key, expires_at } => {
                     self.keys.amend(vec![expire_step(key, Some(expires_at))]).await?;
                 }
+                Piece::Outbox(part) => {
+                    self.keys.flush().await?;
+                    self.end(topic.take()).await?;
+                    let reader = pieces.reader();
+                    part.restore(&self.kv, reader.header(), reader.lines()).await?;
+                }
                 Piece::Record(record) => {
                     let topic = topic.as_mut().expect("the reader rejects records before a topic");
                     let record = record.with_headers(pieces.reader().headers().clone());
                     self.written.records += topic.add(record).await?;
+                }
+                Piece::Scheduled(item) => {
+                    let topic = topic.as_mut().expect("the reader rejects records before a topic");
+                    self.written.records += topic.schedule(item).await?;
                 }
                 Piece::String { key, value, expires_at } => {
                     let expires_at = expires_at.or_else(|| self.expiries.get(&key).copied());
@@ -251,9 +261,9 @@ impl Import {
     }
 
     async fn end(&mut self, topic: Option<Restored>) -> Result<(), ImportError> {
-        if let Some(topic) = topic {
-            self.removed_records += topic.removed;
+        if let Some(mut topic) = topic {
             self.written.records += topic.finish().await?;
+            self.removed_records += topic.removed;
             self.written.topics += 1;
         }
         Ok(())

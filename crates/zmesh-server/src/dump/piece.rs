@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 
-use super::Item;
+use super::{Item, outbox};
 use crate::kv::Kind;
 use crate::kv::command::edit::Shape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
 use crate::kv::whole::Part;
-use crate::log::{Record, TopicOptions};
+use crate::log::{Batch, Record, TopicOptions};
 
 /// Like an [`Item`], with types and expiry times. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -26,7 +26,11 @@ pub(super) enum Piece {
         key: Bytes,
         expires_at: u64,
     },
+    /// Follows the topics.
+    Outbox(outbox::Part),
     Record(Record),
+    /// A pending scheduled record, as an item of the log's commands.
+    Scheduled(Batch),
     String {
         key: Bytes,
         value: Bytes,
@@ -43,7 +47,12 @@ impl Piece {
     pub(super) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Collection { key, .. } | Self::String { key, .. } => Some(key),
-            Self::Element(_) | Self::Expiry { .. } | Self::Record(_) | Self::Topic { .. } => None,
+            Self::Element(_)
+            | Self::Outbox(_)
+            | Self::Expiry { .. }
+            | Self::Record(_)
+            | Self::Scheduled(_)
+            | Self::Topic { .. } => None,
         }
     }
 
@@ -60,6 +69,7 @@ impl Piece {
             Self::Expiry { key, expires_at } => {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
+            Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
             Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
             Self::String { key, value, expires_at } => {
                 let expiry =

@@ -2,18 +2,15 @@
 //!
 //! Pure and deterministic: equal commands produce equal states, and equal states produce equal
 //! snapshots. The state machine holds no records, only an index ([`Topic`]) into the Raft log,
-//! which has the only copy. Record age is measured by a replicated clock: a count of seconds
-//! advanced by commands. The leader's timer proposes those commands, so the clock is unaffected by
-//! system time changes and pauses while there is no leader.
+//! which has the only copy. Time enters as stamps and ticks; see [`clock`].
 //!
-//! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`) agree
-//! with the topics.
+//! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`,
+//! `timers`, `key_scans`) agree with the topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as Input;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -21,26 +18,37 @@ use super::command::answer::{Answer, TopicView};
 use super::command::query::{Query, Read};
 use super::command::refusal::Refusal;
 use super::command::{Append, Command, Expected, TOPIC_ID_LEVEL};
-use super::consumers::{AlarmChange, GroupAlarm, GroupCommand, GroupQuery, GroupResponse, Groups};
 use super::control::{self, Control};
 use super::copy::{self, Copy};
 use super::index::ages::Ages;
 use super::index::extent::Extent;
 use super::options::TopicOptions;
-use super::record;
+use super::relayed::{LEVEL as RELAY_LEVEL, RelayCommand, RelayQuery, Reply};
+use super::schedule::{ScheduleQuery, release};
 use crate::log::batch::Batch;
 use crate::log::command::query::PAGE_ROWS_MAX;
-use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Machine};
+use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
+use groups::{apply_timer_changes, wrap_timer};
+use key_scans::KeyScan;
 use part::Part;
+use relayed::Relayed;
 use rewrite::Relocation;
+use schedule::Schedules;
+use timers::Timers;
 use topic::{Location, Topic};
 
+mod clock;
+mod groups;
+pub(in crate::log) mod key_scans;
 mod mirrors;
 pub(crate) mod part;
+mod relayed;
 pub(crate) mod rewrite;
 mod rounds;
 pub(crate) mod scan;
+mod schedule;
 mod snapshot;
+mod timers;
 pub(crate) mod topic;
 
 /// Maximum topics per Raft group.
@@ -52,19 +60,22 @@ pub const CURSORS_MAX: usize = 100_000;
 /// Maximum consumer groups per Raft group, across all topics.
 pub const CONSUMER_GROUPS_MAX: usize = 10_000;
 
-/// The maximum clock step, in seconds.
+/// The maximum step of record age, in seconds.
 pub(super) const STEP_MAX: u32 = 10;
-/// Clock steps per shortest age limit. A step is at least one second.
-const STEPS_IN_AGE: u32 = 8;
-/// The id of the clock's timer.
-const CLOCK_TIMER: u64 = 0;
 
 /// The state machine of one Raft group of topics. See the [module documentation](super).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LogMachine {
     /// Shared with snapshots that are being written.
     pub(super) topics: BTreeMap<Bytes, Arc<Topic>>,
-    /// The replicated clock: seconds elapsed while there was a leader and an age limit to enforce.
+    /// Log time, which is 0 until the first stamp.
+    time: Logged,
+    timers: Timers,
+    /// The topics with an ordered consumer group that needs a scan.
+    key_scans: BTreeSet<Bytes>,
+    relayed: Relayed,
+    schedules: Schedules,
+    /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(super) clock: u32,
     /// Tracks the total size of all commands.
     extent: Extent,
@@ -116,7 +127,20 @@ impl LogMachine {
         topics.iter().for_each(|(name, topic)| ages.set(name, topic.options.shortest_seconds()));
         let cursors = topics.values().map(|topic| topic.cursors.len()).sum();
         let consumer_groups = topics.values().map(|topic| topic.groups.len()).sum();
-        Self { topics, clock, extent, low_water_marks, bytes, ages, cursors, consumer_groups }
+        let mut schedules = Schedules::default();
+        topics.values().for_each(|topic| schedules.add(&topic.schedule));
+        Self {
+            topics,
+            schedules,
+            clock,
+            extent,
+            low_water_marks,
+            bytes,
+            ages,
+            cursors,
+            consumer_groups,
+            ..Self::default()
+        }
     }
 
     fn change(&mut self, index: u64, command: Command, effects: &mut Effects) -> Changed {
@@ -125,7 +149,7 @@ impl LogMachine {
             Command::Append(append) => self.append(index, append, effects.level()),
             Command::Carry(parts) => Ok(self.carry(index, &parts)),
             Command::ClearCursor { topic, cursor } => self.clear_cursor(&topic, &cursor),
-            Command::Clock { seen, step } => Ok(self.advance(seen, step, effects)),
+            Command::Clock { seen, step } => Ok(self.age_on_alarm(seen, step, effects)),
             Command::Compact(step) => self.compact(index, step, effects.level()),
             Command::Configure { topic, options } => self.configure(&topic, options, effects),
             Command::Create { topic, options } => self.create(index, &topic, options, effects),
@@ -155,19 +179,7 @@ impl LogMachine {
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),
         };
-        let limit = u64::from(options.record_bytes_max);
-        let mut largest = 0;
-        let mut all_have_keys = true;
-        record::walk(&records, count, level, |found| {
-            largest = largest.max(found.bytes() as u64);
-            all_have_keys &= found.record.key.is_some();
-        })?;
-        if largest > limit {
-            return Err(Refusal::TooLarge { limit });
-        }
-        if options.compaction.is_some() && !all_have_keys {
-            return Err(Refusal::KeyMissing);
-        }
+        options.admit(&records, count, level)?;
         // In practice, a topic never exhausts its offsets.
         let Some(end) = next.checked_add(u64::from(count)) else { return Err(Refusal::Records) };
         if expected.is_some_and(|expected| expected != next) {
@@ -238,11 +250,13 @@ impl LogMachine {
                 self.low_water_marks.remove(&(floor, topic.id));
             }
             self.bytes = self.bytes.saturating_sub(topic.bytes);
+            self.schedules.remove(&topic.schedule);
             self.cursors -= topic.cursors.len();
             self.consumer_groups -= topic.groups.len();
             topic.groups.alarms().for_each(|alarm| effects.clear_alarm(alarm.id));
             let options = TopicOptions { age: None, compaction: None, ..topic.options };
             self.update_age_limit(name, options, effects);
+            self.update_timers(name);
         }
         Answer::Done
     }
@@ -255,50 +269,8 @@ impl LogMachine {
             topic.first
         })?;
         apply_timer_changes(name, alarms, effects);
+        self.update_timers(name);
         Ok(Answer::Offset(first))
-    }
-
-    fn group(
-        &mut self,
-        index: u64,
-        name: &Bytes,
-        command: &Bytes,
-        effects: &mut Effects,
-    ) -> Changed {
-        let command = match GroupCommand::decode(command) {
-            Ok(command) => command,
-            Err(refusal) => return Ok(Answer::Group(GroupResponse::Refused(refusal).encode())),
-        };
-        let begins = matches!(command, GroupCommand::Create { .. } | GroupCommand::Join { .. });
-        let is_new = begins && !self.topics.contains_key(name);
-        if begins && self.consumer_groups >= CONSUMER_GROUPS_MAX && !self.has_group(name, &command)
-        {
-            return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
-        }
-        if is_new {
-            self.insert(index, name, TopicOptions::default())?;
-        }
-        let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
-        if effects.level() >= Groups::LEVEL
-            && let Some(response) = topic.groups.refuse_former(&command)
-        {
-            return Ok(Answer::Group(response.encode()));
-        }
-        let (mut alarms, before) = (Vec::new(), topic.groups.len());
-        let response = topic.groups.apply(index, topic.bounds(), &command, &mut alarms);
-        self.consumer_groups = self.consumer_groups - before + topic.groups.len();
-        if makes_local(&command) && !matches!(response, GroupResponse::Refused(_)) {
-            topic.copied.groups.remove(command.group());
-        }
-        if is_new && matches!(response, GroupResponse::Refused(_)) {
-            self.topics.remove(name);
-        }
-        apply_timer_changes(name, alarms, effects);
-        Ok(Answer::Group(response.encode()))
-    }
-
-    fn has_group(&self, name: &Bytes, command: &GroupCommand) -> bool {
-        self.topics.get(name).is_some_and(|topic| topic.groups.contains(command.group()))
     }
 
     fn set_cursor(
@@ -339,59 +311,10 @@ impl LogMachine {
         if topic.cursors.contains_key(cursor) {
             Arc::make_mut(topic).clear_cursor(cursor);
             self.cursors -= 1;
+            // Without the mark of a mirror, copied consumer groups become local.
+            self.update_timers(name);
         }
         Ok(Answer::Done)
-    }
-
-    /// Advances the clock, unless it has already moved since the timer was set.
-    fn advance(&mut self, seen: u32, step: u32, effects: &mut Effects) -> Answer {
-        if seen == self.clock {
-            self.clock = self.clock.saturating_add(step.min(STEP_MAX));
-            let due = self.topics.iter().filter(|(_, topic)| topic.is_due(self.clock));
-            for name in due.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-                self.expire(&name, effects);
-            }
-        }
-        self.set_clock(effects);
-        Answer::Done
-    }
-
-    fn expire(&mut self, name: &Bytes, effects: &mut Effects) {
-        let (clock, mut alarms) = (self.clock, Vec::new());
-        let expired = self.with(name, |topic| {
-            topic.trim_to_age(clock);
-            topic.groups.trim(topic.first, &mut alarms);
-        });
-        if expired.is_ok() {
-            apply_timer_changes(name, alarms, effects);
-        }
-    }
-
-    /// Updates a topic's age limit, and the clock timer if its step changes.
-    fn update_age_limit(&mut self, name: &Bytes, options: TopicOptions, effects: &mut Effects) {
-        let before = self.step();
-        self.ages.set(name, options.shortest_seconds());
-        if self.step() != before {
-            self.set_clock(effects);
-        }
-    }
-
-    fn set_clock(&self, effects: &mut Effects) {
-        match self.clock_timer() {
-            Some(alarm) => effects.set_alarm(alarm),
-            None => effects.clear_alarm(CLOCK_TIMER),
-        }
-    }
-
-    fn clock_timer(&self) -> Option<Alarm> {
-        let step = self.step()?;
-        let command = Command::Clock { seen: self.clock, step }.encode().ok()?;
-        Some(Alarm { id: CLOCK_TIMER, after: Duration::from_secs(step.into()), command })
-    }
-
-    /// The clock step in seconds, or `None` if no topic needs the clock.
-    fn step(&self) -> Option<u32> {
-        self.ages.shortest().map(|age| (age / STEPS_IN_AGE).clamp(1, STEP_MAX))
     }
 
     /// Changes a topic, and updates the derived fields.
@@ -402,7 +325,9 @@ impl LogMachine {
     ) -> Result<T, Refusal> {
         let topic = self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?;
         let (before, bytes) = (topic.floor(), topic.bytes);
-        let changed = change(Arc::make_mut(topic));
+        let topic = Arc::make_mut(topic);
+        let changed = change(topic);
+        let is_ordered = topic.groups.trim_ordered(topic.first);
         let after = topic.floor();
         self.bytes = self.bytes.saturating_sub(bytes).saturating_add(topic.bytes);
         let id = topic.id;
@@ -414,12 +339,20 @@ impl LogMachine {
                 self.low_water_marks.insert((floor, id), kept);
             }
         }
+        if is_ordered {
+            self.update_group_timers(name);
+        }
         Ok(changed)
     }
 
     /// Updates the index for relocated records.
     fn carry(&mut self, index: u64, parts: &Bytes) -> Answer {
-        for part in Part::all(parts.clone()) {
+        let mut rest = parts.clone();
+        while let Some(part) = Part::take(&mut rest) {
+            if part.index == release::SCHEDULED {
+                self.relocate_scheduled(index, &part, rest.len());
+                continue;
+            }
             let topic = self.topics.get(&part.topic);
             if let Some(name) = topic.filter(|topic| part.is_next_of(topic)).map(|_| &part.topic) {
                 self.with(name, |topic| topic.carry(index)).ok();
@@ -431,13 +364,14 @@ impl LogMachine {
     /// Collects the records to relocate: those whose old entries keep the Raft log from being
     /// truncated to its target size.
     fn spare(&self, slack: u64, past: &dyn AppliedLog) -> Changed {
-        let wanted = self.bytes.saturating_mul(2).saturating_add(slack);
+        let retained = self.bytes.saturating_add(self.schedules.bytes());
+        let wanted = retained.saturating_mul(2).saturating_add(slack);
         let mut carry = Relocation::new(past);
         if self.log_floor().is_some_and(|floor| self.extent.since(floor) > wanted) {
             let end = self.extent.last(wanted);
             for name in self.low_water_marks.range(..(end, 0)).map(|(_, name)| name) {
                 if let Some(topic) = self.topics.get(name) {
-                    carry.add(name, topic)?;
+                    carry.add_below(name, topic, end)?;
                 }
                 if carry.is_full() {
                     break;
@@ -473,14 +407,7 @@ impl LogMachine {
                 let topic = self.topics.get(&name).ok_or(Refusal::TopicUnknown)?;
                 Ok(Answer::Offset(scan::find(topic, timestamp, past)?))
             }
-            Query::Group { topic, query } => {
-                let topic = self.topics.get(&topic).ok_or(Refusal::TopicUnknown)?;
-                let response = GroupQuery::decode(&query)
-                    .map_or_else(GroupResponse::Refused, |query| {
-                        topic.groups.query(topic.bounds(), &query)
-                    });
-                Ok(Answer::Group(response.encode()))
-            }
+            Query::Group { topic, query } => self.query_groups(&topic, &query),
             Query::Read(read) => {
                 let mut page = scan::read(self.read(&read)?, &read, past)?;
                 if !with_headers {
@@ -508,14 +435,6 @@ impl LogMachine {
         if read.id == 0 || read.id == topic.id { Ok(topic) } else { Err(Refusal::TopicUnknown) }
     }
 
-    /// Whether a consumer group query must wait. A lagging replica may not have the topic yet.
-    fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
-        let Ok(query) = GroupQuery::decode(query) else { return false };
-        self.topics.get(topic).map_or(matches!(query, GroupQuery::Ready { .. }), |topic| {
-            topic.groups.poll_query(topic.bounds(), &query).is_none()
-        })
-    }
-
     /// Whether a read must wait for records.
     fn is_ahead(&self, read: &Read) -> bool {
         match self.topics.get(&read.topic) {
@@ -535,6 +454,17 @@ type Changed = Result<Answer, Refusal>;
 
 impl Machine for LogMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
+        if let Some(relayed) =
+            RelayCommand::peek(command).filter(|_| effects.level() >= RELAY_LEVEL)
+        {
+            let reply = self.apply_relayed(index, relayed, effects);
+            self.extent.add(index, command.len(), self.log_floor());
+            return reply;
+        }
+        if let Some(response) = self.apply_to_schedule(index, command) {
+            self.extent.add(index, command.len(), self.log_floor());
+            return response;
+        }
         let decoded = match effects.level() {
             ..TOPIC_ID_LEVEL => Command::decode(command).map(|command| (command, None)),
             level @ TOPIC_ID_LEVEL.. => Command::decode_with_id(command, level),
@@ -544,6 +474,9 @@ impl Machine for LogMachine {
         let changed = match (copy, control) {
             (Some(copy), _) => self.copy(index, &copy),
             (None, Some(control)) => self.control(index, control, effects),
+            (None, None) if self.has_clock() && KeyScan::is_one(command) => {
+                self.learn_keys(command)
+            }
             (None, None) => decoded.map_err(Refusal::from).and_then(|(command, id)| {
                 self.check_id(&command, id)?;
                 self.change(index, command, effects)
@@ -567,6 +500,15 @@ impl Machine for LogMachine {
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
+        if let Some(query) = RelayQuery::peek(query) {
+            return self.answer_relayed(&query).encode();
+        }
+        if KeyScan::is_one(query) {
+            return self.scan_keys(query, past);
+        }
+        if let Some(query) = ScheduleQuery::peek(query) {
+            return self.query_schedule(query, past);
+        }
         let answer = match Query::decode_with_headers(query) {
             Ok((query, with_headers)) => self.answer(query, with_headers, past),
             Err(invalid) => Err(invalid.into()),
@@ -579,10 +521,19 @@ impl Machine for LogMachine {
     }
 
     fn may_answer(&self, query: &Bytes, _: u64) -> bool {
+        if KeyScan::is_one(query) {
+            return !self.key_scans.is_empty();
+        }
+        if let Some(ScheduleQuery::Due { .. }) = ScheduleQuery::peek(query) {
+            return self.due_topics().next().is_some();
+        }
         match Query::decode_with_headers(query) {
             Ok((Query::Read(read), _)) => !self.is_ahead(&read),
             Ok((Query::Group { topic, query }, _)) => !self.is_early(&topic, &query),
-            Ok(_) | Err(_) => true,
+            Ok(_) => true,
+            Err(_) => {
+                RelayQuery::peek(query).is_none_or(|it| self.answer_relayed(&it) != Reply::Pending)
+            }
         }
     }
 
@@ -594,44 +545,33 @@ impl Machine for LogMachine {
         let of_groups = self.topics.iter().flat_map(|(name, topic)| {
             topic.groups.alarms().filter_map(|alarm| wrap_timer(name, &alarm))
         });
-        self.clock_timer().into_iter().chain(of_groups).collect()
+        self.age_alarm().into_iter().chain(of_groups).collect()
+    }
+
+    fn log_time(&self) -> Option<Logged> {
+        Some(self.time)
+    }
+
+    fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {
+        self.advance_clock(stamp, effects);
+    }
+
+    fn tick(&mut self, index: u64, effects: &mut Effects) {
+        self.run_timers(index, effects);
+    }
+
+    fn next_timer(&self, after: u64) -> Option<u64> {
+        self.timers.next(after)
     }
 
     fn snapshot(&self) -> Image {
-        let (topics, clock, extent) = (self.topics.clone(), self.clock, self.extent.clone());
-        Box::new(move |out| snapshot::write(&topics, clock, &extent, out))
+        let state = self.clone();
+        Box::new(move |out| snapshot::write(&state, out))
     }
 
     fn restore(&mut self, input: &mut dyn Input) -> Result<(), InvalidSnapshot> {
         *self = snapshot::read(input)?;
         Ok(())
-    }
-}
-
-/// Whether a consumer group stops following a mirror's source once it has accepted this command.
-fn makes_local(command: &GroupCommand) -> bool {
-    use GroupCommand::{Delete, Drop, Join, Requeue, Settle};
-    matches!(command, Delete { .. } | Drop { .. } | Join { .. } | Requeue { .. } | Settle { .. })
-}
-
-/// Wraps a consumer group timer in a log command.
-fn wrap_timer(name: &Bytes, alarm: &GroupAlarm) -> Option<Alarm> {
-    let command = Command::Group { topic: name.clone(), command: alarm.command.encode() };
-    // The topic exists, so its name is valid.
-    let command = command.encode().ok()?;
-    Some(Alarm { id: alarm.id, after: alarm.after, command })
-}
-
-fn apply_timer_changes(name: &Bytes, changes: Vec<AlarmChange>, effects: &mut Effects) {
-    for change in changes {
-        match change {
-            AlarmChange::Clear(id) => effects.clear_alarm(id),
-            AlarmChange::Set(alarm) => {
-                if let Some(alarm) = wrap_timer(name, &alarm) {
-                    effects.set_alarm(alarm);
-                }
-            }
-        }
     }
 }
 

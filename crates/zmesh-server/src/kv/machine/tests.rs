@@ -18,10 +18,14 @@ use model::Model;
 use steps::{Step, range, step};
 
 mod capacity;
+mod databases;
 mod expiry;
 mod keys;
 mod model;
+mod notifications;
+mod outbox;
 mod revision_jump;
+mod scan;
 mod steps;
 mod timed;
 

@@ -18,6 +18,8 @@ use crate::log::command::refusal::Refusal;
 use crate::log::compaction::Moved;
 use crate::log::index::points::Point;
 use crate::log::record::HEADERS_LEVEL;
+use crate::log::relayed::RelayedAppend;
+use crate::log::schedule::release;
 use crate::replica::{AppliedLog, AppliedLogError};
 
 /// Bytes per log read.
@@ -150,6 +152,10 @@ fn visit_moved(
             let batches = std::mem::take(&mut copy.batches);
             match_point(&batches, point, end).then_some(batches)
         }
+        Moved::Released(parts) => std::iter::from_fn(|| Part::take(parts))
+            .filter(|part| part.id == topic.id)
+            .map(|part| release::batches(part.batches, point.offset))
+            .find(|batches| match_point(batches, point, end)),
         Moved::Compacted(_) | Moved::Copied(_) => None,
     };
     let Some(batches) = batches else { return point.offset };
@@ -200,7 +206,8 @@ impl<'a> Scan<'a> {
             {
                 let Some((index, command)) = self.commands.pop_front() else { break };
                 self.begin = index + 1;
-                let append = Append::peek(&command);
+                let relayed = || RelayedAppend::peek(&command).filter(|_| index == place.index);
+                let append = Append::peek(&command).or_else(|| Some(relayed()?.append));
                 if index == place.index {
                     name = append.as_ref().map(|first| first.topic.clone());
                 }

@@ -6,14 +6,18 @@
 //!
 //! Invariant: every delivery is settled exactly once, either explicitly or on drop.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
+use super::claim::{Claim, Claimed};
 use super::error::GroupError;
 use super::group::Group;
+use super::receipt::Receipt;
 use crate::error::Effect;
-use crate::log::consumers::GroupCommand;
+use crate::log::bookmark::{Bookmark, Origin};
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
 use crate::log::{Record, Stored};
@@ -23,8 +27,7 @@ use crate::time::Time;
 
 /// A record delivered to this consumer for processing.
 ///
-/// Dropping it counts as a failure: the record is immediately available for redelivery to the next
-/// consumer that fetches, unless it has used up its attempts.
+/// Dropping it counts as a failure, like [`retry`](Self::retry).
 #[derive(Debug)]
 pub struct Delivery {
     /// The record.
@@ -37,6 +40,8 @@ pub struct Delivery {
     pub tries: u32,
     headers: Headers,
     ticket: Ticket,
+    group: Arc<Group>,
+    origin: Origin,
 }
 
 /// The right to settle a delivery.
@@ -45,14 +50,24 @@ pub(crate) struct Ticket {
     settlement: Settlement,
     /// `None` once the delivery is settled.
     settler: Option<Settler>,
-    /// The verdict sent if the ticket is dropped.
-    on_drop: Verdict,
+    /// What is sent if the ticket is dropped.
+    on_drop: Report,
     /// The id of the receiving consumer. A consumer gets a new id when it rejoins.
     member: u64,
     /// The record is guaranteed to be assigned to the consumer until this time.
     expires: Time,
     /// Makes a drain wait, once the application has received the record.
     counted: Option<Counted>,
+    /// Set by a store transaction that has acknowledged the record.
+    is_processed: OnceLock<Arc<AtomicBool>>,
+}
+
+/// What a consumer reports about a delivery.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Report {
+    /// A failure, after which the consumer group's backoff applies.
+    Retry,
+    Verdict(Verdict),
 }
 
 /// The sending end of the settlement queue. The queue needs no limit, because the number of
@@ -64,15 +79,21 @@ pub(crate) type Settler = mpsc::UnboundedSender<SettleRequest>;
 pub(crate) struct SettleRequest {
     settlement: Settlement,
     member: u64,
-    verdict: Verdict,
+    report: Report,
     reply: Option<oneshot::Sender<Result<(), GroupError>>>,
     _counted: Option<Counted>,
 }
 
 impl Delivery {
-    pub(crate) fn new(stored: Stored, headers: Headers, tries: u32, ticket: Ticket) -> Self {
+    pub(super) fn new(
+        stored: Stored,
+        headers: Headers,
+        tries: u32,
+        ticket: Ticket,
+        (group, origin): (Arc<Group>, Origin),
+    ) -> Self {
         let Stored { offset, timestamp, record } = stored;
-        Self { record, offset, timestamp, tries, headers, ticket }
+        Self { record, offset, timestamp, tries, headers, ticket, group, origin }
     }
 
     /// The headers of the record.
@@ -93,7 +114,7 @@ impl Delivery {
     ///
     /// Once the future has been polled, dropping it does not cancel the acknowledgement.
     pub async fn ack(self) -> Result<(), GroupError> {
-        self.ticket.settle(Verdict::Ack).await
+        self.ticket.settle(Report::Verdict(Verdict::Ack)).await
     }
 
     /// Reports a failure and requests redelivery after the delay `after`, which may be zero. If the
@@ -109,7 +130,22 @@ impl Delivery {
     /// As [`ack`](Self::ack).
     pub async fn nack(self, after: Duration) -> Result<(), GroupError> {
         let after = if after == Duration::MAX { TIMEOUT_MAX } else { after };
-        self.ticket.settle(Verdict::Again { after }).await
+        self.ticket.settle(Report::Verdict(Verdict::Again { after })).await
+    }
+
+    /// Reports a failure and requests redelivery after the consumer group's
+    /// [backoff](crate::log::groups::Backoff). If the record has used up its attempts, it becomes a
+    /// dead letter. While a member runs an earlier release, there is no delay.
+    ///
+    /// # Errors
+    ///
+    /// As [`ack`](Self::ack).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`ack`](Self::ack).
+    pub async fn retry(self) -> Result<(), GroupError> {
+        self.ticket.settle(Report::Retry).await
     }
 
     /// Reports a permanent failure: the record becomes a dead letter without further attempts.
@@ -122,7 +158,7 @@ impl Delivery {
     ///
     /// As [`ack`](Self::ack).
     pub async fn bury(self) -> Result<(), GroupError> {
-        self.ticket.settle(Verdict::Bury).await
+        self.ticket.settle(Report::Verdict(Verdict::Bury)).await
     }
 
     /// Restarts the ack timeout, for processing that takes longer.
@@ -138,16 +174,38 @@ impl Delivery {
         self.ticket.extend().await
     }
 
+    /// The delivery, for a store transaction that acknowledges it.
+    #[doc(hidden)]
+    pub fn claim(&self) -> Claim {
+        let is_processed = Arc::clone(self.ticket.is_processed.get_or_init(Arc::default));
+        let record =
+            Claimed::Delivered { offset: self.offset, timestamp: self.timestamp, is_processed };
+        Claim { group: Arc::clone(&self.group), member: self.ticket.member, record }
+    }
+
+    /// Names the delivery for another process, which can then acknowledge it in a transaction.
+    #[doc(hidden)]
+    pub fn path(&self) -> String {
+        let Ticket { member, settlement: Settlement { offset, delivery }, .. } = self.ticket;
+        let record = Bookmark { origin: self.origin, offset };
+        Receipt { member, delivery, record }.path(&self.group)
+    }
+
     /// Returns the record to the consumer group without counting an attempt, for a binding that
     /// has not passed it to its application.
     #[doc(hidden)]
     pub fn release(mut self) {
-        self.ticket.on_drop = Verdict::Release;
+        self.ticket.on_drop = Report::Verdict(Verdict::Release);
     }
 
     /// The id of the receiving consumer.
     pub(crate) fn member(&self) -> u64 {
         self.ticket.member
+    }
+
+    /// Identifies the delivery to its consumer group.
+    pub(crate) fn settlement(&self) -> Settlement {
+        self.ticket.settlement
     }
 
     /// The time until which the record is guaranteed to be assigned to the consumer, unless
@@ -159,7 +217,7 @@ impl Delivery {
     /// Marks the delivery as received by the application, so that dropping it counts as a failure.
     pub(crate) fn seen(mut self, counted: Counted) -> Self {
         self.ticket.counted = Some(counted);
-        self.ticket.on_drop = Verdict::Again { after: Duration::ZERO };
+        self.ticket.on_drop = Report::Retry;
         self
     }
 }
@@ -176,39 +234,51 @@ impl Ticket {
         Self {
             settlement,
             settler: Some(settler),
-            on_drop: Verdict::Release,
+            on_drop: Report::Verdict(Verdict::Release),
             member,
             expires,
             counted: None,
+            is_processed: OnceLock::new(),
         }
     }
 
     /// Acknowledges a record that the topic no longer contains.
     pub(crate) fn gone(mut self) {
-        self.on_drop = Verdict::Ack;
+        self.on_drop = Report::Verdict(Verdict::Ack);
     }
 
-    /// Queues the verdict on the first poll, then waits for the response.
-    async fn settle(mut self, verdict: Verdict) -> Result<(), GroupError> {
+    /// Whether a store transaction has acknowledged the record. No other verdict applies then.
+    fn is_processed(&self) -> bool {
+        self.is_processed.get().is_some_and(|it| it.load(Ordering::Relaxed))
+    }
+
+    /// Queues the report on the first poll, then waits for the response.
+    async fn settle(mut self, report: Report) -> Result<(), GroupError> {
+        if self.is_processed() {
+            return Ok(());
+        }
         let settler = self.settler.take().ok_or(GroupError::Left)?;
         let counted = self.counted.take();
-        self.submit(&settler, verdict, counted).await
+        self.submit(&settler, report, counted).await
     }
 
     async fn extend(&self) -> Result<(), GroupError> {
+        if self.is_processed() {
+            return Ok(());
+        }
         let settler = self.settler.as_ref().ok_or(GroupError::Left)?;
-        self.submit(settler, Verdict::Extend, None).await
+        self.submit(settler, Report::Verdict(Verdict::Extend), None).await
     }
 
     async fn submit(
         &self,
         settler: &Settler,
-        verdict: Verdict,
+        report: Report,
         _counted: Option<Counted>,
     ) -> Result<(), GroupError> {
         let (reply, answer) = oneshot::channel();
         let (settlement, member) = (self.settlement, self.member);
-        let request = SettleRequest { settlement, member, verdict, reply: Some(reply), _counted };
+        let request = SettleRequest { settlement, member, report, reply: Some(reply), _counted };
         // Only a stop of the node ends the queue while a delivery exists.
         settler.send(request).map_err(|_| GroupError::stopped(Effect::None))?;
         answer.await.map_err(|_| GroupError::stopped(Effect::Unknown))?
@@ -218,11 +288,13 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if let Some(settler) = self.settler.take() {
-            let (settlement, member, verdict) = (self.settlement, self.member, self.on_drop);
+            let report =
+                if self.is_processed() { Report::Verdict(Verdict::Ack) } else { self.on_drop };
+            let (settlement, member) = (self.settlement, self.member);
             // If the queue is closed, the record is freed when the consumer leaves or times out.
             let _counted = self.counted.take();
             let _ignored =
-                settler.send(SettleRequest { settlement, member, verdict, reply: None, _counted });
+                settler.send(SettleRequest { settlement, member, report, reply: None, _counted });
         }
     }
 }
@@ -236,20 +308,18 @@ pub(crate) async fn send_settlements(
     while requests.recv_many(&mut waiting, BATCH_MAX).await > 0 {
         // Keep the settlements of a delivery in order, so that the last one wins.
         while let Some(first) = waiting.first() {
-            let (verdict, member) = (first.verdict, first.member);
-            let same = |other: &SettleRequest| other.verdict == verdict && other.member == member;
+            let (report, member) = (first.report, first.member);
+            let same = |other: &SettleRequest| other.report == report && other.member == member;
             let end = waiting.iter().position(|other| !same(other)).unwrap_or(waiting.len());
             let batch: Vec<_> = waiting.drain(..end).collect();
-            settle(&group, member, verdict, batch).await;
+            settle(&group, member, report, batch).await;
         }
     }
 }
 
-async fn settle(group: &Group, member: u64, verdict: Verdict, batch: Vec<SettleRequest>) {
+async fn settle(group: &Group, member: u64, report: Report, batch: Vec<SettleRequest>) {
     let deliveries: Vec<_> = batch.iter().map(|request| request.settlement).collect();
-    let name = group.name().to_owned();
-    let command = GroupCommand::Settle { group: name, member, verdict, deliveries };
-    let outcomes = group.settled(&command).await;
+    let outcomes = group.report(member, report, deliveries).await;
     for (number, request) in batch.into_iter().enumerate() {
         let SettleRequest { settlement: Settlement { offset, .. }, reply: Some(reply), .. } =
             request

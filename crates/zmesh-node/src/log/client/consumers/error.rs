@@ -40,6 +40,17 @@ pub enum GroupError {
         /// The name of the topic.
         topic: String,
     },
+    /// Retention or a trim has removed the record, and with it any dead letter.
+    #[error("retention has removed record {offset}: the oldest retained offset is {first}")]
+    Removed {
+        /// The offset of the record.
+        offset: u64,
+        /// The oldest retained offset.
+        first: u64,
+    },
+    /// A replica runs an older release without backoff and ordering by key. Nothing was sent.
+    #[error("a member runs an earlier release without backoff and ordering by key: upgrade it")]
+    NoPolicy,
 }
 
 impl GroupError {
@@ -53,7 +64,9 @@ impl GroupError {
         match self {
             Self::Left | Self::Replaced { .. } => ErrorCode::NotInGroup,
             Self::Log(error) => error.code(),
+            Self::NoPolicy => ErrorCode::Refused,
             Self::Refused(refusal) => refusal.code(),
+            Self::Removed { .. } => ErrorCode::OffsetTooOld,
             Self::Stale { .. } => ErrorCode::StaleDelivery,
             Self::TopicRemade { .. } => ErrorCode::TopicRemade,
         }
@@ -64,7 +77,9 @@ impl GroupError {
         match self {
             Self::Log(error) => error.effect(),
             Self::Left
+            | Self::NoPolicy
             | Self::Refused(_)
+            | Self::Removed { .. }
             | Self::Replaced { .. }
             | Self::Stale { .. }
             | Self::TopicRemade { .. } => Effect::None,
@@ -76,7 +91,9 @@ impl GroupError {
         match self {
             Self::Log(error) => error.is_retryable(),
             Self::Left
+            | Self::NoPolicy
             | Self::Refused(_)
+            | Self::Removed { .. }
             | Self::Replaced { .. }
             | Self::Stale { .. }
             | Self::TopicRemade { .. } => self.code().is_retryable(),
