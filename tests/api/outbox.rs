@@ -3,35 +3,51 @@
 mod feeds;
 mod operations;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh::host::Host;
 use zmesh::kv::{Backlog, Condition, Error, Failure, Kv, Operation, OutboxTxn};
 use zmesh::log::groups::{Delivery, Group, GroupError, GroupOptions, GroupPolicy, Member};
 use zmesh::log::{self, Compaction, Log, ReadLimits, Record, Refusal, Start, Topic, TopicOptions};
-use zmesh::testing::TestCluster;
+use zmesh::replica::{FEATURE_LEVEL, ReplicaSettings};
+use zmesh::transport::Options;
 use zmesh::transport::memory::Network;
-use zmesh::{ErrorCode, Headers};
+use zmesh::wal::MemoryDisk;
+use zmesh::{Address, ErrorCode, Headers, Node};
 use zmesh_server::mutant;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
-/// A cluster in memory with its clients.
+/// The clients of a cluster.
 struct Site {
-    cluster: TestCluster,
+    node: Node,
     kv: Kv,
     log: Log,
+    _host: Option<Host>,
 }
 
 impl Site {
-    async fn start(members: usize) -> Self {
-        let builder = TestCluster::builder(members).memory_disks().network(Network::new(1));
-        let site = Self::of(builder.log_groups(2).start().await.unwrap());
+    async fn start() -> Self {
+        let site = Self::with_log_groups(2).await;
         site.kv.require_level().await.unwrap();
         site
     }
 
-    fn of(cluster: TestCluster) -> Self {
-        let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
-        Self { cluster, kv, log }
+    /// Starts one member on this thread, so that time can be paused and mistakes planted.
+    async fn with_log_groups(groups: u16) -> Self {
+        let (network, address) = (Network::new(1), Address::tcp("memory", 7_000));
+        let node = |name| Node::builder(name).transport(network.transport(Options::default()));
+        let member = node("member").bind(address.clone()).start().unwrap();
+        let mut settings = ReplicaSettings::new("/data", vec![member.id().clone()]);
+        (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (8 << 20, 0);
+        let host = Host::start_on(Arc::new(MemoryDisk::new()), &member, &settings, groups).unwrap();
+        Self { _host: Some(host), ..Self::of(&node("client").connect(address).start().unwrap()) }
+    }
+
+    fn of(node: &Node) -> Self {
+        let (kv, log) =
+            (Kv::new(node).with_timeout(DEADLINE), Log::new(node).with_timeout(DEADLINE));
+        Self { node: node.clone(), kv, log, _host: None }
     }
 
     /// Appends jobs with these keys, and creates their consumer group.
@@ -108,7 +124,7 @@ async fn delivered_twice(group: &Group) -> (Delivery, Delivery, [Member; 2]) {
 
 #[tokio::test(start_paused = true)]
 async fn transaction_changes_keys_appends_and_acknowledges() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let group = site.jobs(&["a"]).await;
     let mut member = join(&group, "ada").await;
     let job = member.next().await.unwrap();
@@ -132,7 +148,7 @@ async fn transaction_changes_keys_appends_and_acknowledges() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_branch_that_runs_appends_and_acknowledges() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let group = site.jobs(&["a"]).await;
     let mut member = join(&group, "ada").await;
     let (job, rejected) = (member.next().await.unwrap(), site.log.topic("rejected"));
@@ -154,7 +170,7 @@ async fn only_the_branch_that_runs_appends_and_acknowledges() {
 
 /// Returns whether a consumer that wakes up long after its record was processed is refused.
 async fn zombie_is_refused() -> bool {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let group = site.jobs(&["a"]).await;
     let (zombie, current, _members) = delivered_twice(&group).await;
     assert!(!site.process(&current).await.unwrap().was_processed);
@@ -169,7 +185,7 @@ async fn record_is_processed_once_whoever_holds_it() {
     assert!(!zombie_is_refused().await);
     mutant::store_forgets_processed::plant(false);
 
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let group = site.jobs(&["a"]).await;
     let (zombie, current, _members) = delivered_twice(&group).await;
     assert!(!site.process(&zombie).await.unwrap().was_processed);
@@ -181,7 +197,7 @@ async fn record_is_processed_once_whoever_holds_it() {
 /// Other acknowledgements leave gaps between the processed offsets, and a dead letter stays one.
 #[tokio::test(start_paused = true)]
 async fn memory_of_processed_records_is_bounded_and_spares_dead_letters() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let group = site.jobs(&["a"; 100]).await;
     let mut member = join(&group, "ada").await;
     member.next().await.unwrap().bury().await.unwrap();
@@ -203,7 +219,7 @@ async fn memory_of_processed_records_is_bounded_and_spares_dead_letters() {
 
 #[tokio::test(start_paused = true)]
 async fn recreated_consumer_group_processes_its_records_again() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let group = site.jobs(&["a"]).await;
     let (stale, current, _members) = delivered_twice(&group).await;
     site.process(&current).await.unwrap();
@@ -221,7 +237,7 @@ async fn recreated_consumer_group_processes_its_records_again() {
 /// Records that wait behind their key were never delivered, and must not count as settled.
 #[tokio::test(start_paused = true)]
 async fn ordered_consumer_group_processes_every_relayed_record_in_order() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let (topic, policy) = (site.log.topic("jobs"), GroupPolicy::default().ordered_by_key(true));
     let group = topic.group("workers");
     group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
@@ -242,7 +258,7 @@ async fn ordered_consumer_group_processes_every_relayed_record_in_order() {
 
 #[tokio::test(start_paused = true)]
 async fn records_wait_for_a_missing_topic_and_block_no_other() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let missing = site.log.within(Duration::from_secs(1)).topic("missing").existing();
     let txn = site.kv.txn().then_append(&missing, Record::new("one"));
     let committed = txn.then_append(&site.log.topic("other"), Record::new("two")).await.unwrap();
@@ -259,7 +275,7 @@ async fn records_wait_for_a_missing_topic_and_block_no_other() {
 #[tokio::test(start_paused = true)]
 async fn relay_that_trims_too_early_loses_records() {
     mutant::relay_trims_unconfirmed::plant(true);
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let missing = site.log.topic("missing").existing();
     site.kv.txn().then_append(&missing, Record::new("lost")).await.unwrap();
     site.drained().await;
@@ -268,7 +284,7 @@ async fn relay_that_trims_too_early_loses_records() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_record_waits_until_it_is_discarded() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let topic = site.log.topic("state").existing();
     let mut committed = Vec::new();
     for record in [Record::with_key("k", "1"), Record::new("2"), Record::with_key("k", "3")] {
@@ -289,7 +305,7 @@ async fn refused_record_waits_until_it_is_discarded() {
 
 #[tokio::test(start_paused = true)]
 async fn record_that_a_topic_would_refuse_fails_before_anything_changes() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let topic = site.log.topic("state");
     topic.create(TopicOptions { record_bytes_max: 4, ..compacted() }).await.unwrap();
     for (record, refusal) in [
@@ -304,13 +320,12 @@ async fn record_that_a_topic_would_refuse_fails_before_anything_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn cluster_without_a_log_or_the_feature_level_refuses() {
-    let builder = || TestCluster::builder(1).memory_disks().network(Network::new(1));
-    for (builder, code) in [
-        (builder().log_groups(0), ErrorCode::NoReplica),
-        (builder().log_groups(1).feature_level(3), ErrorCode::Outdated),
-    ] {
-        let cluster = builder.start().await.unwrap();
-        let (kv, topic) = (cluster.kv(), Log::new(cluster.client()).topic("events"));
+    for (groups, level, code) in
+        [(1, 3, ErrorCode::Outdated), (0, FEATURE_LEVEL, ErrorCode::NoReplica)]
+    {
+        zmesh_node::replica::understand_only(level);
+        let site = Site::with_log_groups(groups).await;
+        let (kv, topic) = (&site.kv, site.log.topic("events"));
         let txn = kv.txn().then(Operation::set("k", "v")).then_append(&topic, Record::new("v"));
         assert_eq!(txn.await.unwrap_err().code(), code);
         assert_eq!(kv.create_feed("feed", "", &topic).await.unwrap_err().code(), code);

@@ -28,7 +28,7 @@ impl Site {
 
 #[tokio::test(start_paused = true)]
 async fn every_kind_of_change_yields_one_record() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let (kv, topic) = (&site.kv, site.log.topic("changes"));
     topic.create(TopicOptions { record_bytes_max: 200, ..compacted() }).await.unwrap();
     kv.set("a/before", "v").await.unwrap();
@@ -74,10 +74,10 @@ async fn every_kind_of_change_yields_one_record() {
 async fn collections_are_described() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     site.feed().await;
     let address = "tcp://127.0.0.1:0".parse().unwrap();
-    let port = zmesh::tcp::Server::redis(site.cluster.client(), None, &address, None).unwrap();
+    let port = zmesh::tcp::Server::redis(&site.node, None, &address, None).unwrap();
     for command in ["RPUSH a/l x y", "LPOP a/l", "SET a/l s", "DEL a/l", "SADD a/s m", "SPOP a/s"] {
         let mut stream = tokio::net::TcpStream::connect(port.address()).await.unwrap();
         stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes()).await.unwrap();
@@ -98,7 +98,7 @@ async fn collections_are_described() {
 #[tokio::test(start_paused = true)]
 async fn feed_starts_with_the_current_keys_and_follows_a_purge() {
     const KEYS: usize = 4_200;
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let (kv, topic) = (&site.kv, site.log.topic("changes"));
     kv.limits(Limits { history_changes_max: 100, ..Limits::default() }).await.unwrap();
     for first in (0..KEYS).step_by(100) {
@@ -120,7 +120,7 @@ async fn feed_starts_with_the_current_keys_and_follows_a_purge() {
 /// Overwriting a key does not grow a store, but its record does.
 #[tokio::test(start_paused = true)]
 async fn full_store_refuses_fed_writes_but_deletes_and_drains() {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     let (kv, topic) = (&site.kv, site.log.topic("changes"));
     site.feed().await;
     topic.delete().await.unwrap();

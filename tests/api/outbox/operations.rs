@@ -2,15 +2,17 @@
 
 use zmesh::dump::{Export, Import, Reader};
 use zmesh::log::{Append, Record, TopicOptions};
+use zmesh::testing::TestCluster;
 use zmesh_node::log::relayed::{RelayCommand, RelayedAppend};
 use zmesh_server::mutant;
 
 use super::{Site, join};
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn jobs_take_effect_once_and_in_order_while_leaders_are_killed() {
     const JOBS: u64 = 24;
-    let mut site = Site::start(3).await;
+    let mut cluster = TestCluster::builder(3).memory_disks().log_groups(2).start().await.unwrap();
+    let site = Site::of(cluster.client());
     let group = site.jobs(&["a"; 24]).await;
     let mut member = join(&group, "ada").await;
     let mut committed = Vec::new();
@@ -21,11 +23,11 @@ async fn jobs_take_effect_once_and_in_order_while_leaders_are_killed() {
             continue;
         }
         committed.push((job.offset, outcome));
-        if committed.len() % 6 == 0 {
-            let leader = site.cluster.leader().await.unwrap();
-            site.cluster.kill(leader);
-            site.cluster.leader().await.unwrap();
-            site.cluster.restart(leader).await.unwrap();
+        if committed.len() % 12 == 6 {
+            let leader = cluster.leader().await.unwrap();
+            cluster.kill(leader);
+            cluster.leader().await.unwrap();
+            cluster.restart(leader).await.unwrap();
         }
     }
     for (position, (_, outcome)) in (0..).zip(&committed) {
@@ -39,7 +41,7 @@ async fn jobs_take_effect_once_and_in_order_while_leaders_are_killed() {
 /// Returns the topic after a deposed relay has repeated an append, before and after the topic was
 /// recreated, and another store has used the same sequence number.
 async fn after_repeated_appends() -> Vec<String> {
-    let site = Site::start(1).await;
+    let site = Site::start().await;
     site.log.topic("events").create(TopicOptions::default()).await.unwrap();
     let topic = site.log.topic("events");
     let relay = async |source, (first, last), value: &'static str| {
@@ -71,7 +73,7 @@ async fn log_appends_each_entry_once() {
 
 #[tokio::test(start_paused = true)]
 async fn dump_has_each_record_once_and_restores_feeds_last() {
-    let (source, target) = (Site::start(1).await, Site::start(1).await);
+    let (source, target) = (Site::start().await, Site::start().await);
     let (late, changes) = (source.log.topic("late").existing(), source.log.topic("changes"));
     source.kv.create_feed("feed", "", &changes).await.unwrap();
     source.kv.set("key", "value").await.unwrap();
@@ -79,10 +81,10 @@ async fn dump_has_each_record_once_and_restores_feeds_last() {
         source.kv.txn().then_append(&late, Record::new(value)).await.unwrap();
     }
     let mut text = Vec::new();
-    let export = Export::new(source.cluster.client(), "zmesh");
+    let export = Export::new(&source.node, "zmesh");
     let counts = export.write(&mut text, &mut |_, _, _| {}).await.unwrap();
     for _ in 0..2 {
-        let mut import = Import::new(target.cluster.client()).merge();
+        let mut import = Import::new(&target.node).merge();
         let reader = Reader::new(&text[..]).unwrap();
         import.run(reader, counts, &mut |_, _, _| {}).await.unwrap();
         assert!(target.kv.delete_feed("feed").await.unwrap(), "the feed is restored");

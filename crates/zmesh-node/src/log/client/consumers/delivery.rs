@@ -15,9 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::claim::{Claim, Claimed};
 use super::error::GroupError;
 use super::group::Group;
-use super::receipt::Receipt;
 use crate::error::Effect;
-use crate::log::bookmark::{Bookmark, Origin};
+use crate::log::bookmark::Origin;
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
 use crate::log::{Record, Stored};
@@ -40,8 +39,8 @@ pub struct Delivery {
     pub tries: u32,
     headers: Headers,
     ticket: Ticket,
-    group: Arc<Group>,
-    origin: Origin,
+    pub(super) group: Arc<Group>,
+    pub(super) origin: Origin,
 }
 
 /// The right to settle a delivery.
@@ -181,14 +180,6 @@ impl Delivery {
         let record =
             Claimed::Delivered { offset: self.offset, timestamp: self.timestamp, is_processed };
         Claim { group: Arc::clone(&self.group), member: self.ticket.member, record }
-    }
-
-    /// Names the delivery for another process, which can then acknowledge it in a transaction.
-    #[doc(hidden)]
-    pub fn path(&self) -> String {
-        let Ticket { member, settlement: Settlement { offset, delivery }, .. } = self.ticket;
-        let record = Bookmark { origin: self.origin, offset };
-        Receipt { member, delivery, record }.path(&self.group)
     }
 
     /// Returns the record to the consumer group without counting an attempt, for a binding that

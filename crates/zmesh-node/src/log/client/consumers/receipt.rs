@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::claim::{Claim, Claimed};
 use super::consumer::join;
-use super::delivery::Report;
+use super::delivery::{Delivery, Report};
 use super::error::GroupError;
 use super::group::{Group, decode_answer, invalid};
 use crate::log::consumers::{
@@ -29,9 +29,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[doc(hidden)]
 pub struct Receipt {
-    pub(super) member: u64,
-    pub(super) delivery: u64,
-    pub(super) record: Bookmark,
+    member: u64,
+    delivery: u64,
+    record: Bookmark,
 }
 
 /// A record delivered to a consumer.
@@ -163,6 +163,16 @@ impl Group {
         self.settle_all(member, Verdict::Ack, gone).await?;
         self.settle_all(member, Verdict::Release, unread).await?;
         Ok(fetched)
+    }
+}
+
+impl Delivery {
+    /// Names the delivery for another process, which can then acknowledge it in a transaction.
+    #[doc(hidden)]
+    pub fn path(&self) -> String {
+        let Settlement { offset, delivery } = self.settlement();
+        let record = Bookmark { origin: self.origin, offset };
+        Receipt { member: self.member(), delivery, record }.path(&self.group)
     }
 }
 
