@@ -89,18 +89,18 @@ def copy_in_parts(source: Redis, target: Redis, key: bytes, kind: bytes, ttl: in
 
 def stream(source: Redis, key: bytes, name: str) -> Iterable[list[Any]]:
     """Yields the commands that rebuild a stream and its consumer groups under another name."""
-    # redis-py does not convert the replies to commands in lower case.
-    described = source.execute_command("xinfo", "stream", key, "full", "count", 0)
+    # `xinfo_stream` cannot ask for more than ten entries.
+    described = source.execute_command("XINFO", "STREAM", key, "FULL", "COUNT", 0)
     for entry, fields in described[b"entries"]:
-        yield ["xadd", name, entry, *fields]
-    yield ["xsetid", name, described[b"last-generated-id"]]
+        yield ["XADD", name, entry, *fields]
+    yield ["XSETID", name, described[b"last-generated-id"]]
     for group in described[b"groups"]:
-        yield ["xgroup", "create", name, group[b"name"], group[b"last-delivered-id"]]
+        yield ["XGROUP", "CREATE", name, group[b"name"], group[b"last-delivered-id"]]
         for consumer in group[b"consumers"]:
-            yield ["xgroup", "createconsumer", name, group[b"name"], consumer[b"name"]]
+            yield ["XGROUP", "CREATECONSUMER", name, group[b"name"], consumer[b"name"]]
         for entry, consumer, delivered, count in group[b"pending"]:
-            options = ["time", delivered, "retrycount", count, "force", "justid"]
-            yield ["xclaim", name, group[b"name"], consumer, 0, entry, *options]
+            options = ["TIME", delivered, "RETRYCOUNT", count, "FORCE"]
+            yield ["XCLAIM", name, group[b"name"], consumer, 0, entry, *options]
 
 
 def main(source_url: str, target_url: str) -> int:

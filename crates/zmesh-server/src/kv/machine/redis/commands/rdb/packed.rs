@@ -53,6 +53,7 @@ pub(super) fn listpack(input: &mut Input<'_>) -> Answer<Vec<Bytes>> {
             }
             _ => return Err(BAD),
         };
+        // Earlier releases of Redis begin a few sizes with a zero byte.
         let padding = u64::from(input.byte()? == 0);
         input.take(size_width(size) - 1 + padding).map(|_| item)
     })
@@ -128,9 +129,7 @@ impl Listpack {
         self.items.extend_from_slice(data);
         let size = (encoding.len() + data.len()) as u64;
         // The size is read backwards, so the high bit means that more bytes precede.
-        // Redis pads a size of several bytes that has all bits set.
-        let width = size_width(if size > 0x7f { size + 1 } else { size });
-        for (at, shift) in (0..width).rev().enumerate() {
+        for (at, shift) in (0..size_width(size)).rev().enumerate() {
             self.items.put_uint(size >> (7 * shift) & 0x7f | u64::from(at > 0) << 7, 1);
         }
         self.count = self.count.saturating_add(1);
