@@ -50,7 +50,7 @@ async fn restore(text: &[u8], mut import: Import) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn record_is_on_time_and_blocks_nothing() {
-    let cluster = builder(3).network(Network::new()).start().await.unwrap();
+    let cluster = builder(3).network(Network::new(1)).start().await.unwrap();
     let (topic, delay) = (jobs(&cluster), Duration::from_millis(200));
     topic.append(Record::new("distant")).deliver_after(HOUR).await.unwrap();
     let (mut tail, began) = (topic.tail(Start::First), Instant::now());
@@ -85,14 +85,14 @@ async fn records_are_scheduled_once_listed_and_cancelled() {
 
 #[tokio::test(start_paused = true)]
 async fn scheduling_is_refused_during_a_rolling_upgrade() {
-    let cluster = builder(1).network(Network::new()).feature_level(3).start().await.unwrap();
+    let cluster = builder(1).network(Network::new(1)).feature_level(3).start().await.unwrap();
     let error = jobs(&cluster).append(Record::new("x")).deliver_after(HOUR).await.unwrap_err();
     assert_eq!((error.effect(), error), (Effect::None, Error::NoSchedule));
 }
 
 #[tokio::test(start_paused = true)]
 async fn records_are_appended_once_through_a_failover() {
-    let mut cluster = builder(3).network(Network::new()).start().await.unwrap();
+    let mut cluster = builder(3).network(Network::new(1)).start().await.unwrap();
     let (topic, delay) = (jobs(&cluster), Duration::from_secs(1));
     topic.append_batch(numbered(0..2_000)).deliver_after(delay).await.unwrap();
     let leader = cluster.log_leader(0).await.unwrap();

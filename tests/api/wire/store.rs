@@ -213,7 +213,7 @@ fn kv_logical() -> Vec<Bytes> {
     ]
 }
 
-fn kv_failures() -> [Failure; 11] {
+fn kv_failures() -> [Failure; 13] {
     [
         Failure::Behind { revision: 1 },
         Failure::Compacted { first: 1 },
