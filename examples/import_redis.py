@@ -89,8 +89,8 @@ def copy_in_parts(source: Redis, target: Redis, key: bytes, kind: bytes, ttl: in
 
 def stream(source: Redis, key: bytes, name: str) -> Iterable[list[Any]]:
     """Yields the commands that rebuild a stream and its consumer groups under another name."""
-    # In lower case, redis-py does not convert the reply.
-    described = source.execute_command("xinfo", "stream", key, "full", "count", 0)
+    # `xinfo_stream` cannot ask for more than ten entries.
+    described = source.execute_command("XINFO", "STREAM", key, "FULL", "COUNT", 0)
     for entry, fields in described[b"entries"]:
         yield ["XADD", name, entry, *fields]
     yield ["XSETID", name, described[b"last-generated-id"]]
@@ -99,7 +99,7 @@ def stream(source: Redis, key: bytes, name: str) -> Iterable[list[Any]]:
         for consumer in group[b"consumers"]:
             yield ["XGROUP", "CREATECONSUMER", name, group[b"name"], consumer[b"name"]]
         for entry, consumer, delivered, count in group[b"pending"]:
-            options = ["TIME", delivered, "RETRYCOUNT", count, "FORCE", "JUSTID"]
+            options = ["TIME", delivered, "RETRYCOUNT", count, "FORCE"]
             yield ["XCLAIM", name, group[b"name"], consumer, 0, entry, *options]
 
 

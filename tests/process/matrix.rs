@@ -33,10 +33,13 @@ axis!(Data {
     ExpiringStream: "Expiring stream",
     Document: "Document",
     Lock: "Lock",
+    Feed: "Feed",
+    PendingRecord: "Record in the outbox",
     Topic: "Topic",
     CompactedTopic: "Compacted topic",
     ConsumerGroup: "Consumer group",
     Cursor: "Cursor",
+    ScheduledRecord: "Scheduled record",
 });
 
 axis!(Operation {
@@ -93,7 +96,19 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         Failover => mirrored,
         CatchUp | Upgrade | Recovery | FullStore => Kept,
     };
+    let needs_level_4 = NotApplicable("It needs feature level 4, so it cannot exist before.");
+    let of_outbox = |when_full| match operation {
+        Dump | Restore | Merge | CatchUp | Recovery => Kept,
+        PrefixDump => only_keys,
+        Failover => {
+            NotApplicable("Mirrors copy keys and topics, but neither feeds nor the outbox.")
+        }
+        Upgrade => needs_level_4,
+        FullStore => when_full,
+    };
     match data {
+        Data::Feed => of_outbox(Kept),
+        Data::PendingRecord => of_outbox(Refused),
         Data::PlainKey
         | Data::ExpiringKey
         | Data::Hash
@@ -115,7 +130,8 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             "Each cluster has its own locks, and no mirror covers them. After a failover, programs \
              acquire their locks again.",
         )),
-        Data::Topic => of_log(Kept),
+        Data::ScheduledRecord if operation == Upgrade => needs_level_4,
+        Data::ScheduledRecord | Data::Topic => of_log(Kept),
         Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
         Data::ConsumerGroup => of_log(LeftOut(Omission::ConsumerGroup)),
         Data::Cursor => of_log(LeftOut(Omission::Cursor)),
@@ -146,7 +162,10 @@ fn faults(operation: Operation, evidence: &Evidence) -> Vec<String> {
     let (mut faults, mut omitted) = (Vec::new(), BTreeMap::new());
     for data in Data::ALL {
         let declared = outcome(*data, operation);
-        let (before, after) = (&evidence.before[data], evidence.after.get(data));
+        let (Some(before), after) = (evidence.before.get(data), evidence.after.get(data)) else {
+            assert!(matches!(declared, Outcome::NotApplicable(_)), "{data:?} was not written");
+            continue;
+        };
         let error = evidence.errors.get(data);
         let is_refused = error.is_some_and(|error| error.contains("limit"));
         let is_reply_right =

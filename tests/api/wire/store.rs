@@ -213,7 +213,7 @@ fn kv_logical() -> Vec<Bytes> {
     ]
 }
 
-fn kv_failures() -> [Failure; 11] {
+fn kv_failures() -> [Failure; 13] {
     [
         Failure::Behind { revision: 1 },
         Failure::Compacted { first: 1 },
@@ -226,5 +226,7 @@ fn kv_failures() -> [Failure; 11] {
         Failure::NoCollection { step: 1 },
         Failure::Outdated,
         Failure::WrongType { kind: Kind::Hash },
+        Failure::FeedExists,
+        Failure::FeedsFull,
     ]
 }

@@ -503,6 +503,8 @@ mod consumers;
 mod controlled;
 mod copied;
 mod model;
+mod ordered;
 mod paged;
 mod recreated;
 mod relocated;
+mod scheduled;

@@ -4,6 +4,7 @@
 //! sections  (tag u8 | bytes u64 | body)... | 0        by tag; an empty body is left out
 //! 1 mirror  skip u64 | copied cursors u32 | name... | copied groups u32 | name...    of a topic
 //! 2 clock   time ms u64 | ahead ms u64 | next age step ms u64, or 0                  of the machine
+//! 3, 4      see `schedule.rs`
 //! 5 outbox  see `relayed.rs`                                                         of the machine
 //! 7 index   pages u64 | (position among the points u64 | log index u64)...           of a topic
 //! ```
@@ -15,7 +16,7 @@ use std::io::{self, Read, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Input, require};
+use super::{Input, require, schedule};
 use crate::log::machine::LogMachine;
 use crate::log::machine::relayed::Relayed;
 use crate::log::machine::timers::Timer;
@@ -36,6 +37,8 @@ pub(super) struct Section<T> {
 pub(super) const OF_TOPIC: &[Section<Topic>] = &[
     // Mirrors.
     Section { tag: 1, put: put_mirror, read: read_mirror },
+    // Scheduled records.
+    Section { tag: 4, put: schedule::put_schedule, read: schedule::read_schedule },
     // The index points that stand for pages.
     Section { tag: 7, put: put_pages, read: read_pages },
 ];
@@ -44,6 +47,8 @@ pub(super) const OF_TOPIC: &[Section<Topic>] = &[
 pub(super) const OF_MACHINE: &[Section<LogMachine>] = &[
     // The replicated clock.
     Section { tag: 2, put: put_clock, read: read_clock },
+    // The ids of scheduled records.
+    Section { tag: 3, put: schedule::put_ids, read: schedule::read_ids },
     // What was relayed from the outbox.
     Section { tag: 5, put: |out, machine| machine.relayed.write(out), read: read_relayed },
 ];
