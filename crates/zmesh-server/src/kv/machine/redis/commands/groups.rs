@@ -30,6 +30,14 @@ pub(super) const COMMANDS: &[Command] = &[
     read("xpending", -3, pending),
 ];
 
+const USAGE: &[&str] = &[
+    "XGROUP CREATE <key> <group> <id|$> [MKSTREAM]",
+    "XGROUP CREATECONSUMER <key> <group> <consumer>",
+    "XGROUP DELCONSUMER <key> <group> <consumer>",
+    "XGROUP DESTROY <key> <group>",
+    "XGROUP SETID <key> <group> <id|$>",
+];
+
 pub(super) struct Group {
     pub(super) stream: Stream,
     pub(super) name: Bytes,
@@ -158,7 +166,17 @@ fn natural(args: &mut Args<'_>) -> Answer<u64> {
     Ok(args.integer()?.try_into().unwrap_or(0))
 }
 
+/// Answers the subcommand `HELP`, which the error for an unknown subcommand recommends.
+pub(super) fn help(args: &Args<'_>, lines: &[&'static str]) -> Answer {
+    let name = args.name();
+    require(args.is_empty(), format!("ERR wrong number of arguments for '{name}|help' command"))?;
+    Ok(Reply::array(lines.iter().copied().map(Reply::Status)))
+}
+
 fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    if db.draft.has_clock && args.flag("HELP") {
+        return help(args, USAGE);
+    }
     let action = args.option(&["CREATE", "SETID", "DESTROY", "CREATECONSUMER", "DELCONSUMER"]);
     let (action, key, name) =
         (action.ok_or_else(|| args.unknown_subcommand())?, args.word()?, args.word()?);

@@ -280,10 +280,14 @@ fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         }
     }
     args.end()?;
-    require(
-        rank != 0,
-        "ERR RANK can't be zero: use 1 to start from the first match, or -1 from the last",
-    )?;
+    let zero = match db.draft.has_clock {
+        true => {
+            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
+             use negative to start from the end of the list"
+        }
+        false => "ERR RANK can't be zero: use 1 to start from the first match, or -1 from the last",
+    };
+    require(rank != 0, zero)?;
     let found = find(db, &list, value, Side::right_if(rank < 0), limit(max as u64));
     let mut found = found
         .skip(limit(rank.unsigned_abs()) - 1)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Reply};
+use super::super::reply::{Answer, Error, Reply};
 use super::command::{Command, read, shrink, write};
 use super::members;
 use Combination::{Difference, Intersection, Union};
@@ -33,9 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
     write("sunionstore", -3, |db, args| store(db, args, Union)),
     write("sinterstore", -3, |db, args| store(db, args, Intersection)),
     write("sdiffstore", -3, |db, args| store(db, args, Difference)),
-    read("sintercard", -3, |db, args| {
-        limited(combine(db, args.keys()?, Intersection)?.len(), args)
-    }),
+    read("sintercard", -3, count_common),
     read("srandmember", -2, |db, args| members::random(db, args, Kind::Set, &[], Reply::Bulk)),
     read("sscan", -3, |db, args| members::scan(db, args, Kind::Set, "NOVALUES", |_| None)),
 ];
@@ -73,6 +71,14 @@ pub(super) fn limited(count: usize, args: &mut Args<'_>) -> Answer {
         if args.flag("LIMIT") { args.at_least(0, "ERR LIMIT can't be negative")? } else { 0 };
     args.end()?;
     Ok(if limit == 0 { count } else { count.min(limit) }.into())
+}
+
+fn count_common(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let keys = args.keys().map_err(|error| match db.draft.has_clock && error == Error::SYNTAX {
+        true => "ERR Number of keys can't be greater than number of args".into(),
+        false => error,
+    })?;
+    limited(combine(db, keys, Intersection)?.len(), args)
 }
 
 fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {

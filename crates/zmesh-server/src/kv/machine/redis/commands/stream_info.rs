@@ -6,7 +6,7 @@ use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Reply};
 use super::command::{Command, read};
-use super::groups::{Group, Pending};
+use super::groups::{Group, Pending, help};
 use super::stream_id::{Id, numbers};
 use super::streams::Stream;
 use crate::kv::command::KeyRange;
@@ -17,10 +17,18 @@ pub(super) const COMMANDS: &[Command] = &[read("xinfo", -2, info)];
 const LAG_MAX: usize = 50_000;
 /// The default length of each list in the reply of `XINFO STREAM FULL`.
 const LISTED: usize = 10;
+const USAGE: &[&str] = &[
+    "XINFO CONSUMERS <key> <group>",
+    "XINFO GROUPS <key>",
+    "XINFO STREAM <key> [FULL [COUNT <count>]]",
+];
 
 type Field = (&'static str, Reply);
 
 fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    if db.draft.has_clock && args.flag("HELP") {
+        return help(args, USAGE);
+    }
     let about =
         args.option(&["STREAM", "GROUPS", "CONSUMERS"]).ok_or_else(|| args.unknown_subcommand())?;
     let key = args.word()?;
