@@ -64,6 +64,8 @@ pub mod groups {
     pub use zmesh_server::log::groups::{AlarmChange, GroupAlarm, Groups};
 }
 
+#[doc(hidden)]
+pub use zmesh_node::log::Claim;
 pub use zmesh_node::log::Error;
 pub use zmesh_node::log::Refusal;
 pub use zmesh_node::log::Start;

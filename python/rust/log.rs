@@ -3,9 +3,10 @@
 //! Every call gets a topic handle of its own, so a name always means the current topic.
 
 use std::future::Future;
+use std::time::UNIX_EPOCH;
 
 use pyo3::prelude::*;
-use zmesh::log::groups::GroupError;
+use zmesh::log::groups::{GroupError, GroupPolicy};
 use zmesh::log::{self, PAGE_ROWS_MAX, ReadLimits, Refusal, Start, Topic};
 use zmesh::replica::Acks;
 
@@ -21,14 +22,18 @@ mod consumer;
 mod job;
 mod rows;
 mod tail;
+mod worker;
 
 use consumer::Consumer;
-use rows::{GroupOptions, NewRecord, TopicOptions, record, topic_row};
+pub(crate) use job::{Delivery, Job};
+use rows::{Backoff, GroupOptions, TopicOptions, record, topic_row};
+pub(crate) use rows::{NewRecord, content};
+use worker::Worker;
 
 /// A node's client of the log.
 #[pyclass(frozen, module = "zmesh._native")]
 pub(crate) struct Log {
-    log: Owned<log::Log>,
+    pub(crate) log: Owned<log::Log>,
     node: Owned<zmesh::Node>,
     acks: Acks,
 }
@@ -80,6 +85,49 @@ impl Log {
                 Some(expect) => Some(topic.append_at(expect.0, &records).await?.first),
                 None => topic.append_with(&records, acks).await?.first,
             })
+        })
+    }
+
+    /// Returns the id of the record. `time` is a delay if `is_delay` is set, or else a Unix time.
+    fn schedule(
+        &self,
+        topic: &str,
+        record: NewRecord,
+        time: Seconds,
+        is_delay: bool,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        let acks = self.acks;
+        self.on_topic(topic, timeout, |topic| async move {
+            let append = topic.append(record.0);
+            // A time that cannot be represented is as far away as the longest delay.
+            let scheduling = match UNIX_EPOCH.checked_add(time.0).filter(|_| !is_delay) {
+                Some(time) => append.deliver_at(time),
+                None => append.deliver_after(time.0),
+            };
+            Ok(scheduling.acks(acks).await?.id)
+        })
+    }
+
+    fn cancel(&self, topic: &str, id: Unsigned, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |it| async move { Ok(it.cancel_scheduled(id.0).await?) })
+    }
+
+    fn scheduled(
+        &self,
+        topic: &str,
+        after: Unsigned,
+        limit: Unsigned<u16>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            let pending = topic.scheduled_with_records(after.0, limit.0).await?;
+            let rows = pending.into_iter().filter_map(|it| {
+                let due = it.due.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+                let found = it.record?;
+                Some((it.id, due, content(found.record, &found.headers)))
+            });
+            Ok(rows.collect::<Vec<_>>())
         })
     }
 
@@ -212,13 +260,20 @@ impl Log {
         &self,
         topic: &str,
         group: String,
-        options: GroupOptions,
+        settings: (GroupOptions, Option<Backoff>, bool),
         offset: Option<Unsigned>,
         only_new: bool,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
-            Ok(topic.group(group).create(start(offset, only_new), options.0).await?)
+            let (options, backoff, ordered_by_key) = settings;
+            let (group, start) = (topic.group(group), start(offset, only_new));
+            if backoff.is_none() && !ordered_by_key {
+                return Ok(group.create(start, options.0).await?);
+            }
+            let backoff = backoff.map(|backoff| backoff.0).unwrap_or_default();
+            let policy = GroupPolicy::default().backoff(backoff).ordered_by_key(ordered_by_key);
+            Ok(group.create_with(start, options.0, policy).await?)
         })
     }
 
@@ -241,6 +296,36 @@ impl Log {
         let (engine, node) = (self.node.engine(), self.node.get()?.clone());
         self.on_topic(topic, None, |topic| {
             Consumer::join(engine, node, topic.group(group), name, prefetch.0)
+        })
+    }
+
+    fn worker(
+        &self,
+        topic: &str,
+        group: String,
+        name: String,
+        concurrency: Unsigned<usize>,
+    ) -> PyResult<Operation> {
+        let (engine, node) = (self.node.engine(), self.node.get()?.clone());
+        self.on_topic(topic, None, |topic| {
+            Worker::start(engine, node, topic.group(group), name, concurrency.0)
+        })
+    }
+
+    fn dead_records(
+        &self,
+        topic: &str,
+        group: String,
+        offset: Unsigned,
+        limit: Unsigned<usize>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            let dead = topic.group(group).dead_records(offset.0, limit.0).await?.into_iter();
+            let rows = dead.map(|it| {
+                (it.offset, it.tries, it.stored.map(|stored| record(stored, &it.headers)))
+            });
+            Ok(rows.collect::<Vec<_>>())
         })
     }
 
@@ -305,7 +390,7 @@ impl From<GroupError> for Failure {
     }
 }
 
-fn within(log: &log::Log, timeout: Option<Seconds>) -> log::Log {
+pub(crate) fn within(log: &log::Log, timeout: Option<Seconds>) -> log::Log {
     timeout.map_or_else(|| log.clone(), |timeout| log.within(timeout.0))
 }
 
@@ -325,6 +410,8 @@ fn unless_unknown<T>(result: Result<T, log::Error>) -> Result<Option<T>, log::Er
 /// Adds the classes of the log to the module.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Consumer>()?;
-    module.add_class::<job::Delivery>()?;
+    module.add_class::<Delivery>()?;
+    module.add_class::<worker::Loan>()?;
+    module.add_class::<Worker>()?;
     module.add_class::<Log>()
 }

@@ -19,6 +19,7 @@ use crate::operation::Operation;
 
 mod entry;
 mod lock;
+mod outbox;
 mod transaction;
 mod watch;
 
@@ -79,15 +80,17 @@ impl Store {
     /// `bound` is a revision of the cluster that the conditions and operations refer to.
     fn transact(
         &self,
+        log: &crate::log::Log,
         when: Vec<transaction::Condition>,
         then: Vec<transaction::Operation>,
         otherwise: Vec<transaction::Operation>,
         bound: Option<At>,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
+        let (engine, log) = (self.kv.engine(), crate::log::within(log.log.get()?, timeout));
         self.run(timeout, |kv| {
             let kv = bound.map_or_else(|| kv.clone(), |bound| kv.of_revision(bound.0));
-            transaction::run(kv, when, then, otherwise)
+            transaction::run(engine, (kv, log), when, then, otherwise)
         })
     }
 
@@ -216,6 +219,8 @@ fn within(kv: &Kv, timeout: Option<Seconds>) -> Kv {
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Lease>()?;
     module.add_class::<Lock>()?;
+    module.add_class::<outbox::Committed>()?;
+    module.add_class::<outbox::Outbox>()?;
     module.add_class::<Pages>()?;
     module.add_class::<Store>()
 }

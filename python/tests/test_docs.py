@@ -26,6 +26,7 @@ SHOWN: list[Any] = [
     zmesh.Node,
     zmesh.Store,
     zmesh.Log,
+    zmesh.Outbox,
     zmesh.Document,
     zmesh.Documents,
     zmesh.Lease,

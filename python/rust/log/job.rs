@@ -1,7 +1,7 @@
 //! Shell: Records that are assigned to a consumer, until they are settled.
 //!
-//! The library takes a dropped delivery for a failure and redelivers it immediately. Python drops
-//! objects implicitly, so a delivery that it forgets stays assigned until its time is up.
+//! The library takes a dropped delivery for a failure. Python drops objects implicitly, so a
+//! delivery that it forgets stays assigned until its time is up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,8 +10,8 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 use zmesh::ErrorCode;
-use zmesh::log::Stored;
 use zmesh::log::groups::{self, GroupError, TIMEOUT_MAX};
+use zmesh::log::{Claim, Stored};
 
 use super::rows::{Record, record};
 use crate::convert::Seconds;
@@ -20,9 +20,10 @@ use crate::error::Failure;
 use crate::operation::Operation;
 
 /// A record that is assigned to the consumer.
-pub(super) struct Job {
+pub(crate) struct Job {
     record: Record,
     tries: u32,
+    pub(crate) claim: Claim,
     /// `None` once it is settled.
     delivery: Mutex<Option<groups::Delivery>>,
     /// Whether Python has received it. If not, dropping it does not count as an attempt.
@@ -34,7 +35,8 @@ impl Job {
         let (offset, timestamp, tries) = (delivery.offset, delivery.timestamp, delivery.tries);
         let stored = Stored { offset, timestamp, record: delivery.record.clone() };
         let record = record(stored, delivery.headers());
-        Arc::new(Self { record, tries, delivery: Some(delivery).into(), is_seen: false.into() })
+        let (claim, delivery) = (delivery.claim(), Some(delivery).into());
+        Arc::new(Self { record, tries, claim, delivery, is_seen: false.into() })
     }
 
     pub(super) fn is_settled(&self) -> bool {
@@ -48,6 +50,13 @@ impl Job {
     /// Takes the right to settle the record.
     pub(super) async fn take(&self) -> Result<groups::Delivery, GroupError> {
         self.delivery.lock().await.take().ok_or_else(|| self.stale())
+    }
+
+    /// Lets go of the delivery if a transaction has acknowledged it.
+    pub(crate) async fn forget_if_processed(&self) {
+        if self.claim.is_processed() {
+            drop(self.take().await);
+        }
     }
 
     fn stale(&self) -> GroupError {
@@ -89,7 +98,7 @@ impl Membership {
 
 /// A job that Python has received.
 #[pyclass(frozen, module = "zmesh._native")]
-pub(super) struct Delivery(Owned<Seen>);
+pub(crate) struct Delivery(Owned<Seen>);
 
 struct Seen(Arc<Job>, Membership);
 
@@ -113,6 +122,10 @@ impl Delivery {
         Self(Owned::new(engine, Seen(job, membership)))
     }
 
+    pub(crate) fn job(&self) -> PyResult<Arc<Job>> {
+        Ok(Arc::clone(&self.0.get()?.0))
+    }
+
     fn with_job<F>(&self, call: impl FnOnce(Arc<Job>) -> F) -> PyResult<Operation>
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
@@ -133,12 +146,21 @@ impl Delivery {
         self.with_job(|job| async move { Ok(job.take().await?.ack().await?) })
     }
 
-    fn nack(&self, after: Seconds) -> PyResult<Operation> {
-        if after.0 > TIMEOUT_MAX {
+    /// Whether a transaction has acknowledged it.
+    fn is_processed(&self) -> PyResult<bool> {
+        Ok(self.0.get()?.0.claim.is_processed())
+    }
+
+    /// Without a delay, the consumer group's backoff applies.
+    fn nack(&self, after: Option<Seconds>) -> PyResult<Operation> {
+        let Some(Seconds(after)) = after else {
+            return self.with_job(|job| async move { Ok(job.take().await?.retry().await?) });
+        };
+        if after > TIMEOUT_MAX {
             let message = "a record can be delayed by at most one day";
             return Err(Failure::new(ErrorCode::InvalidPayload, message).into());
         }
-        self.with_job(|job| async move { Ok(job.take().await?.nack(after.0).await?) })
+        self.with_job(move |job| async move { Ok(job.take().await?.nack(after).await?) })
     }
 
     fn bury(&self) -> PyResult<Operation> {

@@ -20,8 +20,15 @@ pub(super) fn record(stored: Stored, headers: &Headers) -> Record {
     (offset, record.key.map(Key), Data(record.value), timestamp, header_pairs(headers))
 }
 
+/// The key, value and headers of a record that has no offset yet.
+pub(crate) type Content = (Option<Key>, Data, BTreeMap<String, String>);
+
+pub(crate) fn content(record: log::Record, headers: &Headers) -> Content {
+    (record.key.map(Key), Data(record.value), header_pairs(headers))
+}
+
 /// A record to append, from its key, value and headers. An empty key is no key.
-pub(super) struct NewRecord(pub(super) WithHeaders);
+pub(crate) struct NewRecord(pub(crate) WithHeaders);
 
 impl<'py> FromPyObject<'_, 'py> for NewRecord {
     type Error = PyErr;
@@ -97,6 +104,22 @@ impl<'py> FromPyObject<'_, 'py> for GroupOptions {
             member_pending_max: count("pending_of_member")?,
             dead_max: count("dead_letters")?,
         }))
+    }
+}
+
+/// A `zmesh.Backoff`. Times are rounded down to milliseconds.
+pub(super) struct Backoff(pub(super) groups::Backoff);
+
+impl<'py> FromPyObject<'_, 'py> for Backoff {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let backoff =
+            groups::Backoff::new(rounded(object.getattr("initial")?.extract()?, 1_000_000))
+                .factor(object.getattr("factor")?.extract()?)
+                .jitter(object.getattr("jitter")?.extract()?);
+        let maximum = object.getattr("maximum")?.extract::<Option<Seconds>>()?;
+        Ok(Self(maximum.map_or(backoff, |maximum| backoff.maximum(rounded(maximum, 1_000_000)))))
     }
 }
 

@@ -1,15 +1,20 @@
 //! Shell: Transactions, from the conditions and operations that `zmesh.txn` describes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use zmesh::kv::{self, Comparison, Field, KeyRange, Kv, StepResult};
+use zmesh::kv::{self, Comparison, Field, KeyRange, Kv, OutboxTxn, StepResult};
+use zmesh::log::{Log, WithHeaders};
 
 use super::entry::{Entry, cluster_of};
+use super::outbox::Committed;
 use crate::convert::Seconds;
 use crate::data::{Data, Unsigned};
+use crate::engine::Engine;
 use crate::error::Failure;
+use crate::log::{Delivery, Job, NewRecord};
 
 /// A `zmesh.txn.Condition`.
 pub(super) struct Condition(kv::Condition);
@@ -51,6 +56,19 @@ pub(super) struct Operation {
     main: Option<kv::Operation>,
     /// The key whose TTL is then set or removed.
     expiry: Option<(bytes::Bytes, Option<Duration>)>,
+    /// What it does to the log instead.
+    output: Option<Output>,
+}
+
+enum Output {
+    Ack(Arc<Job>),
+    Append(String, WithHeaders),
+}
+
+impl From<Output> for Operation {
+    fn from(output: Output) -> Self {
+        Self { main: None, expiry: None, output: Some(output) }
+    }
 }
 
 impl<'py> FromPyObject<'_, 'py> for Operation {
@@ -62,10 +80,20 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
         let ttl = object.getattr("ttl")?.extract::<Option<Seconds>>()?.map(|ttl| ttl.0);
         let expiry = ttl.map(|ttl| (key.clone(), Some(ttl)));
         let main = match object.getattr("kind")?.extract::<String>()?.as_str() {
+            "ack" => {
+                return Ok(Output::Ack(
+                    object.getattr("subject")?.extract::<PyRef<'_, Delivery>>()?.job()?,
+                )
+                .into());
+            }
+            "append" => {
+                let (topic, NewRecord(record)) = object.getattr("subject")?.extract()?;
+                return Ok(Output::Append(topic, record).into());
+            }
             "add" => kv::Operation::Add { key, delta: operand.extract()? },
             "clear" => kv::Operation::Clear { key, wants_previous },
             "clear_all" => kv::Operation::ClearRange { range: KeyRange::prefix(key) },
-            "expire" => return Ok(Self { main: None, expiry: Some((key, ttl)) }),
+            "expire" => return Ok(Self { main: None, expiry: Some((key, ttl)), output: None }),
             "get" => kv::Operation::Get { key },
             "set" => {
                 let (Data(value), lease) =
@@ -74,7 +102,7 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
             }
             other => return Err(unknown("operation", other)),
         };
-        Ok(Self { main: Some(main), expiry })
+        Ok(Self { main: Some(main), expiry, output: None })
     }
 }
 
@@ -86,31 +114,37 @@ pub(super) enum Returned {
     Number(i64),
 }
 
-/// The revision and its cluster, the index of the condition that failed, and the results.
-type Outcome = ((u64, Option<String>), Option<u8>, Vec<Returned>);
+/// The revision and its cluster, the index of the condition that failed, the results, and the
+/// outcome in the outbox.
+type Outcome = ((u64, Option<String>), Option<u8>, Vec<Returned>, Option<Committed>);
 
 pub(super) async fn run(
-    kv: Kv,
+    engine: &'static Engine,
+    (kv, log): (Kv, Log),
     when: Vec<Condition>,
     then: Vec<Operation>,
     otherwise: Vec<Operation>,
 ) -> Result<Outcome, Failure> {
     let mut txn = when.into_iter().fold(kv.txn(), |txn, condition| txn.when(condition.0));
-    for Operation { main, expiry } in &then {
+    for Operation { main, expiry, .. } in &then {
         txn = main.iter().cloned().fold(txn, kv::Txn::then);
         txn = expiry.iter().fold(txn, |txn, (key, ttl)| txn.then_expire(key.clone(), *ttl));
     }
-    for Operation { main, expiry } in &otherwise {
+    for Operation { main, expiry, .. } in &otherwise {
         txn = main.iter().cloned().fold(txn, kv::Txn::otherwise);
         txn = expiry.iter().fold(txn, |txn, (key, ttl)| txn.otherwise_expire(key.clone(), *ttl));
     }
-    let kv::Settled { revision, unmet, results } = txn.await?;
+    let (kv::Settled { revision, unmet, results }, committed) =
+        commit(txn, &log, &then, &otherwise).await?;
     let revision_in = (revision, cluster_of(&kv));
+    let branch = if unmet.is_none() { then } else { otherwise };
+    let was_processed = committed.as_ref().is_some_and(|it| it.was_processed);
     let (mut results, mut returned) = (results.into_iter(), Vec::new());
-    for Operation { main, expiry } in if unmet.is_none() { then } else { otherwise } {
+    for Operation { main, expiry, output } in branch.into_iter().filter(|_| !was_processed) {
         let (main, expiry) =
             (main.and_then(|_| results.next()), expiry.and_then(|_| results.next()));
         returned.push(match main {
+            None if output.is_some() => Returned::Entry(None),
             None => Returned::Flag(matches!(expiry, Some(StepResult::Got(Some(_))))),
             Some(StepResult::Added(sum)) => Returned::Number(sum),
             Some(StepResult::Cleared { was_there, previous: None }) => Returned::Flag(was_there),
@@ -124,7 +158,39 @@ pub(super) async fn run(
             Some(StepResult::Listed(_)) => Returned::Entry(None),
         });
     }
-    Ok((revision_in, unmet.map(|unmet| unmet.condition), returned))
+    let committed = committed.map(|committed| Committed::new(engine, committed));
+    Ok((revision_in, unmet.map(|unmet| unmet.condition), returned, committed))
+}
+
+/// Commits through the outbox only if an operation needs it, so that earlier releases can serve the
+/// others.
+async fn commit(
+    txn: kv::Txn,
+    log: &Log,
+    then: &[Operation],
+    otherwise: &[Operation],
+) -> Result<(kv::Settled, Option<kv::Committed>), kv::Error> {
+    let [then, otherwise] = [then, otherwise]
+        .map(|branch| branch.iter().filter_map(|it| it.output.as_ref()).collect::<Vec<_>>());
+    if then.is_empty() && otherwise.is_empty() {
+        return Ok((txn.await?, None));
+    }
+    let txn = then.iter().fold(OutboxTxn::from(txn), |txn, output| match output {
+        Output::Ack(job) => txn.then_claim(job.claim.clone()),
+        Output::Append(topic, record) => txn.then_append(&log.topic(topic), record.clone()),
+    });
+    let txn = otherwise.iter().fold(txn, |txn, output| match output {
+        Output::Ack(job) => txn.otherwise_claim(job.claim.clone()),
+        Output::Append(topic, record) => txn.otherwise_append(&log.topic(topic), record.clone()),
+    });
+    let mut committed = txn.await?;
+    for output in then.into_iter().chain(otherwise) {
+        if let Output::Ack(job) = output {
+            job.forget_if_processed().await;
+        }
+    }
+    let (unmet, results) = (committed.unmet.take(), std::mem::take(&mut committed.results));
+    Ok((kv::Settled { revision: committed.revision, unmet, results }, Some(committed)))
 }
 
 fn unknown(what: &str, name: &str) -> PyErr {

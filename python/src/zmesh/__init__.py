@@ -11,10 +11,11 @@
 from . import txn
 from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
-from ._group import GroupOptions
+from ._group import Backoff, DeadLetter, GroupOptions
+from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
 from ._peers import Event, Peer
-from ._records import Record, Topic, TopicOptions
+from ._records import Record, ScheduledRecord, Topic, TopicOptions
 from ._subscription import Publication
 from ._sync import (
     Delivery,
@@ -25,10 +26,12 @@ from ._sync import (
     Log,
     Member,
     Node,
+    Outbox,
     Replies,
     Store,
     Subscription,
     Watch,
+    Worker,
 )
 from .errors import (
     Conflict,
@@ -43,8 +46,11 @@ from .errors import (
 from .keys import Keys
 
 __all__ = [
+    "Backlog",
+    "Backoff",
     "Change",
     "Conflict",
+    "DeadLetter",
     "DeadlineExceeded",
     "Delivery",
     "Document",
@@ -53,6 +59,7 @@ __all__ = [
     "Entry",
     "Error",
     "Event",
+    "Feed",
     "Gone",
     "GroupOptions",
     "HandlerError",
@@ -63,13 +70,16 @@ __all__ = [
     "Log",
     "Member",
     "Node",
+    "Outbox",
     "Outcome",
     "Peer",
+    "PendingRecord",
     "Publication",
     "Raw",
     "Record",
     "Replies",
     "Revision",
+    "ScheduledRecord",
     "Store",
     "Subscription",
     "Topic",
@@ -77,6 +87,7 @@ __all__ = [
     "Unreachable",
     "View",
     "Watch",
+    "Worker",
     "error_of",
     "txn",
 ]

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Union
 
 if TYPE_CHECKING:
-    from ._native import _EntryRow
+    from ._native import Committed, _EntryRow
 
 Text = Union[str, bytes, bytearray, memoryview]
 """A key or a value. Text is encoded as UTF-8; any other type is a `TypeError`."""
@@ -96,6 +96,12 @@ class Outcome:
     """One result per operation, as documented in `zmesh.txn`."""
     failed: int | None = None
     """The zero-based index of the condition that did not hold."""
+    _committed: Committed | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def was_processed(self) -> bool:
+        """Whether it was skipped because a job that it acknowledges had been processed. It is then `ok`."""
+        return self._committed is not None and self._committed.was_processed
 
     def __bool__(self) -> bool:
         return self.ok

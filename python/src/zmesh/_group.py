@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import weakref
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -36,6 +35,28 @@ class GroupOptions:
 GROUP_DEFAULTS = GroupOptions()
 
 
+@dataclass(frozen=True)
+class Backoff:
+    """The delay before a retry: ``initial * factor ** (attempt - 1)`` seconds, at most ``maximum``."""
+
+    initial: float = 1.0
+    factor: float = 2.0
+    maximum: float | None = None
+    """The default is a minute, or ``initial`` if that is longer."""
+    jitter: float = 0.2
+    """The largest fraction by which a delay is lengthened."""
+
+
+@dataclass(frozen=True)
+class DeadLetter:
+    """A record that is no longer retried."""
+
+    offset: int
+    tries: int
+    record: Record | None
+    """None if retention or compaction has removed it."""
+
+
 class Delivery:
     """A record that this consumer must settle within :attr:`GroupOptions.record_time`.
 
@@ -48,7 +69,11 @@ class Delivery:
         self.tries = tries
         """Number of deliveries of this record, including this one."""
         self._runtime, self._native = runtime, native
-        self._settled, self._receiver = False, runtime.caller()
+        self._has_verdict, self._receiver = False, runtime.caller()
+
+    @property
+    def _settled(self) -> bool:
+        return self._has_verdict or self._native.is_processed()
 
     async def __aenter__(self) -> Delivery:
         return self
@@ -67,10 +92,11 @@ class Delivery:
 
         >>> await job.done()
         """
-        await self._settle(self._native.ack())
+        if not self._native.is_processed():
+            await self._settle(self._native.ack())
 
-    async def retry(self, after: float = 1.0) -> None:
-        """Reports a failure, and schedules redelivery in ``after`` seconds.
+    async def retry(self, after: float | None = None) -> None:
+        """Reports a failure. The record is redelivered in ``after`` seconds, or after the backoff.
 
         >>> await job.retry(after=60)
         """
@@ -91,7 +117,7 @@ class Delivery:
         await self._runtime.wait(self._native.extend())
 
     async def _settle(self, verdict: _native.Operation[None]) -> None:
-        self._settled = True
+        self._has_verdict = True
         await self._runtime.wait(verdict)
 
 
@@ -111,7 +137,7 @@ class Member(Stream[Delivery]):
     async def __aenter__(self) -> Member:
         if self._native:
             raise RuntimeError(f"this consumer has already joined {self._group}")
-        self._claim_name()
+        self._place = self._log._claim_name(self._topic, self._group, self)
         try:
             self._native = await self._runtime.wait(self._log._native.join(*self._place, self._prefetch))
         except BaseException:
@@ -127,14 +153,6 @@ class Member(Stream[Delivery]):
                 await self._runtime.wait(native.leave(self._log._node.timeout))
             finally:
                 del self._log._members[self._place]
-
-    def _claim_name(self) -> None:
-        """Takes the first name that no other consumer of this node has: a namesake would be replaced."""
-        node = self._log._node.id
-        for name in itertools.chain([node], (f"{node}.{number}" for number in itertools.count(2))):
-            self._place = self._topic, self._group, name
-            if self._log._members.setdefault(self._place, self) is self:
-                return
 
     async def _open(self) -> _native.Source[Any]:
         raise RuntimeError("use the consumer as a context manager: `with log.join(...) as member`")

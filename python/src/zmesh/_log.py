@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
 import time
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Callable, Literal
 
 from . import _native
 from ._entries import Text
-from ._group import GROUP_DEFAULTS, GroupOptions, Member
-from ._records import Item, Record, Topic, TopicOptions
+from ._group import GROUP_DEFAULTS, Backoff, DeadLetter, GroupOptions, Member
+from ._records import Item, Record, ScheduledRecord, Topic, TopicOptions
 from ._stream import Stream
+from ._worker import Worker
 
 if TYPE_CHECKING:
     from ._node import Node
@@ -34,7 +36,7 @@ class Log:
     def __init__(self, node: Node) -> None:
         self._node, self._runtime = node, node._runtime
         self._native = _native.Log(node._native, node.timeout, node.copies)
-        self._members: dict[tuple[str, str, str], Member] = {}
+        self._members: dict[tuple[str, str, str], Member | Worker] = {}
         """The consumers that have joined, by topic, consumer group and name."""
 
     # Records
@@ -110,6 +112,52 @@ class Log:
         ...     print(record.offset, record.text)
         """
         return Tail(self, topic, offset, only_new, timeout)
+
+    # Scheduled records
+
+    async def schedule(
+        self,
+        topic: str,
+        value: Text,
+        *,
+        after: float | None = None,
+        at: float | None = None,
+        key: Text | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Appends a record later, exactly once and never early. Returns an id, which is not its offset.
+
+        :param after: the delay in seconds, on the cluster's clock
+        :param at: the time in seconds since the Unix epoch, instead of ``after``
+
+        >>> await log.schedule("jobs", "remind", after=3600)
+        12
+        """
+        when = at if after is None else after
+        if when is None or None not in (after, at):
+            raise TypeError("give either `after` or `at`")
+        record = key, value, headers
+        return await self._runtime.wait(self._native.schedule(topic, record, when, at is None, timeout))
+
+    async def cancel(self, topic: str, id: int, *, timeout: float | None = None) -> bool:
+        """Cancels a scheduled record. Returns whether it was still pending.
+
+        >>> await log.cancel("jobs", await log.schedule("jobs", "remind", after=3600))
+        True
+        """
+        return await self._runtime.wait(self._native.cancel(topic, id, timeout))
+
+    async def scheduled(
+        self, topic: str, *, after: int = 0, limit: int = 100, timeout: float | None = None
+    ) -> list[ScheduledRecord]:
+        """Lists a page of the pending records by id, starting after the id ``after``.
+
+        >>> [record.value for record in await log.scheduled("jobs")]
+        [b'remind']
+        """
+        rows = await self._runtime.wait(self._native.scheduled(topic, after, limit, timeout))
+        return [ScheduledRecord(id, due, *content) for id, due, content in rows]
 
     # Topics
 
@@ -214,14 +262,21 @@ class Log:
         options: GroupOptions = GROUP_DEFAULTS,
         *,
         start: int | Literal["first", "next"] = "first",
+        backoff: Backoff | None = None,
+        ordered_by_key: bool = False,
         timeout: float | None = None,
     ) -> None:
         """Creates a consumer group. Only needed for non-default options: joining also creates it.
 
+        :param backoff: the delay before a failed record is retried
+        :param ordered_by_key: deliver the records of one key one at a time and in order; a dead letter then
+            blocks its key until it is retried or dropped
+
         >>> await log.create_group("jobs", "mailers", zmesh.GroupOptions(tries=3), start="next")
         """
         offset = None if start == "first" or start == "next" else start
-        operation = self._native.create_group(topic, group, options, offset, start == "next", timeout)
+        settings = options, backoff, bool(ordered_by_key)
+        operation = self._native.create_group(topic, group, settings, offset, start == "next", timeout)
         await self._runtime.wait(operation)
 
     async def delete_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
@@ -248,6 +303,32 @@ class Log:
         """
         return Member(self, topic, group, prefetch, timeout)
 
+    def worker(
+        self, topic: str, group: str, handler: Callable[[Any], object], *, concurrency: int = 1
+    ) -> Worker:
+        """Returns a context manager that calls ``handler`` with each :class:`Delivery`, concurrently.
+
+        A job is acknowledged when its handler returns, and retried with the backoff after an exception,
+        unless the handler has settled it. Its time is extended while the handler runs. Leaving the block
+        drains the worker, and so does a drain of the node.
+
+        >>> async def send(job): print(job.record.text)
+        >>> async with log.worker("jobs", "mailers", send, concurrency=8) as worker:
+        ...     await worker.drain()  # or `wait`, to work until the node drains
+        """
+        return Worker(self, topic, group, handler, concurrency)
+
+    async def dead_records(
+        self, topic: str, group: str, offset: int = 0, *, limit: int = 100, timeout: float | None = None
+    ) -> list[DeadLetter]:
+        """Returns a page of dead letters with their records, starting at ``offset``.
+
+        >>> [letter.record.text for letter in await log.dead_records("jobs", "mailers")]
+        ['seven']
+        """
+        rows = await self._runtime.wait(self._native.dead_records(topic, group, offset, limit, timeout))
+        return [DeadLetter(offset, tries, row and Record(*row)) for offset, tries, row in rows]
+
     async def dead_letters(self, topic: str, group: str, *, timeout: float | None = None) -> list[int]:
         """Returns the offsets of up to 1,024 dead letters: records that are no longer retried.
 
@@ -273,6 +354,13 @@ class Log:
         >>> await log.drop_dead_letters("jobs", "mailers", [7])
         """
         await self._runtime.wait(self._native.settle_dead_letters(topic, group, [*offsets], False, timeout))
+
+    def _claim_name(self, topic: str, group: str, consumer: Member | Worker) -> tuple[str, str, str]:
+        """Takes the first name that no other consumer of this node has: a namesake would be replaced."""
+        node = self._node.id
+        names = itertools.chain([node], (f"{node}.{number}" for number in itertools.count(2)))
+        places = ((topic, group, name) for name in names)
+        return next(place for place in places if self._members.setdefault(place, consumer) is consumer)
 
     async def _leave_all(self) -> None:
         """Makes every consumer leave, so that its records are redelivered immediately."""

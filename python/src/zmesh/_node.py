@@ -18,6 +18,7 @@ from ._documents import Documents
 from ._handlers import Handler, Handlers, Tasks, current
 from ._locks import release_all
 from ._log import Log
+from ._outbox import Outbox
 from ._peers import Events, Peer, To
 from ._runtime import Loop, Runtime
 from ._settings import Allow, AllowList, Settings
@@ -131,6 +132,8 @@ class Node:
         """The key-value store."""
         self.log = Log(self)
         """The ordered, durable log."""
+        self.outbox = Outbox(self)
+        """Feeds, and the records on their way from the store to the log."""
         self.documents = Documents(self)
         """The shared JSON documents."""
 

@@ -30,6 +30,18 @@ class Record:
 
 
 @dataclass(frozen=True)
+class ScheduledRecord:
+    """A record that will be appended when it is due."""
+
+    id: int
+    due: float
+    """The time in seconds since the Unix epoch."""
+    key: str | None
+    value: bytes
+    headers: Mapping[str, str] = field(hash=False)
+
+
+@dataclass(frozen=True)
 class TopicOptions:
     """Retention and compaction options of a topic. None means unlimited."""
 

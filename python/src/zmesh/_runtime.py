@@ -38,6 +38,9 @@ class Runtime(Protocol):
     def caller(self) -> object:
         """Identifies the thread or task that a wait would suspend."""
 
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> object:
+        """Runs a coroutine in a new thread or task, and returns that."""
+
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that uses `Threads`, and therefore never suspends."""
@@ -62,6 +65,12 @@ class Threads:
     def caller(self) -> object:
         """Returns this thread's id."""
         return threading.get_ident()
+
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> object:
+        """Starts a thread that does not delay the exit of the process."""
+        thread = threading.Thread(target=run, args=(coroutine,), daemon=True)
+        thread.start()
+        return thread
 
 
 class Loop:
@@ -90,6 +99,10 @@ class Loop:
     def caller(self) -> object:
         """Returns this task."""
         return asyncio.current_task()
+
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> object:
+        """Starts a task."""
+        return asyncio.ensure_future(coroutine)
 
 
 class _Waiters:

@@ -194,10 +194,11 @@ class Store:
         bound = [Revision(0, cluster) for cluster in clusters if cluster]
         if len(bound) > 1:
             raise error_of("OTHER_CLUSTER", "the revisions, leases or locks belong to different clusters")
-        operation = self._native.transact(when, do, otherwise, bound[0] if bound else None, timeout)
-        revision, failed, rows = await self._runtime.wait(operation)
+        log = self._node.log._native
+        operation = self._native.transact(log, when, do, otherwise, bound[0] if bound else None, timeout)
+        revision, failed, rows, committed = await self._runtime.wait(operation)
         results = [entry_of(row) if isinstance(row, tuple) else row for row in rows]
-        return Outcome(failed is None, Revision(*revision), results, failed)
+        return Outcome(failed is None, Revision(*revision), results, failed, committed)
 
     def list(
         self,

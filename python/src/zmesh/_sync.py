@@ -6,8 +6,9 @@ Each class wraps its asyncio counterpart as ``_inner``, whose coroutines block i
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Callable, Generic, Protocol, TypeVar
 
 from . import aio
 from ._documents import DocumentChange
@@ -117,6 +118,8 @@ class Node(_Entered[aio.Node]):
         """The key-value store."""
         self.log = Log(self._inner.log)
         """The ordered, durable log."""
+        self.outbox = Outbox(self._inner.outbox)
+        """Feeds, and the records on their way from the store to the log."""
         self.documents = Documents(self._inner.documents)
         """The shared JSON documents."""
 
@@ -275,16 +278,37 @@ class Member(_Entered[aio.Member]):
         return Delivery(next(self._steps))
 
 
+class Worker(_Entered[aio.Worker]):
+    __doc__ = plain(aio.Worker.__doc__)
+
+    drain = blocking(aio.Worker.drain)
+    wait = blocking(aio.Worker.wait)
+
+
+class Outbox(_Counterpart[aio.Outbox]):
+    __doc__ = plain(aio.Outbox.__doc__)
+
+    backlogs = blocking(aio.Outbox.backlogs)
+    create_feed = blocking(aio.Outbox.create_feed)
+    delete_feed = blocking(aio.Outbox.delete_feed)
+    discard = blocking(aio.Outbox.discard)
+    feeds = blocking(aio.Outbox.feeds)
+    offsets = blocking(aio.Outbox.offsets)
+    pending = blocking(aio.Outbox.pending)
+
+
 class Log(_Counterpart[aio.Log]):
     __doc__ = plain(aio.Log.__doc__)
 
     append = blocking(aio.Log.append)
+    cancel = blocking(aio.Log.cancel)
     clear_cursor = blocking(aio.Log.clear_cursor)
     configure = blocking(aio.Log.configure)
     create = blocking(aio.Log.create)
     create_group = blocking(aio.Log.create_group)
     cursor = blocking(aio.Log.cursor)
     dead_letters = blocking(aio.Log.dead_letters)
+    dead_records = blocking(aio.Log.dead_records)
     delete = blocking(aio.Log.delete)
     delete_group = blocking(aio.Log.delete_group)
     drop_dead_letters = blocking(aio.Log.drop_dead_letters)
@@ -293,11 +317,25 @@ class Log(_Counterpart[aio.Log]):
     offset_at = blocking(aio.Log.offset_at)
     read = blocking(aio.Log.read)
     retry_dead_letters = blocking(aio.Log.retry_dead_letters)
+    schedule = blocking(aio.Log.schedule)
+    scheduled = blocking(aio.Log.scheduled)
     set_cursor = blocking(aio.Log.set_cursor)
     tail = wrapping(aio.Log.tail, Steps[Record])
     topic = blocking(aio.Log.topic)
     topics = blocking(aio.Log.topics)
     trim = blocking(aio.Log.trim)
+
+    def worker(
+        self, topic: str, group: str, handler: Callable[[Delivery], object], *, concurrency: int = 1
+    ) -> Worker:
+        def handle(job: aio.Delivery) -> object:
+            return handler(Delivery(job))
+
+        # The inner worker rejects an `async` function.
+        inner: Any = handler if inspect.iscoroutinefunction(handler) else handle
+        return Worker(self._inner.worker(topic, group, inner, concurrency=concurrency))
+
+    worker.__doc__ = plain(aio.Log.worker.__doc__)
 
 
 class Document(_Counterpart[aio.Document]):

@@ -12,8 +12,10 @@ from ._group import Delivery, Member
 from ._locks import Lease, Lock
 from ._log import Log, Tail
 from ._node import Node
+from ._outbox import Outbox
 from ._store import Store, Watch
 from ._subscription import Subscription
+from ._worker import Worker
 
 __all__ = [
     "Delivery",
@@ -25,9 +27,11 @@ __all__ = [
     "Log",
     "Member",
     "Node",
+    "Outbox",
     "Replies",
     "Store",
     "Subscription",
     "Tail",
     "Watch",
+    "Worker",
 ]

@@ -193,6 +193,7 @@ CODES: dict[str, _Code] = {
     "OTHER_CLUSTER": _Code(81, "none", False, "start over from the state of the current cluster", Gone),
     "WRONG_TYPE": _Code(82, "none", False, "read it with a Redis client; `describe` returns its type"),
     "OUTDATED": _Code(83, "none", False, "upgrade or start that member; see `zmesh status --all`"),
+    "NOT_RELAYED": _Code(88, "unknown", False, "it is committed: see `node.outbox.backlogs()`"),
 }
 """The protocol's error codes, as listed in docs/internals/wire.md."""
 

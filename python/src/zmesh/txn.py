@@ -12,11 +12,15 @@ from __future__ import annotations
 
 import math
 import operator
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Literal, Protocol, get_args
+from typing import TYPE_CHECKING, Any, Literal, Protocol, get_args
 
 from ._entries import Revision, Text
 from ._native import encoded
+
+if TYPE_CHECKING:
+    from . import _sync, aio
 
 
 class HeldLease(Protocol):
@@ -67,6 +71,8 @@ class Operation:
     lease: int | None = None
     cluster: str | None = None
     """The cluster that its lease belongs to."""
+    subject: object = None
+    """The delivery to acknowledge, or the topic and the record to append."""
 
 
 def _checked(ttl: float) -> float:
@@ -151,3 +157,21 @@ def add(key: Text, amount: int = 1) -> Operation:
 def get(key: Text) -> Operation:
     """Reads a key. The result is its entry, or None."""
     return Operation("get", encoded(key))
+
+
+def append(
+    topic: str, value: Text, *, key: Text | None = None, headers: Mapping[str, str] | None = None
+) -> Operation:
+    """Appends a record, exactly once; see :class:`zmesh.Outbox`. The result is None."""
+    record = None if key is None else encoded(key), encoded(value), dict(headers or {})
+    return Operation("append", b"", subject=(topic, record))
+
+
+def ack(job: _sync.Delivery | aio.Delivery) -> Operation:
+    """Acknowledges a delivery. The result is None.
+
+    If any consumer has processed the record before, the whole transaction is skipped; see
+    :attr:`zmesh.Outcome.was_processed`. So it is safe to repeat after an unknown outcome.
+    """
+    delivery: Any = getattr(job, "_inner", job)
+    return Operation("ack", b"", subject=delivery._native)

@@ -83,4 +83,9 @@ impl Claim {
             is_processed.store(true, Ordering::Relaxed);
         }
     }
+
+    /// Whether a transaction has acknowledged the delivery.
+    pub fn is_processed(&self) -> bool {
+        matches!(&self.record, Claimed::Delivered { is_processed, .. } if is_processed.load(Ordering::Relaxed))
+    }
 }

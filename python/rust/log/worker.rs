@@ -1,0 +1,105 @@
+//! Shell: The library's worker, with handlers that run in Python.
+//!
+//! Each handler of the library lends its delivery to one of Python's threads or tasks, and runs
+//! until that has finished, so the library extends the delivery and counts it in a drain.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::timeout;
+use zmesh::log::groups::{self, Group};
+
+use super::job::{Delivery, Job, Membership};
+use crate::convert::Seconds;
+use crate::engine::{Engine, Owned};
+use crate::error::Failure;
+use crate::operation::Operation;
+
+/// A worker that has joined.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(super) struct Worker(Owned<Arc<Started>>);
+
+struct Started {
+    worker: groups::Worker,
+    jobs: Mutex<mpsc::UnboundedReceiver<(Delivery, Loan)>>,
+}
+
+/// Keeps a handler of the library running, until it is ended or dropped.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(super) struct Loan(Owned<watch::Sender<bool>>);
+
+impl Worker {
+    pub(super) async fn start(
+        engine: &'static Engine,
+        node: zmesh::Node,
+        group: Group,
+        name: String,
+        concurrency: usize,
+    ) -> Result<Self, Failure> {
+        // The library's concurrency limits the queue.
+        let (lend, jobs) = mpsc::unbounded_channel();
+        let handler = move |job: groups::Job| {
+            let (end, mut left) = watch::channel(false);
+            let record_time = groups::TIMEOUT_MAX;
+            let membership = Membership { node: node.clone(), record_time, left: left.clone() };
+            let delivery = Delivery::new(engine, Job::new(job.into_delivery()), membership);
+            drop(lend.send((delivery, Loan(Owned::new(engine, end)))));
+            async move {
+                drop(left.wait_for(|has_ended| *has_ended).await);
+                Ok(())
+            }
+        };
+        let worker = group.worker(name).concurrency(concurrency).start(handler).await?;
+        Ok(Self(Owned::new(engine, Arc::new(Started { worker, jobs: jobs.into() }))))
+    }
+
+    fn run<F, T>(&self, call: impl FnOnce(Arc<Started>) -> F) -> PyResult<Operation>
+    where
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        self.0.start(|started| call(Arc::clone(started)))
+    }
+}
+
+#[pymethods]
+impl Worker {
+    /// The next job, or `None` once the worker has ended.
+    fn next(&self) -> PyResult<Operation> {
+        self.run(|it| async move { Ok(it.jobs.lock().await.recv().await) })
+    }
+
+    fn wait(&self) -> PyResult<Operation> {
+        self.run(|it| async move { Ok(it.worker.wait().await?) })
+    }
+
+    /// Starts a drain. Dropping the operation does not stop it.
+    fn drain(&self) -> PyResult<Operation> {
+        self.0.with(|it| poll_once(it.worker.drain()))?;
+        self.wait()
+    }
+
+    /// Leaves without waiting for the handlers, even if the operation is dropped or `wait` elapses.
+    fn leave(&self, wait: Seconds) -> PyResult<Operation> {
+        self.0.with(|it| poll_once(it.worker.abort()))?;
+        self.run(|it| async move {
+            let _outcome = timeout(wait.0, it.worker.wait()).await;
+            Ok(())
+        })
+    }
+}
+
+#[pymethods]
+impl Loan {
+    fn end(&self) -> PyResult<()> {
+        self.0.with(|end| end.send_replace(true))?;
+        Ok(())
+    }
+}
+
+/// Starts what a future does before it first waits.
+fn poll_once(future: impl Future) {
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    drop(std::pin::pin!(future).poll(&mut context));
+}

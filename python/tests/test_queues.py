@@ -1,0 +1,126 @@
+"""Job queues: scheduled records, ordering by key, workers, and transactions over store and log."""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+import threading
+import time
+
+import pytest
+from conftest import Cluster, wait_until
+
+import zmesh
+import zmesh.aio
+from zmesh import txn
+
+QUICK = zmesh.Backoff(initial=0.01, jitter=0)
+
+
+def test_scheduled_record_arrives_when_due_unless_cancelled(node: zmesh.Node) -> None:
+    log, began = node.log, time.monotonic()
+    never = log.schedule("due", "never", at=time.time() + 3600, key="k", headers={"a": "b"})
+    log.schedule("due", "later", after=0.3)
+    (pending,) = log.scheduled("due", limit=1)
+    assert (pending.id, pending.key, pending.value, pending.headers["a"]) == (never, "k", b"never", "b")
+    assert next(log.tail("due")).text == "later"
+    assert time.monotonic() - began >= 0.3
+    assert [log.cancel("due", never), log.cancel("due", never)] == [True, False]
+    assert log.scheduled("due") == []
+    with pytest.raises(TypeError, match="either"):
+        log.schedule("due", "when?")
+    with pytest.raises(zmesh.Error):
+        log.schedule("due", "too late", after=float("inf"))
+
+
+def test_worker_keeps_the_order_of_a_key_through_failures(node: zmesh.Node) -> None:
+    node.log.create_group("ordered", "g", backoff=QUICK, ordered_by_key=True)
+    node.log.extend("ordered", [(f"k{number % 3}", str(number)) for number in range(30)])
+    done: queue.Queue[int] = queue.Queue()
+
+    def handle(job: zmesh.Delivery) -> None:
+        if job.tries == 1 and job.record.offset % 4 == 0:
+            raise ValueError("planned")
+        done.put(job.record.offset)
+
+    with node.log.worker("ordered", "g", handle, concurrency=8):
+        offsets = [done.get(timeout=20) for _ in range(30)]
+    for key in range(3):
+        assert [offset for offset in offsets if offset % 3 == key] == list(range(key, 30, 3))
+
+
+def test_worker_extends_slow_jobs_and_drains(node: zmesh.Node) -> None:
+    node.log.create_group("slow", "g", zmesh.GroupOptions(record_time=1))
+    node.log.extend("slow", ["a", "b", "c"])
+    started, tries = threading.Barrier(4), []
+
+    def handle(job: zmesh.Delivery) -> None:
+        started.wait(20)
+        time.sleep(2)
+        tries.append(job.tries)
+
+    with node.log.worker("slow", "g", handle, concurrency=3):
+        started.wait(20)
+    assert tries == [1, 1, 1]
+    with node.log.join("slow", "g", timeout=0) as member:
+        assert list(member) == []
+
+
+def test_dead_letter_can_be_inspected(node: zmesh.Node) -> None:
+    node.log.create_group("failing", "g", zmesh.GroupOptions(tries=2), backoff=QUICK)
+    node.log.append("failing", "poison", key="k")
+    with node.log.worker("failing", "g", lambda job: 1 / 0):
+        wait_until(lambda: node.log.dead_letters("failing", "g"))
+    (letter,) = node.log.dead_records("failing", "g")
+    assert letter.record and (letter.tries, letter.record.key, letter.record.text) == (2, "k", "poison")
+
+
+def test_handler_can_drain_its_own_worker(cluster: Cluster) -> None:
+    async def scenario() -> list[str]:
+        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+            seen: list[str] = []
+
+            async def handle(job: zmesh.aio.Delivery) -> None:
+                seen.append(job.record.text)
+                await worker.drain()
+
+            await node.log.extend("last", ["one", "two"])
+            worker = node.log.worker("last", "g", handle)
+            async with worker:
+                await worker.wait()
+            return seen
+
+    assert asyncio.run(asyncio.wait_for(scenario(), 25)) == ["one"]
+
+
+def test_job_is_processed_once_with_its_keys_and_records(node: zmesh.Node) -> None:
+    node.log.append("payments", "5")
+    with node.log.join("payments", "g") as member, next(member) as job:
+        steps = [txn.append("receipts", "paid", key="ada"), txn.add("paid", 5), txn.ack(job)]
+        refused = node.store.transact(steps, when=[txn.exists("paid")])
+        assert not refused and node.outbox.offsets(refused) == {}
+        first, second = node.store.transact(steps), node.store.transact(steps)
+    assert (first.was_processed, first.results) == (False, [None, 5, None])
+    assert (second.was_processed, second.results) == (True, [])
+    assert node.outbox.offsets(first) == {"receipts": range(1)}
+    assert node.store.get("paid") == b"5"
+    wait_until(lambda: node.outbox.backlogs() == [])
+    assert [(record.key, record.text) for record in node.log.read("receipts")] == [("ada", "paid")]
+    with node.log.join("payments", "g", timeout=0) as member:
+        assert list(member) == []
+
+
+def test_feed_waits_for_its_deleted_topic(node: zmesh.Node) -> None:
+    node.store.set("fed/a", "1")
+    node.outbox.create_feed("fed", "fed/", "changes", current_keys=True)
+    assert next(node.log.tail("changes")).headers["zmesh-change"] == "initial"
+    wait_until(lambda: node.outbox.backlogs() == [])
+    assert zmesh.Feed("fed", "fed/", "changes", copying=False) in node.outbox.feeds()
+    node.log.delete("changes")
+    revision = node.store.set("fed/b", "2")
+    wait_until(lambda: any(backlog.blocked for backlog in node.outbox.backlogs()))
+    assert [(it.revision, it.key, it.value) for it in node.outbox.pending("changes")] == [
+        (revision, "fed/b", b"2")
+    ]
+    assert node.outbox.discard("changes", revision) == 1
+    assert node.outbox.delete_feed("fed")
