@@ -1,10 +1,11 @@
 //! The scheduled records of one topic: ids, due times and locations in the Raft log.
 //!
 //! A pending record stays in the Raft log entry that scheduled it. So that it does not keep the log
-//! from being truncated, a sweep relocates the records in id order, like the points of an index.
+//! from being truncated, a sweep relocates the records in id order. It covers only those that
+//! existed when it began, so it ends however fast new ones arrive.
 //!
 //! Pure. Invariants: `by_due` and `bytes` agree with `by_id`, whose ids are below `next_id`. The
-//! records below the id `sweep` are in log order, and so are the others.
+//! records before the rest of the sweep are in log order, and so are those after it.
 
 use std::ops::Bound;
 
@@ -22,13 +23,22 @@ pub(crate) struct Schedule {
     bytes: u64,
     /// The topic has had no id from this one on.
     pub(crate) next_id: u64,
-    /// The id from which relocation continues.
-    pub(crate) sweep: u64,
+    pub(crate) sweep: Sweep,
     /// The number of records that were ever cancelled. A mirror process watches it.
     pub(crate) cancelled: u64,
     /// Whether a tick has found a record due, so that the topic waits for the leader instead of a
     /// timer.
     pub(crate) is_due: bool,
+}
+
+/// The rest of the last sweep.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Sweep {
+    /// The ids from `from` up to `until` have yet to be relocated.
+    pub(crate) from: u64,
+    pub(crate) until: u64,
+    /// A lower bound on the log indexes of those records.
+    pub(crate) floor: u64,
 }
 
 /// A record that has not been appended yet.
@@ -66,10 +76,12 @@ impl Schedule {
     /// Points a record at its copy in the entry `index`, if it is next in the sweep.
     pub(crate) fn relocate(&mut self, id: u64, record: &[u8], index: u64, from_end: u32) {
         let is_next = self.unswept().next().is_some_and(|(next, _)| *next == id);
-        if is_next && let Some(pending) = self.by_id.get_mut(&id).filter(|it| it.is(record)) {
-            (pending.index, pending.from_end) = (index, from_end);
-            self.sweep = id + 1;
+        let Some(&pending) = self.get(id).filter(|it| is_next && it.is(record)) else { return };
+        if !self.is_sweeping() {
+            self.sweep = Sweep { from: id, until: self.next_id, floor: self.floor().unwrap_or(0) };
         }
+        self.by_id.insert(id, Pending { index, from_end, ..pending });
+        self.sweep.from = id + 1;
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<&Pending> {
@@ -104,17 +116,22 @@ impl Schedule {
 
     /// The rest of the sweep, or all records if it is complete.
     pub(crate) fn unswept(&self) -> impl Iterator<Item = &(u64, Pending)> {
-        let is_complete = self.by_id.range(self.sweep..).next().is_none();
-        self.by_id.range(if is_complete { 0 } else { self.sweep }..)
+        let Sweep { from, until, .. } = self.sweep;
+        self.by_id.range(if self.is_sweeping() { from..until } else { 0..u64::MAX })
     }
 
-    /// The low-water mark: the lowest log index that holds a pending record.
+    /// The low-water mark: no pending record is in an earlier log entry.
     pub(crate) fn floor(&self) -> Option<u64> {
         if self.by_id.is_empty() {
             return None;
         }
-        let lowest = [self.by_id.iter().next(), self.unswept().next()];
-        lowest.into_iter().flatten().map(|(_, pending)| pending.index).min()
+        let firsts = [self.by_id.iter().next(), self.by_id.range(self.sweep.until..).next()];
+        let indexes = firsts.into_iter().flatten().map(|(_, pending)| pending.index);
+        indexes.chain(self.is_sweeping().then_some(self.sweep.floor)).min()
+    }
+
+    fn is_sweeping(&self) -> bool {
+        self.by_id.range(self.sweep.from..).next().is_some_and(|(id, _)| *id < self.sweep.until)
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! 3 ids       next id u64                                            a section of the machine
-//! 4 schedule  next id u64 | sweep u64 | cancelled u64 | is due u8    a section of a topic
+//! 4 schedule  next id u64 | sweep | cancelled u64 | is due u8        a section of a topic
+//! sweep       from id u64 | until id u64 | lowest index u64
 //! pending     count u64 | record...                                  follows the topic's sections
 //! record      id u64 | due ms u64 | index u64 | from end u32 | bytes u32 | checksum u32
 //! ```
@@ -18,7 +19,7 @@ use super::{Input, require};
 use crate::log::SCHEDULED_MAX;
 use crate::log::machine::LogMachine;
 use crate::log::machine::topic::Topic;
-use crate::log::schedule::pending::Pending;
+use crate::log::schedule::pending::{Pending, Sweep};
 use crate::replica::InvalidSnapshot;
 
 /// Ids and times are below this, so that they cannot overflow.
@@ -41,7 +42,8 @@ pub(super) fn read_ids(
 pub(super) fn put_schedule(out: &mut BytesMut, topic: &Topic) {
     let schedule = &topic.schedule;
     if schedule.next_id > 0 {
-        for number in [schedule.next_id, schedule.sweep, schedule.cancelled] {
+        let Sweep { from, until, floor } = schedule.sweep;
+        for number in [schedule.next_id, from, until, floor, schedule.cancelled] {
             out.put_u64_le(number);
         }
         out.put_u8(u8::from(schedule.is_due));
@@ -53,11 +55,13 @@ pub(super) fn read_schedule(
     topic: &mut Topic,
 ) -> Result<(), InvalidSnapshot> {
     let schedule = &mut topic.schedule;
-    (schedule.next_id, schedule.sweep) = (input.u64()?, input.u64()?);
+    schedule.next_id = input.u64()?;
+    schedule.sweep = Sweep { from: input.u64()?, until: input.u64()?, floor: input.u64()? };
     schedule.cancelled = input.u64()?;
     let is_due = input.u8()?;
     schedule.is_due = is_due == 1;
-    let has_ids = (1..NUMBER_MAX).contains(&schedule.next_id) && schedule.sweep <= schedule.next_id;
+    let has_ids = (1..NUMBER_MAX).contains(&schedule.next_id)
+        && [schedule.sweep.from, schedule.sweep.until, schedule.next_id].is_sorted();
     require(has_ids && is_due <= 1, "invalid schedule")
 }
 
@@ -94,8 +98,12 @@ pub(super) fn read_pending(
     for _ in 0..count {
         let (id, due, index) = (input.u64()?, input.u64()?, input.u64()?);
         let (from_end, bytes, checksum) = (input.u32()?, input.u32()?, input.u32()?);
-        let is_first_unswept = last_id < schedule.sweep && schedule.sweep <= id;
-        let follows = index >= if is_first_unswept { topic.id } else { last_index };
+        let Sweep { from, until, floor } = schedule.sweep;
+        let follows = match id {
+            _ if (from..until).contains(&id) => index >= floor,
+            _ if last_id < until && until <= id => index >= topic.id,
+            _ => index >= last_index,
+        };
         require(follows && last_id < id, "scheduled records are not in order")?;
         require(id < schedule.next_id && due < NUMBER_MAX, "invalid scheduled record")?;
         schedule.push(id, Pending { due, index, from_end, bytes, checksum });

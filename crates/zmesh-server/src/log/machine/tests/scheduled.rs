@@ -144,6 +144,28 @@ fn distant_records_do_not_pin_the_log() {
     assert_eq!(world.values("t"), values);
 }
 
+/// A sweep that waited for the newest record would never return to the oldest.
+#[test]
+fn relocation_ends_while_records_keep_arriving() {
+    let mut world = World::with_clock();
+    let filler = "x".repeat(1_000_000);
+    for _ in 0..3 {
+        world.schedule("t", 1_000, &["old"]);
+        for _ in 0..3 {
+            world.apply(&Command::Append(append("busy", 1, &[&filler])));
+        }
+        world.apply(&Command::Trim { topic: name("busy"), before: u64::MAX });
+        let end = world.log.next;
+        for _ in 0..4 {
+            let Some(carry) = world.spare(1 << 20) else { break };
+            world.schedule("t", 1_000, &["new"]);
+            world.apply(&carry);
+            world.restart();
+        }
+        assert!(world.machine.log_floor() >= Some(end));
+    }
+}
+
 #[test]
 fn accepted_records_survive_trim_and_new_options_but_not_deletion() {
     let mut world = World::with_clock();
