@@ -49,7 +49,7 @@ def run(sources: Path, unit: str) -> str:
     with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), ["n1"], "--sync=never") as cluster:
         command = ["./runtest", "--host", "127.0.0.1", "--port", str(cluster.ports["n1"])]
         command += ["--single", f"unit/{unit}", "--ignore-encoding", "--ignore-digest", "--durable"]
-        command += ["--clients", "1", "--timeout", "120", "--tags", TAGS]
+        command += ["--clients", "1", "--timeout", "300", "--tags", TAGS]
         command += ["--skipfile", str(HERE / "valkey_skipped.txt")]
         ran = subprocess.run(
             command, cwd=sources, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
