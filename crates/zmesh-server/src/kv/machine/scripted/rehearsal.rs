@@ -13,6 +13,7 @@ use super::super::redis::reply::Answer;
 pub struct Rehearsal {
     /// Its reply, in RESP.
     pub reply: Bytes,
+    /// The commands that it called.
     pub calls: Vec<Vec<Bytes>>,
 }
 
