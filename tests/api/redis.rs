@@ -192,3 +192,18 @@ async fn wait_counts_only_the_replicas_that_have_the_write() {
     assert_eq!(client.call("SET k 2; WAITAOF 1 1 0").await, "1 1");
     assert_ne!(client.call("WAIT 2 50").await, "2");
 }
+
+#[tokio::test]
+async fn info_counts_the_reads_of_its_port() {
+    let mesh = Mesh::start().await;
+    let mut client = mesh.client(0).await;
+    client.call("SET k 1; MGET k a b; SCARD s; INCR k; SCAN 1").await;
+    client.send("INFO stats").await;
+    let mut lines = Vec::new();
+    while lines.last().is_none_or(|line: &String| !line.is_empty()) {
+        lines.push(client.line().await);
+    }
+    for field in ["total_commands_processed:5", "keyspace_hits:1", "keyspace_misses:3"] {
+        assert!(lines.iter().any(|line| line == field), "{field} in {lines:?}");
+    }
+}

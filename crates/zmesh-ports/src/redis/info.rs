@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -137,6 +138,10 @@ fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {
     let run = calls.iter().filter(|(name, _)| **name != INVALID);
     let of_store =
         usage.map(|it| lines(&[("expired_keys", &it.expired), ("evicted_keys", &it.evicted)]));
+    let [hits, misses] = port.store.lookups.each_ref().map(|it| it.load(Ordering::Relaxed));
+    let of_reads = port.store.has_level_4();
+    let of_reads =
+        of_reads.then(|| lines(&[("keyspace_hits", &hits), ("keyspace_misses", &misses)]));
     let connections = port.clients.lock().total;
     lines(&[
         ("total_connections_received", &connections),
@@ -147,6 +152,7 @@ fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {
         ("pubsubshard_channels", &census.shards.len()),
         ("total_error_replies", &calls.values().map(|it| it.failed).sum::<u64>()),
     ]) + &of_store.unwrap_or_default()
+        + &of_reads.unwrap_or_default()
 }
 
 fn commands(traffic: &Traffic) -> String {

@@ -1,6 +1,6 @@
 //! Shell: Runs command batches on the store.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,8 @@ pub struct Store {
     pub(super) scripts: Sources,
     /// Whether the members are known to have agreed on feature level 4.
     has_level_4: AtomicBool,
+    /// How many keys the reads of this port have found, and missed.
+    pub(super) lookups: [AtomicU64; 2],
 }
 
 impl Store {
@@ -47,8 +49,16 @@ impl Store {
 
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
-        let (rng, (cursors, has_level_4)) = (fastrand::Rng::with_seed(seed), Default::default());
-        Self { kv, rng: Mutex::new(rng), cursors, scripts: Sources::default(), has_level_4 }
+        let (rng, (cursors, has_level_4, lookups)) =
+            (fastrand::Rng::with_seed(seed), Default::default());
+        Self {
+            kv,
+            rng: Mutex::new(rng),
+            cursors,
+            scripts: Sources::default(),
+            has_level_4,
+            lookups,
+        }
     }
 
     pub(super) fn seed(&self) -> u64 {
@@ -107,7 +117,8 @@ impl Store {
         let client = pinned.as_ref().unwrap_or(&self.kv).client();
         let patient = flushes(batch).then(|| client.clone().with_timeout(FLUSH_TIMEOUT));
         let (client, mut pauses) = (patient.as_ref().unwrap_or(client), AGREEMENT_PAUSES.iter());
-        if !self.has_level_4() && needs_level_4(batch) {
+        let selected = batch.database;
+        if self.has_level_4() || needs_level_4(batch) {
             batch.database.get_or_insert(0);
         }
         let (only_reads, mut has_started) = (!is_write, false);
@@ -130,6 +141,9 @@ impl Store {
                 })?;
             let Ok(mut outcome) = Outcome::decode(applied.response) else {
                 let older = "ERR a member is of an earlier release, or has never started: see `zmesh status` (nothing was done)";
+                // The cluster may have been replaced by one of an earlier release.
+                self.has_level_4.store(false, Ordering::Relaxed);
+                batch.database = selected.or_else(|| needs_level_4(batch).then_some(0));
                 sleep(*pauses.next().ok_or(older)?).await;
                 continue;
             };
@@ -138,6 +152,11 @@ impl Store {
             }
             let is_unfinished = matches!(outcome.end, End::Writes | End::Again);
             if !(is_unfinished && outcome.replies.is_empty() && may_write) {
+                for (total, count) in self.lookups.iter().zip(outcome.lookups) {
+                    if count > 0 {
+                        total.fetch_add(count.into(), Ordering::Relaxed);
+                    }
+                }
                 return Ok(outcome);
             }
             (is_write, has_started) = (true, outcome.end == End::Again);

@@ -10,6 +10,7 @@ pub mod batch;
 pub mod commands;
 mod db;
 pub mod glob;
+mod lookups;
 #[cfg(feature = "lua")]
 pub(super) mod lua;
 pub mod reply;
@@ -65,7 +66,11 @@ pub(super) fn run(
     };
     let (numbered, published) = (db.numbered, std::mem::take(&mut db.scripting.published));
     *scripting = db.scripting;
-    (db.keyspace.draft.finish(), Outcome { replies: replies.all, numbered, end, published })
+    let lookups = if batch.database.is_some() { db.lookups.counts } else { [0; 2] };
+    (
+        db.keyspace.draft.finish(),
+        Outcome { replies: replies.all, numbered, end, published, lookups },
+    )
 }
 
 /// Runs a pipeline, in which each command is atomic on its own.
@@ -153,6 +158,7 @@ fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
             return Err(commands::unknown(words));
         }
         db.draft.spend(words.len() * draft::STEP);
+        db.lookups.start(command);
         let reply = (command.run)(db, &mut Args::new(words))?;
         if !command.is_script {
             commands::events::notify(&mut db.draft, mark, command.name, words);

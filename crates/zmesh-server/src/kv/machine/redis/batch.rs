@@ -3,13 +3,15 @@
 //! ```text
 //! batch     10 | now u64 | seed u64 | mode u8 | transaction u8 | if so: numbered | list of words
 //! mode      RESP3 + 2 * (0, or 1 + database)
-//! outcome   11 | replies: words | numbered | end | if scripts published: list of words
+//! outcome   11 | replies: words | numbered | end | published: list of words | lookups
+//! lookups   hits u32 | misses u32
 //! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
 //! words     list of values
 //! numbered  list of: u64 | value
 //! ```
 //!
-//! A list begins with its count (4 bytes), a value with its length (4 bytes). Pure.
+//! A list begins with its count (4 bytes), a value with its length (4 bytes). An outcome with
+//! nothing published and no lookups stops after its end. Pure.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -54,6 +56,8 @@ pub struct Outcome {
     pub end: End,
     /// The `PUBLISH` commands of scripts, for the port to run.
     pub published: Vec<Vec<Bytes>>,
+    /// How many keys the reading commands found, and missed. Only for a batch with a database.
+    pub lookups: [u32; 2],
 }
 
 /// Why a batch stopped.
@@ -124,7 +128,7 @@ impl Batch {
 
 impl Outcome {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(8 + size(&self.replies));
+        let mut out = BytesMut::with_capacity(20 + size(&self.replies));
         out.put_u8(OUTCOME);
         put_words(&mut out, &self.replies);
         put_numbered(&mut out, &self.numbered);
@@ -144,8 +148,9 @@ impl Outcome {
                 put_words(&mut out, words);
             }
         }
-        if !self.published.is_empty() {
+        if !self.published.is_empty() || self.lookups != [0; 2] {
             out.put_list(&self.published, |out, words| put_words(out, words));
+            self.lookups.into_iter().for_each(|count| out.put_u32_le(count));
         }
         out.freeze()
     }
@@ -167,8 +172,11 @@ impl Outcome {
             }),
             _ => return Err(Malformed),
         };
-        let published = if input.is_empty() { Vec::new() } else { input.list(words)? };
-        input.end().map(|()| Self { replies, numbered, end, published })
+        let (published, lookups) = match input.is_empty() {
+            true => Default::default(),
+            false => (input.list(words)?, [input.u32()?, input.u32()?]),
+        };
+        input.end().map(|()| Self { replies, numbered, end, published, lookups })
     }
 }
 

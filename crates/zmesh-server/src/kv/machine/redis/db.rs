@@ -14,6 +14,7 @@ use super::super::keyspace::{Keyspace, REMOVED_MAX, is_reserved};
 use super::super::merge::merged;
 use super::batch::{Blocked, End, size};
 use super::glob::Glob;
+use super::lookups::Lookups;
 use super::reply::{Answer, Error, require};
 use super::scripts::Scripting;
 pub(super) use crate::kv::command::Kind;
@@ -45,6 +46,7 @@ pub(crate) struct Db<'a> {
     /// The database of a flush that has ended with [`End::Again`], unless it is of all databases.
     pub(super) flushed: Option<u8>,
     pub(super) scripting: Scripting,
+    pub(super) lookups: Lookups,
 }
 
 impl<'a> Db<'a> {
@@ -58,6 +60,7 @@ impl<'a> Db<'a> {
             is_query: false,
             flushed: None,
             scripting: Scripting::default(),
+            lookups: Lookups::default(),
         }
     }
 
@@ -110,6 +113,13 @@ impl<'a> Db<'a> {
         self.end = End::Blocked(Blocked { millis, keys, words: words.to_vec(), index: 0 });
     }
 
+    /// Like [`Keyspace::find`], and counts the lookup.
+    pub(super) fn find(&mut self, key: &Bytes) -> Option<Object> {
+        let found = self.keyspace.find(key);
+        self.lookups.count(key, found.is_some());
+        found
+    }
+
     pub(super) fn existing(&mut self, key: &Bytes, kind: Kind) -> Answer<Option<Object>> {
         self.find(key)
             .map(|found| require(found.kind == kind, WRONG_TYPE).map(|()| found))
@@ -129,7 +139,9 @@ impl<'a> Db<'a> {
 
     pub(super) fn string(&mut self, key: &Bytes) -> Answer<Option<&[u8]>> {
         require(self.header(key).is_none_or(|it| it.kind == Kind::String), WRONG_TYPE)?;
-        Ok(self.draft.get(key))
+        let value = self.keyspace.draft.get(key);
+        self.lookups.count(key, value.is_some());
+        Ok(value)
     }
 
     /// Whether so many consecutive elements are deleted by a trim, rather than one by one.
