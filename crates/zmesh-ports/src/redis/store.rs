@@ -1,6 +1,6 @@
 //! Shell: Runs command batches on the store.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,12 +11,14 @@ use uuid::Uuid;
 use super::cursors::Cursors;
 use super::plain_reads;
 use super::requeue::scalars;
+use super::scripts::{self, Sources};
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::command::extension::LEVEL;
-use crate::kv::redis::batch::{Batch, End, Outcome};
+use crate::kv::redis::batch::{Batch, End, Outcome, SCRIPTED};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
+use crate::kv::redis::scripts::needs_lua;
 use crate::port::problem::Problem;
 
 /// The interval between sweeps for expired keys, below the feature level of the replicated clock.
@@ -32,8 +34,11 @@ pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
     pub(super) cursors: Cursors,
+    pub(super) scripts: Sources,
     /// Whether the members are known to have agreed on feature level 4.
     has_level_4: AtomicBool,
+    /// How many keys the reads of this port have found, and missed.
+    pub(super) lookups: [AtomicU64; 2],
 }
 
 impl Store {
@@ -44,8 +49,20 @@ impl Store {
 
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
-        let (rng, (cursors, has_level_4)) = (fastrand::Rng::with_seed(seed), Default::default());
-        Self { kv, rng: Mutex::new(rng), cursors, has_level_4 }
+        let (rng, (cursors, has_level_4, lookups)) =
+            (fastrand::Rng::with_seed(seed), Default::default());
+        Self {
+            kv,
+            rng: Mutex::new(rng),
+            cursors,
+            scripts: Sources::default(),
+            has_level_4,
+            lookups,
+        }
+    }
+
+    pub(super) fn seed(&self) -> u64 {
+        self.rng.lock().u64(..)
     }
 
     pub(super) fn has_level_4(&self) -> bool {
@@ -69,7 +86,19 @@ impl Store {
         is_write: bool,
         cluster: Option<Uuid>,
     ) -> Answer<Outcome> {
-        self.send(batch, is_write, cluster, true).await
+        // Boxed, because this future is large and rarely needed.
+        if !self.has_level_4()
+            && batch.commands.iter().any(|words| scripts::is_about_scripts(words))
+            && let Some(outcome) = Box::pin(scripts::run_at_port(self, batch)).await?
+        {
+            return Ok(outcome);
+        }
+        let mut outcome = self.send(batch, is_write, cluster, true).await?;
+        if !outcome.published.is_empty() {
+            let published = std::mem::take(&mut outcome.published);
+            Box::pin(scripts::publish(self.kv.client().node(), published)).await;
+        }
+        Ok(outcome)
     }
 
     /// Runs a batch as a query. It ends with [`End::Writes`] instead of writing.
@@ -77,7 +106,7 @@ impl Store {
         self.send(batch, false, None, false).await
     }
 
-    async fn send(
+    pub(super) async fn send(
         &self,
         batch: &mut Batch,
         mut is_write: bool,
@@ -88,7 +117,8 @@ impl Store {
         let client = pinned.as_ref().unwrap_or(&self.kv).client();
         let patient = flushes(batch).then(|| client.clone().with_timeout(FLUSH_TIMEOUT));
         let (client, mut pauses) = (patient.as_ref().unwrap_or(client), AGREEMENT_PAUSES.iter());
-        if !self.has_level_4() && needs_level_4(batch) {
+        let selected = batch.database;
+        if self.has_level_4() || needs_level_4(batch) {
             batch.database.get_or_insert(0);
         }
         let (only_reads, mut has_started) = (!is_write, false);
@@ -97,10 +127,10 @@ impl Store {
             let is_plain = !is_write && plain_reads::are_all(batch) && self.has_level_4();
             (batch.now, batch.seed) = match is_plain {
                 true => plain_reads::time_and_seed(now),
-                false => (now, self.rng.lock().u64(..)),
+                false => (now, self.seed()),
             };
             let answer = match is_write {
-                true => client.command(batch.encode()).await,
+                true => client.command(encode(batch)).await,
                 false => client.query(batch.encode()).await,
             };
             let (_, applied) =
@@ -111,6 +141,9 @@ impl Store {
                 })?;
             let Ok(mut outcome) = Outcome::decode(applied.response) else {
                 let older = "ERR a member is of an earlier release, or has never started: see `zmesh status` (nothing was done)";
+                // The cluster may have been replaced by one of an earlier release.
+                self.has_level_4.store(false, Ordering::Relaxed);
+                batch.database = selected.or_else(|| needs_level_4(batch).then_some(0));
                 sleep(*pauses.next().ok_or(older)?).await;
                 continue;
             };
@@ -119,6 +152,11 @@ impl Store {
             }
             let is_unfinished = matches!(outcome.end, End::Writes | End::Again);
             if !(is_unfinished && outcome.replies.is_empty() && may_write) {
+                for (total, count) in self.lookups.iter().zip(outcome.lookups) {
+                    if count > 0 {
+                        total.fetch_add(count.into(), Ordering::Relaxed);
+                    }
+                }
                 return Ok(outcome);
             }
             (is_write, has_started) = (true, outcome.end == End::Again);
@@ -147,6 +185,14 @@ impl Store {
             {
             }
         }
+    }
+}
+
+/// Encodes a batch as a command. The leader prepares one that has scripts.
+fn encode(batch: &Batch) -> Bytes {
+    match batch.commands.iter().any(|words| needs_lua(words)) {
+        true => batch.encode_as(SCRIPTED),
+        false => batch.encode(),
     }
 }
 

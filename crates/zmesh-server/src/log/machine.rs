@@ -41,6 +41,7 @@ mod clock;
 mod groups;
 pub(in crate::log) mod key_scans;
 mod mirrors;
+pub(crate) mod paging;
 pub(crate) mod part;
 mod relayed;
 pub(crate) mod rewrite;
@@ -469,6 +470,9 @@ impl Machine for LogMachine {
             ..TOPIC_ID_LEVEL => Command::decode(command).map(|command| (command, None)),
             level @ TOPIC_ID_LEVEL.. => Command::decode_with_id(command, level),
         };
+        if let Some(paging) = paging::Paging::peek(command, effects.level()) {
+            return self.page(index, &paging).unwrap_or_else(Answer::Refused).encode();
+        }
         let copy = Copy::peek(command).filter(|_| effects.level() >= copy::LEVEL);
         let control = Control::peek(command).filter(|_| effects.level() >= control::LEVEL);
         let changed = match (copy, control) {
@@ -511,6 +515,7 @@ impl Machine for LogMachine {
         }
         let answer = match Query::decode_with_headers(query) {
             Ok((query, with_headers)) => self.answer(query, with_headers, past),
+            Err(_) if query == paging::QUERY => return self.due_paging(past),
             Err(invalid) => Err(invalid.into()),
         };
         answer.unwrap_or_else(Answer::Refused).encode()

@@ -3,13 +3,15 @@
 //! ```text
 //! batch     10 | now u64 | seed u64 | mode u8 | transaction u8 | if so: numbered | list of words
 //! mode      RESP3 + 2 * (0, or 1 + database)
-//! outcome   11 | replies: words | numbered | end
+//! outcome   11 | replies: words | numbered | end | published: list of words | lookups
+//! lookups   hits u32 | misses u32
 //! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
 //! words     list of values
 //! numbered  list of: u64 | value
 //! ```
 //!
-//! A list begins with its count (4 bytes), a value with its length (4 bytes). Pure.
+//! A list begins with its count (4 bytes), a value with its length (4 bytes). An outcome with
+//! nothing published and no lookups stops after its end. Pure.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -20,6 +22,11 @@ use crate::kv::layout::DATABASE_COUNT;
 /// The first byte of a batch, as a command and as a query.
 pub(crate) const BATCH: u8 = 10;
 const OUTCOME: u8 = 11;
+/// The byte before a batch that has scripts, and before its prepared form.
+pub const SCRIPTED: u8 = 21;
+pub(crate) const PREPARED: u8 = 22;
+/// The query that ends the running script.
+pub const KILL: &[u8] = &[SCRIPTED];
 
 /// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -38,7 +45,7 @@ pub struct Batch {
 }
 
 /// The result of running a batch.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Outcome {
     /// The RESP replies, one for each command that ran. Any later commands of the batch have not
     /// run.
@@ -47,6 +54,10 @@ pub struct Outcome {
     /// 3, `SCAN` cursors, each with its key.
     pub numbered: Vec<(u64, Bytes)>,
     pub end: End,
+    /// The `PUBLISH` commands of scripts, for the port to run.
+    pub published: Vec<Vec<Bytes>>,
+    /// How many keys the reading commands found, and missed. Only for a batch with a database.
+    pub lookups: [u32; 2],
 }
 
 /// Why a batch stopped.
@@ -95,6 +106,11 @@ impl Batch {
         out.freeze()
     }
 
+    /// Encodes the batch behind the byte `kind`.
+    pub fn encode_as(&self, kind: u8) -> Bytes {
+        [&[kind], &self.encode()[..]].concat().into()
+    }
+
     pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let (BATCH, now @ 0..=0x7fff_ffff_ffff) = (input.u8()?, input.u64()?) else {
             return Err(Malformed);
@@ -112,7 +128,7 @@ impl Batch {
 
 impl Outcome {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(8 + size(&self.replies));
+        let mut out = BytesMut::with_capacity(20 + size(&self.replies));
         out.put_u8(OUTCOME);
         put_words(&mut out, &self.replies);
         put_numbered(&mut out, &self.numbered);
@@ -131,6 +147,10 @@ impl Outcome {
                 put_words(&mut out, keys);
                 put_words(&mut out, words);
             }
+        }
+        if !self.published.is_empty() || self.lookups != [0; 2] {
+            out.put_list(&self.published, |out, words| put_words(out, words));
+            self.lookups.into_iter().for_each(|count| out.put_u32_le(count));
         }
         out.freeze()
     }
@@ -152,7 +172,11 @@ impl Outcome {
             }),
             _ => return Err(Malformed),
         };
-        input.end().map(|()| Self { replies, numbered, end })
+        let (published, lookups) = match input.is_empty() {
+            true => Default::default(),
+            false => (input.list(words)?, [input.u32()?, input.u32()?]),
+        };
+        input.end().map(|()| Self { replies, numbered, end, published, lookups })
     }
 }
 

@@ -14,7 +14,9 @@ use super::super::keyspace::{Keyspace, REMOVED_MAX, is_reserved};
 use super::super::merge::merged;
 use super::batch::{Blocked, End, size};
 use super::glob::Glob;
+use super::lookups::Lookups;
 use super::reply::{Answer, Error, require};
+use super::scripts::Scripting;
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED};
 use crate::kv::layout::{
@@ -34,7 +36,7 @@ pub(super) const WRONG_TYPE: Error =
 /// The execution context of a command.
 pub(crate) struct Db<'a> {
     pub(super) keyspace: Keyspace<'a>,
-    seed: u64,
+    pub(super) seed: u64,
     /// How much of the reserve the running command may use.
     pub(super) priority: Priority,
     pub(super) numbered: Vec<(u64, Bytes)>,
@@ -43,6 +45,8 @@ pub(crate) struct Db<'a> {
     pub(super) is_query: bool,
     /// The database of a flush that has ended with [`End::Again`], unless it is of all databases.
     pub(super) flushed: Option<u8>,
+    pub(super) scripting: Scripting,
+    pub(super) lookups: Lookups,
 }
 
 impl<'a> Db<'a> {
@@ -55,6 +59,8 @@ impl<'a> Db<'a> {
             end: End::Done,
             is_query: false,
             flushed: None,
+            scripting: Scripting::default(),
+            lookups: Lookups::default(),
         }
     }
 
@@ -107,6 +113,13 @@ impl<'a> Db<'a> {
         self.end = End::Blocked(Blocked { millis, keys, words: words.to_vec(), index: 0 });
     }
 
+    /// Like [`Keyspace::find`], and counts the lookup.
+    pub(super) fn find(&mut self, key: &Bytes) -> Option<Object> {
+        let found = self.keyspace.find(key);
+        self.lookups.count(key, found.is_some());
+        found
+    }
+
     pub(super) fn existing(&mut self, key: &Bytes, kind: Kind) -> Answer<Option<Object>> {
         self.find(key)
             .map(|found| require(found.kind == kind, WRONG_TYPE).map(|()| found))
@@ -126,7 +139,9 @@ impl<'a> Db<'a> {
 
     pub(super) fn string(&mut self, key: &Bytes) -> Answer<Option<&[u8]>> {
         require(self.header(key).is_none_or(|it| it.kind == Kind::String), WRONG_TYPE)?;
-        Ok(self.draft.get(key))
+        let value = self.keyspace.draft.get(key);
+        self.lookups.count(key, value.is_some());
+        Ok(value)
     }
 
     /// Whether so many consecutive elements are deleted by a trim, rather than one by one.
