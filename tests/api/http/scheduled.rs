@@ -14,10 +14,11 @@ async fn records_are_scheduled_listed_and_cancelled() {
     for invalid in ["deliver_at=4102444800", "deliver_at=soon", "deliver_after=1h&at=0"] {
         assert_eq!(append(invalid).await.status, 400, "{invalid}");
     }
-    let scheduled = append("deliver_at=2100-01-01T01:00:00+01:00").await;
+    let at = "deliver_at=2100-01-01T01:00:00+01:00";
+    let scheduled = append(at).await;
     let (id, due) = (scheduled.json()["id"].clone(), 4_102_444_800_000_u64);
     assert_eq!((scheduled.status, &scheduled.json()["due"]), (202, &json!(due)));
-    assert_eq!(append(&format!("deliver_at={due}")).await.json(), scheduled.json());
+    assert_eq!(append(at).await.json(), scheduled.json());
     let listed = get(&served, "/v1/topics/t/scheduled").await.json();
     assert_eq!(listed["scheduled"], json!([{ "id": id, "due": due }]));
     let listed = get(&served, "/v1/topics/t/scheduled?records").await.json();

@@ -1,12 +1,14 @@
-//! An append that has not started, and can therefore still be scheduled.
+//! Appends, which start when they are awaited and can be scheduled until then.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, mem};
 
+use super::appended::Appended;
 use super::schedule::Scheduling;
 use super::topic::Topic;
+use crate::log::error::Error;
 use crate::log::record::WithHeaders;
 use crate::log::schedule::Due;
 
@@ -24,8 +26,54 @@ pin_project_lite::pin_project! {
     }
 }
 
+impl Topic {
+    /// Appends a record, optionally [with headers](crate::log::Record::with_headers). Returns its offset once
+    /// it is durable on a quorum. To append it later, see [`Appending::deliver_after`].
+    ///
+    /// The record is appended exactly once, regardless of retries. Appends through this handle and
+    /// its clones preserve call order. While a batch is in flight, further records are queued and
+    /// then sent in batches of up to 1,024 records or 1 MiB. The timeout starts when the batch is
+    /// sent.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the record may have been
+    /// appended, or may still be. If more than 16 MiB are queued, the call waits for capacity. If
+    /// that wait times out, the error is `WOULD_BLOCK` and nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the append.
+    pub fn append(
+        &self,
+        record: impl Into<WithHeaders>,
+    ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>> {
+        Appending::new(self, vec![record.into()], Self::append_now)
+    }
+
+    /// Appends records atomically, at consecutive offsets. Otherwise like [`append`](Self::append).
+    ///
+    /// # Errors
+    ///
+    /// As [`append`](Self::append). A batch must have 1 to 65,536 records and total at most 8 MiB
+    /// minus 1 KiB.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`append`](Self::append).
+    pub fn append_batch<R>(
+        &self,
+        records: Vec<R>,
+    ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>>
+    where
+        R: Into<WithHeaders>,
+    {
+        Appending::new(self, records.into_iter().map(Into::into).collect(), Self::append_now)
+    }
+}
+
 impl<'a, F> Appending<'a, F> {
-    pub(super) fn new(
+    fn new(
         topic: &'a Topic,
         records: Vec<WithHeaders>,
         start: fn(&'a Topic, Vec<WithHeaders>) -> F,

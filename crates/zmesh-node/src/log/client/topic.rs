@@ -7,7 +7,6 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::appended::{Accepted, Appended};
-use super::appending::Appending;
 use super::batch::{Appender, Batcher};
 use super::known_topic::KnownTopic;
 use super::{Log, decode_answer, unexpected_answer};
@@ -133,51 +132,8 @@ impl Topic {
 
     // ---- appending -------------------------------------------------------------------------
 
-    /// Appends a record, optionally [with headers](Record::with_headers). Returns its offset once
-    /// it is durable on a quorum. To append it later, see [`Appending::deliver_after`].
-    ///
-    /// The record is appended exactly once, regardless of retries. Appends through this handle and
-    /// its clones preserve call order. While a batch is in flight, further records are queued and
-    /// then sent in batches of up to 1,024 records or 1 MiB. The timeout starts when the batch is
-    /// sent.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the record may have been
-    /// appended, or may still be. If more than 16 MiB are queued, the call waits for capacity. If
-    /// that wait times out, the error is `WOULD_BLOCK` and nothing was sent.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future does not cancel the append.
-    pub fn append(
-        &self,
-        record: impl Into<WithHeaders>,
-    ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>> {
-        Appending::new(self, vec![record.into()], Self::append_now)
-    }
-
-    /// Appends records atomically, at consecutive offsets. Otherwise like [`append`](Self::append).
-    ///
-    /// # Errors
-    ///
-    /// As [`append`](Self::append). A batch must have 1 to 65,536 records and total at most 8 MiB
-    /// minus 1 KiB.
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`append`](Self::append).
-    pub fn append_batch<R>(
-        &self,
-        records: Vec<R>,
-    ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>>
-    where
-        R: Into<WithHeaders>,
-    {
-        Appending::new(self, records.into_iter().map(Into::into).collect(), Self::append_now)
-    }
-
-    async fn append_now(&self, records: Vec<WithHeaders>) -> Result<Appended, Error> {
+    /// Queues records for the next batch, and waits for their offsets.
+    pub(super) async fn append_now(&self, records: Vec<WithHeaders>) -> Result<Appended, Error> {
         let node = &self.log.node;
         let pending = node.admit_write().ok_or(ClientError::Stopped { effect: Effect::None })?;
         let bytes = self.check_records(&records).await?;

@@ -61,6 +61,15 @@ impl World {
         records(&page, 0).into_iter().map(|(_, value)| value).collect()
     }
 
+    /// Reads a topic with its headers.
+    fn batches(&self, topic: &str) -> Vec<Batch> {
+        let read = Read { topic: name(topic), id: 0, from: 0, bytes_max: 9_999, records_max: 99 };
+        let query = Query::Read(read).encode_with_headers().unwrap();
+        let answer = Answer::decode(&self.machine.query(&query, &self.log)).unwrap();
+        let Answer::Records(page) = answer else { panic!("{answer:?}") };
+        page.batches
+    }
+
     /// Replaces the state with its snapshot, which must be equal.
     fn restart(&mut self) {
         let mut restored = LogMachine::new();
@@ -87,7 +96,7 @@ fn records_are_appended_once_in_due_order_and_never_early() {
     world.pass_to(START + 201);
     world.release_all();
     assert_eq!(world.values("t"), ["now", "a", "b", "next", "late"]);
-    let batch = world.page("t", 2, 1, 1).batches.remove(0);
+    let batch = world.batches("t").remove(2);
     let headers = batch.decode_with_headers().unwrap().remove(0).headers;
     assert_eq!(headers.get(SCHEDULED_HEADER), Some(&*(id + 1).to_string()));
     assert_eq!((batch.timestamp, world.machine.next_timer(0)), (START + 100, None));
@@ -224,7 +233,7 @@ fn promoted_mirror_appends_exactly_what_its_source_has_not() {
     source.release_all();
     target.pass_to(START + 9);
     assert_eq!(target.next_release(), None, "a mirror appends nothing of its own");
-    let batches = source.page("t", 0, 999, 9).batches;
+    let batches = source.batches("t");
     target.submit_bytes(&Copy { topic: name("t"), id, next: 0, batches }.encode());
     target.submit_bytes(&control(id, control::Action::Promote { next: 1 }));
     target.release_all();
