@@ -129,8 +129,7 @@ fn capacity_remarks(store: &StoreStatus) -> Vec<String> {
     let blocked = (store.outbox_blocked_topics > 0).then(|| {
         let (topics, records) = (store.outbox_blocked_topics, store.outbox_records);
         format!(
-            "the outbox holds {records} records, and {topics} topics are blocked: \
-             see `zmesh kv outbox`"
+            "the outbox is blocked (topics: {topics}, records: {records}): see `zmesh kv outbox`"
         )
     });
     full.into_iter().chain(out_of_leases).chain(blocked).collect()
