@@ -145,7 +145,9 @@ fn repeated_altered_and_early_commands_change_nothing() {
             let mut altered = command.to_vec();
             altered[at] ^= 0x40;
             assert!(matches!(apply(&mut world, altered.into()), Answer::Refused(_)), "byte {at}");
-            assert!(matches!(apply(&mut world, command.slice(..at)), Answer::Refused(_)));
+            // Cut within the first point or the last: fewer whole points are a valid page.
+            let cut = command.slice(..if at < 60 { at.min(50) } else { at });
+            assert!(matches!(apply(&mut world, cut), Answer::Refused(_)));
         }
         assert!(world.machine.topics == topics);
         assert_eq!(apply(&mut world, command.clone()), Answer::Done);
