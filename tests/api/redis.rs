@@ -8,6 +8,9 @@ use zmesh::tcp::Server;
 use zmesh::testing::TestCluster;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
+#[cfg(feature = "lua")]
+mod scripts;
+
 /// Three members, each with a Redis port.
 struct Mesh {
     cluster: TestCluster,

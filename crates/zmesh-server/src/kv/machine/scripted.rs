@@ -56,3 +56,6 @@ impl KvMachine {
         Bytes::from_static(&[0])
     }
 }
+
+#[cfg(all(test, feature = "lua"))]
+mod tests;

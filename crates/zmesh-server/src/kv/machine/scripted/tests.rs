@@ -1,0 +1,212 @@
+//! Tests of preparing and applying scripts. tests/python/redis compares their replies with Valkey's.
+
+use super::super::redis::batch::{Batch, Outcome};
+use super::*;
+use crate::kv::{Command, Limits};
+use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
+use crate::replica::{CommandId, FEATURE_LEVEL, Machine, Stamp, image_bytes};
+
+const COUNT: &str =
+    "local n = (redis.call('get', 'n') or 0) + 1 redis.call('set', 'n', n) return n";
+
+/// A leader's state machine, at the log time `now`.
+struct World {
+    machine: Sessions<KvMachine>,
+    index: u64,
+    now: u64,
+}
+
+impl World {
+    fn new() -> Self {
+        let mut world = Self { machine: Sessions::new(KvMachine::new()), index: 0, now: 1_000 };
+        world.apply(&Bytes::new());
+        world
+    }
+
+    fn apply(&mut self, submission: &Bytes) -> Bytes {
+        self.index += 1;
+        let entry = Stamp { time: self.now, step: None }.attach(submission);
+        let response =
+            self.machine.apply(self.index, &entry, &mut Effects::at_level(FEATURE_LEVEL));
+        let Some(Submitted::Done { response, .. }) = Submitted::decode(&response) else { panic!() };
+        response
+    }
+
+    fn prepare(&self, submission: &Bytes) -> Bytes {
+        self.machine.preparer(self.now, 8 << 20)(submission).unwrap()
+    }
+
+    fn reply(&mut self, prepared: &Bytes) -> String {
+        let replies = Outcome::decode(self.apply(prepared)).unwrap().replies.concat();
+        String::from_utf8_lossy(&replies).trim().replace("\r\n", " ")
+    }
+
+    fn run(&mut self, words: &[&str]) -> String {
+        let prepared = self.prepare(&Submission::Once { command: scripted(words) }.encode());
+        self.reply(&prepared)
+    }
+
+    fn eval(&mut self, script: &str) -> String {
+        self.run(&["eval", script, "0"])
+    }
+}
+
+fn scripted(words: &[&str]) -> Bytes {
+    let commands = vec![words.iter().map(|word| Bytes::from(word.to_string())).collect()];
+    Batch { commands, ..Batch::default() }.encode_as(SCRIPTED)
+}
+
+#[test]
+fn stale_script_changes_nothing_and_its_retry_applies_once() {
+    let mut world = World::new();
+    world.apply(&Submission::Open { idle: std::time::Duration::from_secs(60) }.encode());
+    let (id, command) =
+        (CommandId { session: world.index, serial: 1 }, scripted(&["eval", COUNT, "0"]));
+    let submission = Submission::Numbered { id, lowest: 1, command }.encode();
+    let stale = world.prepare(&submission);
+    world.run(&["set", "n", "10"]);
+    let before = image_bytes(world.machine.inner().snapshot());
+    world.apply(&stale);
+    assert_eq!(image_bytes(world.machine.inner().snapshot()), before);
+    for _ in 0..2 {
+        let prepared = world.prepare(&submission);
+        assert_eq!(world.reply(&prepared), ":11");
+    }
+    assert_eq!(world.run(&["get", "n"]), "$2 11");
+}
+
+#[test]
+fn script_is_not_stale_because_time_has_passed_unless_its_key_has_expired() {
+    let mut world = World::new();
+    world.run(&["set", "k", "v", "px", "100"]);
+    let script = "redis.call('xadd', 's', '*', 't', redis.call('time')[2]) \
+        return redis.call('pttl', 'k')";
+    let submission = Submission::Once { command: scripted(&["eval", script, "0"]) }.encode();
+    let prepared = world.prepare(&submission);
+    world.now += 50;
+    assert_eq!(world.reply(&prepared), ":100");
+    let prepared = world.prepare(&submission);
+    world.now += 51;
+    world.apply(&prepared);
+    assert_eq!(world.run(&["xlen", "s"]), ":1");
+}
+
+#[test]
+fn ordinary_error_keeps_earlier_writes() {
+    let mut world = World::new();
+    let reply = world.eval("redis.call('set', 'k', 1)\nerror('oops')");
+    assert!(reply.starts_with("-ERR user_script:2: oops") && reply.ends_with("@user_script:2."));
+    assert_eq!(world.run(&["get", "k"]), "$1 1");
+}
+
+/// Runs each script after a write, in a loop that tries to catch its error.
+fn assert_undone(scripts: &[&str], error: &str) {
+    for script in scripts {
+        let mut world = World::new();
+        let reply = world.eval(&format!(
+            "redis.call('set', 'k', 1) local function f() {script} end \
+             while true do xpcall(coroutine.wrap(function() pcall(f) end), f) end"
+        ));
+        assert!(reply.starts_with('-') && reply.contains(error), "{script}: {reply}");
+        assert_eq!(
+            (world.run(&["exists", "k"]), world.eval("return 1")),
+            (":0".into(), ":1".into())
+        );
+    }
+}
+
+#[test]
+fn script_that_exceeds_its_memory_changes_nothing() {
+    let doubling = "local t = {('x'):rep(2^20)} for i = 1, 9 do t = {t, t} end";
+    assert_undone(
+        &[
+            "return ('x'):rep(2^30)",
+            "local t = {} for i = 1, 100 do t[i] = ('x'):rep(2^10):rep(2^10) .. i end",
+            &format!("{doubling} cmsgpack.pack(t)"),
+        ],
+        "memory limit",
+    );
+}
+
+#[test]
+fn script_that_reaches_a_limit_of_the_store_changes_nothing() {
+    assert_undone(&["redis.pcall('set', '_lock/a', 1)"], "belong to zmesh");
+    assert_undone(&["redis.pcall('get', '\\255redis/s')"], "belong to zmesh");
+    let mut world = World::new();
+    let limits = Command::Limits(Limits { bytes_max: 10_000, ..Limits::default() });
+    world.apply(&Submission::Once { command: limits.encode().unwrap() }.encode());
+    let fill = "for i = 1, 100 do redis.pcall('set', i, ('x'):rep(1000)) end";
+    assert!(world.eval(fill).starts_with("-OOM"));
+    assert_eq!(world.run(&["dbsize"]), ":0");
+}
+
+#[test]
+#[ignore = "full tier: each script runs for its time limit"]
+fn script_that_exceeds_its_time_changes_nothing() {
+    assert_undone(
+        &[
+            "while true do end",
+            "('a'):rep(40):find(('a*'):rep(30) .. 'b')",
+            "('a'):rep(2^22):find(('a'):rep(2^21) .. 'b', 1, true)",
+            "local t, s = {}, ('a'):rep(2^22) for i = 1, 1e5 do t[i] = s end table.sort(t)",
+        ],
+        "time limit",
+    );
+}
+
+#[test]
+fn deep_nesting_and_huge_ranges_are_errors() {
+    let mut world = World::new();
+    for script in [
+        "local function f() return 1 + f() end return f()",
+        "local function f() return (('a'):gsub('a', f)) end return f()",
+        "local function f() table.sort({1, 2}, f) end return f()",
+        "return cjson.decode(('['):rep(1e5))",
+        "local t = {} t[1] = t return cjson.encode(t)",
+        "return cmsgpack.unpack(('\\145'):rep(1e5))",
+        "return cmsgpack.unpack(('\\160'):rep(1e5))",
+        "return ('a'):rep(1e4):find(('a?'):rep(1e4))",
+        "return unpack({}, -2^31, 2^31 - 1)",
+        "table.insert({}, -2^31, 1)",
+    ] {
+        assert!(world.eval(script).starts_with("-ERR"), "{script}");
+    }
+    assert_eq!(world.eval("return (''):rep(2^31 - 1)"), "$0");
+}
+
+#[test]
+fn scripts_can_neither_leave_the_sandbox_nor_leave_state_behind() {
+    let mut world = World::new();
+    for script in [
+        "return io",
+        "return getfenv",
+        "return debug",
+        "return loadstring(string.dump(function() end))()",
+        "return loadstring('return dofile')()",
+        "rawset(_G, 'x', 1)",
+        "table.insert(math, 1)",
+        "getmetatable('').__index.len = nil",
+        "select(2, pairs(string)).len = nil",
+        "setmetatable(redis, {})",
+        "return redis.call('_record', '')",
+    ] {
+        assert!(world.eval(script).starts_with("-ERR"), "{script}");
+    }
+    world.eval("redis.setresp(3) cjson.encode_max_depth(1)");
+    assert_eq!(
+        world.eval("return {cjson.encode({{1}}), redis.call('get', 'k')}"),
+        "*2 $5 [[1]] $-1"
+    );
+}
+
+#[test]
+fn cache_evicts_evaluated_scripts_before_loaded_ones() {
+    let mut world = World::new();
+    let name = |source: &str| super::super::redis::scripts::name_of(source.as_bytes());
+    let large = |number: usize| format!("return {number} --{}", " ".repeat(3 << 20));
+    world.run(&["script", "load", "return 1"]);
+    (0..6).for_each(|number| assert_eq!(world.eval(&large(number)), format!(":{number}")));
+    let names = [name("return 1"), name(&large(0)), name(&large(1))];
+    assert_eq!(world.run(&["script", "exists", &names[0], &names[1], &names[2]]), "*3 :1 :0 :1");
+    assert_eq!(world.run(&["dbsize"]), ":0");
+}

@@ -1,0 +1,126 @@
+//! Scripts on a cluster: contention, failover, limits and a rolling upgrade.
+
+use futures_util::future::join_all;
+
+use super::*;
+
+const COUNT: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1 \
+    redis.call('set', KEYS[1], n) return n";
+
+impl Mesh {
+    /// Scripts run on another thread only if the disks are real.
+    async fn at_level(level: u32) -> Self {
+        let cluster = TestCluster::builder(3).feature_level(level).start().await.unwrap();
+        let address = "tcp://127.0.0.1:0".parse().unwrap();
+        let port = |at| Server::redis(cluster.node(at), Some(cluster.host(at)), &address, None);
+        let ports = (0..3).map(|at| port(at).unwrap()).collect();
+        let kv = cluster.kv().with_timeout(DEADLINE);
+        until("the level is agreed", async || {
+            kv.get("probe").await.ok()?;
+            (0..3).all(|at| cluster.replica(at).agreed_level() == level).then_some(())
+        })
+        .await;
+        Self { cluster, ports }
+    }
+}
+
+impl Client {
+    async fn eval(&mut self, script: &str, rest: &str) -> String {
+        self.call(&format!("EVAL \"{script}\" {rest}")).await
+    }
+}
+
+#[tokio::test]
+async fn script_counts_once_while_scripts_commands_and_native_writes_contend() {
+    let mesh = Mesh::at_level(4).await;
+    let kv = mesh.cluster.kv().with_timeout(DEADLINE);
+    // The reply to this script's read of `noise` differs after nearly every native write.
+    let script = format!("redis.call('get', 'noise') {COUNT}");
+    let count = async |at| {
+        let mut client = mesh.client(at).await;
+        for _ in 0..20 {
+            let reply = match at {
+                0 => client.call("INCR n").await,
+                _ => client.eval(&script, "1 n").await,
+            };
+            assert!(reply.parse::<u64>().is_ok(), "{reply}");
+        }
+    };
+    let noise = async |writer: u64| {
+        for number in (writer..).step_by(4) {
+            kv.set("noise", number.to_string()).await.unwrap();
+        }
+    };
+    tokio::select! {
+        _ = join_all((0..5).map(count)) => {}
+        _ = join_all((0..4).map(noise)) => {}
+    }
+    assert_eq!(mesh.client(0).await.call("GET n").await, "100");
+}
+
+#[tokio::test]
+async fn loaded_script_runs_at_any_member_and_applies_once_through_a_failover() {
+    let mut mesh = Mesh::at_level(4).await;
+    let leader = mesh.cluster.leader().await.unwrap();
+    let name = mesh.client(leader).await.call(&format!("SCRIPT LOAD \"{COUNT}\"")).await;
+    let (mut client, call) = (mesh.client(leader + 1).await, format!("EVALSHA {name} 1 n"));
+    for count in 1..=10 {
+        client.send(&call).await;
+        if count == 5 {
+            // The script is on its way, running or committed.
+            mesh.client(leader).await.call("PING").await;
+            mesh.cluster.kill(leader);
+        }
+        assert_eq!(client.read().await, count.to_string());
+    }
+}
+
+#[tokio::test]
+async fn endless_script_lets_other_writes_pass_and_can_be_killed() {
+    let mesh = Mesh::at_level(4).await;
+    let (mut runner, mut other) = (mesh.client(0).await, mesh.client(1).await);
+    assert!(other.call("SCRIPT KILL").await.starts_with("NOTBUSY"));
+    let endless =
+        "redis.call('set', 'k', 1) while true do pcall(function() while true do end end) end";
+    runner.send(&format!("EVAL \"{endless}\" 0")).await;
+    until("the script is killed", async || {
+        assert_eq!(other.call("SET other 1").await, "OK");
+        (other.call("SCRIPT KILL").await == "OK").then_some(())
+    })
+    .await;
+    assert!(runner.read().await.contains("killed by user"));
+    assert_eq!(runner.call("GET k").await, "nil");
+}
+
+#[tokio::test]
+async fn script_in_a_transaction_wakes_a_blocked_client_and_publishes_after_its_commit() {
+    let mesh = Mesh::at_level(4).await;
+    let (mut client, mut subscriber) = (mesh.client(0).await, mesh.client(1).await);
+    let mut worker = mesh.blocked(2, "BLPOP jobs 0").await;
+    subscriber.call("SUBSCRIBE news").await;
+    let undone = "redis.call('publish', 'news', 'undone') return ('x'):rep(2^30)";
+    assert!(client.eval(undone, "0").await.contains("memory limit"));
+    client.call("MULTI; SET job one").await;
+    let push = "redis.call('publish', 'news', 'pushed') \
+        return redis.call('rpush', 'jobs', redis.call('get', 'job'))";
+    client.eval(push, "0").await;
+    assert_eq!(client.call("EXEC").await, "OK 1");
+    assert_eq!(worker.read().await, "jobs one");
+    assert_eq!(subscriber.read().await, "message news pushed");
+}
+
+#[tokio::test]
+async fn lock_scripts_work_below_level_4_and_others_are_refused() {
+    let mesh = Mesh::at_level(3).await;
+    let mut client = mesh.client(0).await;
+    let extend = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
+        return redis.call('pexpire', KEYS[1], redis.call('pttl', KEYS[1]) + 500000)";
+    let name = client.call(&format!("SET lock mine EX 100; SCRIPT LOAD \"{extend}\"")).await;
+    assert_eq!(client.call(&format!("EVALSHA {name} 1 lock theirs")).await, "0");
+    assert_eq!(client.call(&format!("EVALSHA {name} 1 lock mine")).await, "1");
+    assert!((500..=600).contains(&client.call("TTL lock").await.parse::<u64>().unwrap()));
+    assert_eq!(client.eval(COUNT, "1 n").await, "1");
+    let refusal = client.eval("return redis.call('rpush', KEYS[1], 1)", "1 list").await;
+    assert!(refusal.contains("earlier release"), "{refusal}");
+    assert_eq!(client.call("EXISTS list").await, "0");
+}
