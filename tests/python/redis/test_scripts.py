@@ -106,22 +106,23 @@ def both(cluster: Cluster, valkey: Path) -> Iterator[list[Wire]]:
         wire.file.close()
 
 
-def without_place(reply: bytes) -> bytes:
-    """Removes the script's name and line, which Valkey appends to some errors only."""
-    return re.sub(rb" script: \w+, on @user_script:1\.", b"", reply)
+def without_name(reply: bytes) -> bytes:
+    """Removes the script's hash from an error: Redis 7.2 names it, but Valkey 9 does not."""
+    return re.sub(rb" script: \w+, on", b" script: on", reply)
 
 
 @pytest.mark.parametrize("protocol", ["2", "3"])
 def test_scripts_reply_and_write_as_in_valkey(both: list[Wire], protocol: str) -> None:
     def run(wire: Wire, script: str) -> tuple[bytes, bytes]:
         wire("FLUSHALL")
-        reply = without_place(wire("EVAL", script, "1", "key", "argument"))
+        reply = without_name(wire("EVAL", script, "1", "key", "argument"))
         return reply, b"" if "'px'" in script else wire("TYPE", "key")
 
     for wire in both:
         wire("HELLO", protocol)
     results = {script: [run(wire, script) for wire in both] for script in SCRIPTS}
-    assert {script: it for script, it in results.items() if it[0] != it[1]} == {}
+    differences = [f"{script}: {it}" for script, it in results.items() if it[0] != it[1]]
+    assert not differences, "\n".join(differences)
 
 
 def test_patterns_match_as_in_valkey(both: list[Wire]) -> None:
