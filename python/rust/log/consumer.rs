@@ -149,11 +149,10 @@ impl Jobs {
 
     async fn leave(&mut self) -> Result<(), GroupError> {
         self.waiting.clear();
-        // Leaving is no failure of these records, so they skip the backoff.
-        let retry = |job: Arc<Job>| async move { job.take().await?.nack(Duration::ZERO).await };
         let seen = std::mem::take(&mut self.seen);
-        let retries: JoinSet<_> = seen.iter().filter_map(Weak::upgrade).map(retry).collect();
-        let _redelivered_anyway = retries.join_all().await;
+        let retries: JoinSet<_> =
+            seen.iter().filter_map(Weak::upgrade).map(Job::give_back).collect();
+        retries.join_all().await;
         self.member.take().ok_or(GroupError::Left)?.leave().await
     }
 }

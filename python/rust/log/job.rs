@@ -52,6 +52,13 @@ impl Job {
         self.delivery.lock().await.take().ok_or_else(|| self.stale())
     }
 
+    /// Returns the record because its consumer leaves. That is no failure, so it skips the backoff.
+    pub(super) async fn give_back(self: Arc<Self>) {
+        if let Ok(delivery) = self.take().await {
+            let _redelivered_anyway = delivery.nack(Duration::ZERO).await;
+        }
+    }
+
     /// Lets go of the delivery if a transaction has acknowledged it.
     pub(crate) async fn forget_if_processed(&self) {
         if self.claim.is_processed() {
@@ -109,8 +116,9 @@ impl Drop for Seen {
             let (job, time, ending) =
                 (Arc::clone(job), membership.record_time, membership.ending());
             membership.node.spawn(async move {
-                let _elapsed = tokio::time::timeout(time, ending).await;
-                drop(job);
+                if tokio::time::timeout(time, ending).await.is_ok() {
+                    job.give_back().await;
+                }
             });
         }
     }
