@@ -38,7 +38,6 @@ fn ordered() -> GroupPolicy {
 #[track_caller]
 fn assert_on_time(began: Instant, delay: Duration) {
     let waited = began.elapsed();
-    println!("asked for {delay:?}, waited {waited:?}");
     assert!((delay..=delay + LATE_MAX).contains(&waited), "{waited:?} instead of {delay:?}");
 }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::clock::{Clock, Timer};
 use super::keys::Keys;
 use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX};
 use super::order::Order;
@@ -20,7 +21,6 @@ use super::refusal::Refusal;
 use super::response::{
     Counts, DeadLetter, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict,
 };
-use super::timing::{Clock, Timer};
 use super::wheel::Wheel;
 
 /// A topic's consumer groups by name. Each is copy-on-write between clones.

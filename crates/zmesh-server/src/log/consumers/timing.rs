@@ -6,33 +6,14 @@
 //! Pure and deterministic. Invariant: with a [`Clock`], the wheels are stopped, and its queue has
 //! exactly the times of the consumers and of the records in flight or delayed.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::clock::{Clock, Timer};
 use super::group::{State, Tried};
 use super::wheel::{Wheel, WheelKind};
 
 /// The number of a consumer group's timers that a tick runs.
 const TICK_TIMERS: usize = 1_024;
-
-/// A consumer group's view of the replicated clock.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Clock {
-    /// The log time of the last change.
-    pub(super) now: u64,
-    queue: BTreeSet<(u64, Timer)>,
-}
-
-/// What a timer measures.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Timer {
-    /// The ack timeout of the record at this offset.
-    Ack(u64),
-    /// The redelivery delay of the record at this offset.
-    Delay(u64),
-    /// The session timeout of the consumer with this id.
-    Session(u64),
-}
 
 impl State {
     /// Sets log time. The first call moves the timers from the wheels to the clock.

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::claim::{Claim, Claimed};
 use super::error::GroupError;
-use super::group::Group;
+use super::group::{Group, Report};
 use crate::error::Effect;
 use crate::log::bookmark::Origin;
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
@@ -59,14 +59,6 @@ pub(crate) struct Ticket {
     counted: Option<Counted>,
     /// Set by a store transaction that has acknowledged the record.
     is_processed: OnceLock<Arc<AtomicBool>>,
-}
-
-/// What a consumer reports about a delivery.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Report {
-    /// A failure, after which the consumer group's backoff applies.
-    Retry,
-    Verdict(Verdict),
 }
 
 /// The sending end of the settlement queue. The queue needs no limit, because the number of

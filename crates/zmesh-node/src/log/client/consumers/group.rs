@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::delivery::Report;
 use super::error::GroupError;
 use crate::id::NodeId;
 use crate::log::consumers::extended::{self, ExtendedCommand};
@@ -23,6 +22,14 @@ const PAGE: u32 = BATCH_MAX as u32;
 pub struct Group {
     topic: Topic,
     name: String,
+}
+
+/// What a consumer reports about a delivery.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Report {
+    /// A failure, after which the consumer group's backoff applies.
+    Retry,
+    Verdict(Verdict),
 }
 
 impl Topic {

@@ -10,9 +10,9 @@ use tokio::time::timeout;
 
 use super::claim::{Claim, Claimed};
 use super::consumer::join;
-use super::delivery::{Delivery, Report};
+use super::delivery::Delivery;
 use super::error::GroupError;
-use super::group::{Group, decode_answer, invalid};
+use super::group::{Group, Report, decode_answer, invalid};
 use crate::log::consumers::{
     Delivered, GroupCommand, GroupResponse, Outcome, Refusal, Settlement, Verdict,
 };

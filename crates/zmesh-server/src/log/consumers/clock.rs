@@ -1,0 +1,25 @@
+//! The timers of one consumer group on the replicated clock; [`timing`](super::timing) runs them.
+//!
+//! Pure.
+
+use std::collections::BTreeSet;
+
+/// A consumer group's view of the replicated clock.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Clock {
+    /// The log time of the last change.
+    pub(super) now: u64,
+    /// The timers, each with the first log time at which it is due.
+    pub(super) queue: BTreeSet<(u64, Timer)>,
+}
+
+/// What a timer measures.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Timer {
+    /// The ack timeout of the record at this offset.
+    Ack(u64),
+    /// The redelivery delay of the record at this offset.
+    Delay(u64),
+    /// The session timeout of the consumer with this id.
+    Session(u64),
+}
