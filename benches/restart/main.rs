@@ -10,9 +10,9 @@
 //! the effect on concurrent writers.
 //!
 //! `topic`: one process and a topic of 128-byte entries, which are written directly into its WAL.
-//! The directory grows to each size in turn. Measures the time from the start until the member serves
-//! its last record, and its peak memory after reads from all over the topic. The files are in the
-//! page cache as far as they fit.
+//! The directory grows to each size in turn. Measures the time from the start until the member
+//! serves its last record, and its peak memory after reads from all over the topic. The files are
+//! in the page cache as far as they fit.
 //!
 //! `snapshot`: three processes and a store with a million keys. It compares SET latency with and
 //! without a snapshot in progress, in the same run.

@@ -412,7 +412,7 @@ proptest! {
     }
 }
 
-/// Long logs have a checkpoint, which crashes tear, and which replaced and compacted entries outlive.
+/// Long logs have a checkpoint, which a crash may tear, and whose entries may be replaced later.
 #[test]
 fn synced_entries_survive_histories_with_checkpoints() {
     for seed in 0..scale(4, 60) {
