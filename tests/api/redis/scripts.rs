@@ -92,6 +92,25 @@ async fn endless_script_lets_other_writes_pass_and_can_be_killed() {
     assert_eq!(runner.call("GET k").await, "nil");
 }
 
+/// The port resends a command after a second.
+#[tokio::test]
+#[ignore = "full tier: the script runs for seconds"]
+async fn slow_script_on_a_contended_key_applies_once() {
+    let mesh = Mesh::at_level(4).await;
+    let (mut client, mut other) = (mesh.client(0).await, mesh.client(1).await);
+    let slow = format!("redis.call('get', 'noise') while os.clock() < 1.1 do end {COUNT}");
+    let noise = async {
+        loop {
+            other.call("INCR noise").await;
+        }
+    };
+    tokio::select! {
+        reply = client.eval(&slow, "1 n") => assert_eq!(reply, "1"),
+        () = noise => {}
+    }
+    assert_eq!(client.eval(COUNT, "1 n").await, "2");
+}
+
 #[tokio::test]
 async fn script_in_a_transaction_wakes_a_blocked_client_and_publishes_after_its_commit() {
     let mesh = Mesh::at_level(4).await;

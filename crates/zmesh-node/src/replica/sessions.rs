@@ -230,9 +230,9 @@ impl<M: Machine> Sessions<M> {
         if id.serial < session.lowest {
             return Err(SessionError::Stale);
         }
-        // Each submission of a command is prepared anew, with a different result.
+        // A retry may be prepared with a different result, or not at all.
         let is_prepared =
-            effects.level() >= stamp::LEVEL && self.inner.stage(command) == Stage::Prepared;
+            effects.level() >= stamp::LEVEL && self.inner.stage(command) != Stage::Plain;
         let body = Fingerprint::of(if is_prepared { &[] } else { command });
         if let Some(kept) = session.kept.get(&id.serial) {
             let same = kept.body == body;
@@ -427,7 +427,11 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn stage(&self, command: &Bytes) -> Stage {
-        inner_command(command).map_or(Stage::Plain, |command| self.inner.stage(&command))
+        let is_applied = |id| matches!(self.inquire_into(id), Inquiry::Done { .. });
+        match inner_command(command).map_or(Stage::Plain, |command| self.inner.stage(&command)) {
+            Stage::Unprepared if self.command_id(command).is_some_and(is_applied) => Stage::Plain,
+            stage @ (Stage::Plain | Stage::Prepared | Stage::Unprepared) => stage,
+        }
     }
 
     fn preparer(&self, now: u64, bytes_max: usize) -> Preparer {

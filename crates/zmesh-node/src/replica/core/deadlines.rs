@@ -52,7 +52,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let rest = rest.chain(self.transfer_requests.iter().map(|(_, operation)| operation));
         let rest = rest.chain(&self.queued).chain(self.rounds.values().flatten());
         let rest = rest.chain(self.confirmed.values().flatten());
-        let rest = rest.chain(self.preparing.iter().filter(|operation| operation.deadline > now));
+        let rest = rest.chain(self.preparing.iter());
         let expiry = rest.map(|operation| operation.deadline).min();
         self.expiry = crate::time::earliest(expiry, self.acks.expiry());
     }

@@ -7,7 +7,8 @@
 //!
 //! Pure. Invariants: a command is in at most one list; commands are held back for one round at most.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -15,12 +16,14 @@ use super::{Core, Operation, Waited};
 use crate::consensus::Log;
 use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
-use crate::replica::preparation::Preparation;
+use crate::replica::preparation::{Preparation, Stage};
 use crate::replica::stamp::Stamp;
 use crate::time::Time;
 
 /// Maximum number of commands in a round.
 const ROUND_MAX: usize = 1_024;
+/// How long a command that has been run continues after its deadline.
+const UNATTENDED_MAX: Duration = Duration::from_secs(5);
 
 /// The commands that are not proposed yet because they need preparation.
 pub(super) struct Preparing<T> {
@@ -63,6 +66,11 @@ impl<T> Preparing<T> {
             .collect()
     }
 
+    /// The queue that rounds are taken from.
+    fn current(&mut self) -> &mut VecDeque<Operation<T>> {
+        if self.is_exclusive { &mut self.stale } else { &mut self.fresh }
+    }
+
     fn running(&self) -> &[Operation<T>] {
         self.round.as_ref().map_or(&[], |round| &round.operations)
     }
@@ -91,30 +99,21 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Proposes the prepared commands of the round, and queues the others again.
     pub(in crate::replica) fn prepared(&mut self, now: Time, commands: Vec<Bytes>) {
+        self.now = now;
+        self.expire();
         let Some(Round { mut operations, term, time }) = self.preparing.round.take() else {
             return;
         };
-        self.now = now;
         let may_propose =
             self.is_leader() && self.consensus.term() == term && !self.consensus.is_transferring();
         let rest = operations.split_off(if may_propose { commands.len() } else { 0 });
-        let Preparing { fresh, stale, is_exclusive, .. } = &mut self.preparing;
-        let queue = if *is_exclusive { stale } else { fresh };
-        rest.into_iter().rev().for_each(|operation| queue.push_front(operation));
-        let (mut ready, mut entries) = (Vec::new(), Vec::new());
-        for (operation, command) in operations.into_iter().zip(commands) {
-            if operation.deadline <= now {
-                self.reject(operation, ReplicaError::NoQuorum);
-            } else if !self.has_space {
-                self.reject(operation, ReplicaError::NoSpace);
-            } else {
-                // With the time of the round, no key expires between preparing and applying.
-                entries.push(Stamp { time, step: None }.attach(&command));
-                ready.push(operation);
-            }
-        }
-        if !ready.is_empty()
-            && let Some(indexes) = self.propose_operations(ready, entries, true)
+        rest.into_iter().rev().for_each(|operation| self.preparing.current().push_front(operation));
+        // With the time of the round, no key expires between preparing and applying.
+        let entries = commands.iter().map(|command| Stamp { time, step: None }.attach(command));
+        if !self.has_space {
+            operations.into_iter().for_each(|it| self.reject(it, ReplicaError::NoSpace));
+        } else if !operations.is_empty()
+            && let Some(indexes) = self.propose_operations(operations, entries.collect(), true)
         {
             self.preparing.awaited = (term, *indexes.end());
             self.proposed_ttl(*indexes.end());
@@ -129,18 +128,24 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.confirmed.entry(self.consensus.last_index() + 1).or_default().push(read);
     }
 
-    /// Fails the commands whose deadline has passed. Those of the round keep their place in it.
+    /// Answers the commands whose deadline has passed. Those that have been run continue without a
+    /// caller: a client's attempts are shorter than a slow command, and its next one gets the result.
     pub(super) fn expire_unprepared(&mut self) {
         let (now, Preparing { fresh, stale, round, .. }) = (self.now, &mut self.preparing);
-        let running = round.iter_mut().flat_map(|round| &mut round.operations);
-        let tickets = running.filter(|it| it.deadline <= now).filter_map(|it| it.ticket.take());
-        let (tickets, mut late) = (Vec::from_iter(tickets), Vec::new());
-        for queue in [fresh, stale] {
-            let (due, rest): (VecDeque<_>, _) = queue.drain(..).partition(|it| it.deadline <= now);
+        let (mut late, mut tickets) = (Vec::new(), Vec::new());
+        for (queue, may_continue) in [(&mut *fresh, false), (&mut *stale, true)] {
+            let ends =
+                |it: &Operation<T>| it.deadline <= now && !(may_continue && it.ticket.is_some());
+            let (ended, rest): (VecDeque<_>, _) = queue.drain(..).partition(ends);
             *queue = rest;
-            late.extend(due);
+            late.extend(ended);
         }
-        tickets.into_iter().for_each(|ticket| self.answer(ticket, Err(ReplicaError::NoQuorum)));
+        let running = round.iter_mut().flat_map(|round| &mut round.operations);
+        for operation in running.chain(stale).filter(|operation| operation.deadline <= now) {
+            operation.deadline = now + UNATTENDED_MAX;
+            tickets.extend(operation.ticket.take());
+        }
+        tickets.into_iter().for_each(|it| self.answer(it, Err(ReplicaError::QuorumFailed)));
         late.into_iter().for_each(|operation| self.reject(operation, ReplicaError::NoQuorum));
     }
 
@@ -175,13 +180,30 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.preparing.is_exclusive && self.applied < self.consensus.last_index() {
             return;
         }
-        let Preparing { fresh, stale, is_exclusive, round, work, .. } = &mut self.preparing;
-        let queue = if *is_exclusive { stale } else { fresh };
-        let operations = Vec::from_iter(queue.drain(..queue.len().min(ROUND_MAX)));
-        let commands = operations.iter().map(|operation| operation.bytes.clone()).collect();
-        let preparer = self.machine.preparer(time, self.options.command_bytes_max);
-        *work = Some(Preparation { preparer, commands });
-        *round = Some(Round { operations, term, time });
+        let operations = self.choose_round();
+        if !operations.is_empty() {
+            let commands = operations.iter().map(|operation| operation.bytes.clone()).collect();
+            let preparer = self.machine.preparer(time, self.options.command_bytes_max);
+            self.preparing.work = Some(Preparation { preparer, commands });
+            self.preparing.round = Some(Round { operations, term, time });
+        }
+    }
+
+    /// Takes the next commands. A retry waits for the original, and then needs no preparation.
+    fn choose_round(&mut self) -> Vec<Operation<T>> {
+        let queue = self.preparing.current();
+        let (mut chosen, mut ids) = (Vec::new(), BTreeSet::new());
+        for operation in std::mem::take(queue) {
+            if chosen.len() == ROUND_MAX || operation.id.is_some_and(|id| !ids.insert(id)) {
+                queue.push_back(operation);
+            } else if self.machine.stage(&operation.bytes) == Stage::Unprepared {
+                chosen.push(operation);
+            } else {
+                self.queued.push(operation);
+                self.has_more = true;
+            }
+        }
+        chosen
     }
 
     /// Proposes what was held back. Commands go first, because they may renew a lease.

@@ -22,7 +22,7 @@ pub(super) mod rehearsal;
 pub(super) fn stage(command: &[u8]) -> Stage {
     match command.first().copied() {
         Some(PREPARED) => Stage::Prepared,
-        Some(SCRIPTED) if cfg!(feature = "lua") => Stage::Unprepared,
+        Some(SCRIPTED) => Stage::Unprepared,
         _ => Stage::Plain,
     }
 }

@@ -72,6 +72,8 @@ fn stale_script_changes_nothing_and_its_retry_applies_once() {
         let prepared = world.prepare(&submission);
         assert_eq!(world.reply(&prepared), ":11");
     }
+    assert_eq!(world.machine.stage(&submission), Stage::Plain);
+    assert_eq!(world.reply(&submission), ":11");
     assert_eq!(world.run(&["get", "n"]), "$2 11");
 }
 

@@ -187,13 +187,14 @@ end
 table.foreach, table.foreachi = visiting(pairs), visiting(ipairs)
 
 -- Lua 5.1 overflows an integer when it counts the results.
-local function checked_unpack(list, first, last)
+local function checked_unpack(list, ...)
+  local first, last = ...
   local low, high = tonumber(first) or 1, tonumber(last) or type(list) == "table" and #list or 0
   if low > high and type(list) == "table" then return end
   if not (high - low < ELEMENTS_MAX and low > -2 ^ 31 and high < 2 ^ 31 - 1) then
     error("too many results to unpack", 2)
   end
-  return unpack(list, first, last)
+  return unpack(list, ...)
 end
 
 -- Numbers
