@@ -277,8 +277,8 @@ fn split_shebang(source: &[u8]) -> Answer<(Option<bool>, &[u8])> {
     let end = source.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid script shebang")?;
     let line = String::from_utf8_lossy(&source[..end.min(1_024)]);
     let (mut parts, mut may_write) = (line.split_ascii_whitespace(), true);
-    let engine = parts.next().unwrap_or_default();
-    require(engine == "#!lua", format!("ERR Unexpected engine in script shebang: {engine}"))?;
+    let engine = parts.next().unwrap_or_default().trim_start_matches("#!");
+    require(engine == "lua", format!("ERR Could not find scripting engine '{engine}'"))?;
     for part in parts {
         let unknown = || Error::from(format!("ERR Unknown lua shebang option: {part}"));
         for flag in part.strip_prefix("flags=").ok_or_else(unknown)?.split_terminator(',') {
