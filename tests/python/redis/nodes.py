@@ -58,9 +58,16 @@ class Cluster:
             process.kill()
 
     def leader(self) -> str:
-        """The leader of the store's Raft group."""
-        nodes = map(json.loads, self.run("status", "--json").splitlines())
-        return str(next(it["node"] for it in nodes if it.get("replica", {}).get("role") == "leader"))
+        """Waits for a member that says it leads the store's Raft group."""
+        leaders: list[str] = []
+
+        def leads(name: str) -> bool:
+            command = [ZMESH, "status", "--json", f"--connect={self.addresses[name]}"]
+            status = json.loads(subprocess.check_output(command, timeout=120))
+            return (status["node"], status["replica"]["role"]) == (name, "leader")
+
+        until(lambda: leaders.extend(filter(leads, self.processes)) or leaders)
+        return leaders[-1]
 
     def run(self, *words: str) -> bytes:
         """Runs a CLI command and returns its output."""
