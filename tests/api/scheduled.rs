@@ -12,6 +12,7 @@ use zmesh::log::{Error, Record, Refusal, Start, Topic};
 use zmesh::mirror::{self, Mirror, What};
 use zmesh::replica::session::IdempotencyKey;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
+use zmesh::transport::memory::Network;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 const HOUR: Duration = Duration::from_secs(3_600);
