@@ -17,7 +17,7 @@ use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
 use crate::kv::command::extension::LEVEL;
 use crate::kv::mirror::is_note;
-use crate::kv::whole::{Key, Value, View};
+use crate::kv::whole::{Key, Pin, Value, View};
 use crate::kv::{self, KeyRange, Kind, Kv};
 use crate::log::copy::MARK;
 use crate::log::groups::GroupError;
@@ -167,18 +167,33 @@ impl Export {
         out: W,
         progress: Progress<'_>,
     ) -> Result<Report, ExportError> {
+        let (view, pin) = View::pinned(&self.kv).await?;
+        let mut pin = Some(pin);
+        let report = self.write_view(view, &mut pin, out, progress).await;
+        if let Some(pin) = pin {
+            pin.release().await;
+        }
+        report
+    }
+
+    /// Writes the dump, and releases the view's pin early if the topics do not need it.
+    async fn write_view<W: Write>(
+        &self,
+        view: View,
+        pin: &mut Option<Pin>,
+        out: W,
+        progress: Progress<'_>,
+    ) -> Result<Report, ExportError> {
         let has_scheduled = match &self.log {
             Some(log) => !log.scheduled_counts().await?.is_empty(),
             None => false,
         };
-        let (view, pin) = View::pinned(&self.kv).await?;
         let mut outbox = match &self.log {
             Some(log) => Outbox::read(&view, log).await?,
             None => None,
         };
         let mut writer = self.keys(view, outbox.is_some() || has_scheduled, out, progress).await?;
         // Only the outbox is read after the topics.
-        let mut pin = Some(pin);
         if let Some(pin) = pin.take_if(|_| outbox.is_none()) {
             pin.release().await;
         }
@@ -193,9 +208,8 @@ impl Export {
                 (Service::Log(_), None) | (Service::Store, _) => {}
             }
         }
-        if let (Some(outbox), Some(pin)) = (outbox, pin) {
+        if let Some(outbox) = outbox {
             outbox.write(&mut writer).await?;
-            pin.release().await;
         }
         Ok(Report { counts: writer.end()?.1, ..report })
     }

@@ -10,5 +10,5 @@ mod write;
 pub(crate) use key::{
     Key, KeyRows, Part, Trims, Value, collection_cost, element_cost, string_cost,
 };
-pub(crate) use read::{Keys, View, concurrently};
+pub(crate) use read::{Keys, Pin, View, concurrently};
 pub(crate) use write::{Mark, STAGE_BYTES_MAX, Staged, Writer, expire_step, string_steps};
