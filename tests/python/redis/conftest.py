@@ -17,7 +17,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("cluster"), ["n1", "n2", "n3"]) as cluster:
         yield cluster
         # Verifies that the replicas reached the same state.
-        cluster.run("check", "--online")
+        cluster.run("check", "--online", "--timeout=100s")
 
 
 @pytest.fixture
