@@ -149,9 +149,10 @@ impl Jobs {
 
     async fn leave(&mut self) -> Result<(), GroupError> {
         self.waiting.clear();
-        for job in std::mem::take(&mut self.seen).iter().filter_map(Weak::upgrade) {
-            drop(job.take().await);
-        }
+        let seen = std::mem::take(&mut self.seen);
+        let retries: JoinSet<_> =
+            seen.iter().filter_map(Weak::upgrade).map(Job::give_back).collect();
+        retries.join_all().await;
         self.member.take().ok_or(GroupError::Left)?.leave().await
     }
 }

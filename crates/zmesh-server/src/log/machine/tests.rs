@@ -504,6 +504,7 @@ mod controlled;
 mod copied;
 mod model;
 mod ordered;
+mod paged;
 mod recreated;
 mod relocated;
 mod scheduled;
