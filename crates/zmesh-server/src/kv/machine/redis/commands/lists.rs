@@ -288,6 +288,7 @@ fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         false => "ERR RANK can't be zero: use 1 to start from the first match, or -1 from the last",
     };
     require(rank != 0, zero)?;
+    require(rank > i64::MIN || !db.draft.has_clock, "ERR value is out of range")?;
     let found = find(db, &list, value, Side::right_if(rank < 0), limit(max as u64));
     let mut found = found
         .skip(limit(rank.unsigned_abs()) - 1)
