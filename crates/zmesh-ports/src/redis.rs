@@ -22,6 +22,7 @@ mod scripts;
 mod session;
 mod shared;
 mod socket;
+mod sources;
 mod store;
 mod topics;
 mod transaction;

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::store::Store;
-use super::{scripts, topics};
+use super::topics;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
@@ -80,7 +80,8 @@ impl Request {
                         (words[0], words[1]) = ("_scan".into(), key);
                     }
                 }
-                "script" if !scripts::is_kill(&words) => {}
+                // Only `SCRIPT KILL` is the port's, so that it does not wait behind the script.
+                "script" if words.len() > 2 || !words[1].eq_ignore_ascii_case(b"kill") => {}
                 _ => return Ok(Self { name, executor: Executor::Port, is_write: false, words }),
             }
         }

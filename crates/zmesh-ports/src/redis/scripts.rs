@@ -4,54 +4,50 @@
 //! port then runs a script itself, if it only uses strings that it names in `KEYS`: it watches and
 //! reads these, runs the script on a copy, and sends its writes as a transaction.
 
-use std::collections::VecDeque;
-
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
+use uuid::Uuid;
 
 use super::channels::{self, Kind};
 use super::requeue::scalars;
+use super::shared::Shared;
+use super::sources::Sources;
 use super::store::Store;
 use crate::kv;
 use crate::kv::redis::args::{Args, parsed};
 use crate::kv::redis::batch::{Batch, End, KILL, Outcome};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::{Answer, OK, Reply, require};
-use crate::kv::redis::scripts::{NO_SCRIPT, NOT_BUSY, name_of, needs_lua};
+use crate::kv::redis::script_cache::NO_SCRIPT;
+use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
 use crate::kv::{Rehearsal, rehearse};
 use crate::node::Node;
 use crate::port::problem::Problem;
 
-/// The number and the size of the scripts that the port keeps below feature level 4.
-const SOURCES_MAX: usize = 64;
-const SOURCE_BYTES_MAX: usize = 16 << 10;
 /// How often the port runs a script whose keys keep changing.
 const ATTEMPTS_MAX: usize = 32;
 /// The commands that such a script may call. Each names only one key, or only keys.
 const ON_ONE_KEY: &str = "decr decrby expire get incr incrby persist pexpire pttl set setnx ttl";
 const ON_KEYS: &str = "del exists unlink";
 
-/// The scripts that clients have sent below feature level 4, by name, newest first.
-#[derive(Default)]
-pub(super) struct Sources(Mutex<VecDeque<(String, Bytes)>>);
-
-impl Sources {
-    fn get(&self, name: &[u8]) -> Option<Bytes> {
-        let sources = self.0.lock();
-        sources.iter().find(|it| name.eq_ignore_ascii_case(it.0.as_bytes())).map(|it| it.1.clone())
+/// Runs a batch of a client, as [`Store::run`] does, with the port's part in its scripts.
+pub(super) async fn run(
+    port: &Shared,
+    batch: &mut Batch,
+    is_write: bool,
+    cluster: Option<Uuid>,
+) -> Answer<Outcome> {
+    // The futures are boxed, because they are large and rarely needed.
+    if !port.store.has_level_4()
+        && let Some(position) = batch.commands.iter().position(|words| is_about_scripts(words))
+        && let Some(outcome) = Box::pin(run_at_port(port, batch, position)).await?
+    {
+        return Ok(outcome);
     }
-
-    fn insert(&self, source: &[u8]) {
-        let (name, mut sources) = (name_of(source), self.0.lock());
-        sources.retain(|it| it.0 != name);
-        sources.truncate(SOURCES_MAX - 1);
-        sources.push_front((name, Bytes::copy_from_slice(source)));
+    let mut outcome = port.store.run(batch, is_write, cluster).await?;
+    if !outcome.published.is_empty() {
+        Box::pin(publish(&port.node, std::mem::take(&mut outcome.published))).await;
     }
-}
-
-/// Whether a command is `SCRIPT KILL`, which must not wait behind the script.
-pub(super) fn is_kill(words: &[Bytes]) -> bool {
-    matches!(words, [_, verb] if verb.eq_ignore_ascii_case(b"kill"))
+    Ok(outcome)
 }
 
 /// Runs `SCRIPT KILL`.
@@ -62,7 +58,7 @@ pub(super) async fn kill(store: &Store) -> Answer {
 }
 
 /// Publishes the messages of scripts that have committed.
-pub(super) async fn publish(node: &Node, published: Vec<Vec<Bytes>>) {
+async fn publish(node: &Node, published: Vec<Vec<Bytes>>) {
     for words in published {
         let kind =
             if words[0].eq_ignore_ascii_case(b"spublish") { Kind::Shard } else { Kind::Channel };
@@ -73,30 +69,29 @@ pub(super) async fn publish(node: &Node, published: Vec<Vec<Bytes>>) {
 }
 
 /// Whether a command is `SCRIPT`, or runs a script.
-pub(super) fn is_about_scripts(words: &[Bytes]) -> bool {
+fn is_about_scripts(words: &[Bytes]) -> bool {
     needs_lua(words) || words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"script"))
 }
 
-/// Runs a pipeline up to its first command about scripts, or that command, below feature level 4.
+/// Runs a pipeline up to the command about scripts at `position`, or that command if it is the first.
 /// Returns `None` if the store has to run the batch.
-pub(super) async fn run_at_port(store: &Store, batch: &Batch) -> Answer<Option<Outcome>> {
-    let position = batch.commands.iter().position(|words| is_about_scripts(words));
-    let words = match position.filter(|_| batch.watched.is_none() && batch.database.is_none()) {
-        None => return Ok(None),
-        Some(0) => &batch.commands[0],
-        Some(count) => {
-            let mut before = Batch { commands: batch.commands[..count].to_vec(), ..batch.clone() };
-            return store.send(&mut before, true, None, true).await.map(Some);
-        }
-    };
+async fn run_at_port(port: &Shared, batch: &Batch, position: usize) -> Answer<Option<Outcome>> {
+    let (store, words) = (&port.store, &batch.commands[0]);
+    if batch.watched.is_some() || batch.database.is_some() {
+        return Ok(None);
+    }
+    if position > 0 {
+        let mut before = Batch { commands: batch.commands[..position].to_vec(), ..batch.clone() };
+        return store.run(&mut before, true, None).await.map(Some);
+    }
     // A client learns the level with its first response.
     transact(store, Vec::new(), Vec::new(), false).await?;
     if store.has_level_4() {
         return Ok(None);
     }
     let reply = match words[0].eq_ignore_ascii_case(b"script") {
-        true => manage(store, &mut Args::new(words)),
-        false => evaluate(store, words, batch.is_resp3).await?,
+        true => manage(&port.sources, &mut Args::new(words)),
+        false => evaluate(port, words, batch.is_resp3).await?,
     };
     Ok(reply.map(|reply| {
         let mut out = BytesMut::new();
@@ -105,28 +100,26 @@ pub(super) async fn run_at_port(store: &Store, batch: &Batch) -> Answer<Option<O
     }))
 }
 
-fn manage(store: &Store, args: &mut Args<'_>) -> Option<Reply> {
+fn manage(sources: &Sources, args: &mut Args<'_>) -> Option<Reply> {
     Some(match (args.option(&["EXISTS", "FLUSH", "LOAD"])?, args.rest()) {
-        ("EXISTS", names) => Reply::array(names.iter().map(|it| store.scripts.get(it).is_some())),
+        ("EXISTS", names) => Reply::array(names.iter().map(|it| sources.get(it).is_some())),
         ("FLUSH", _) => {
-            store.scripts.0.lock().clear();
+            sources.clear();
             OK
         }
-        (_, [source]) if source.len() <= SOURCE_BYTES_MAX => {
-            store.scripts.insert(source);
-            name_of(source).into()
-        }
+        (_, [source]) => sources.insert(source)?.into(),
         _ => return None,
     })
 }
 
-async fn evaluate(store: &Store, words: &[Bytes], is_resp3: bool) -> Answer<Option<Reply>> {
+async fn evaluate(port: &Shared, words: &[Bytes], is_resp3: bool) -> Answer<Option<Reply>> {
+    let Shared { node, sources, store, .. } = port;
     let (mut words, name) = (words.to_vec(), words[0].to_ascii_lowercase());
     if let Some(suffix) = name.strip_prefix(b"evalsha") {
-        let Some(source) = store.scripts.get(&words[1]) else { return Ok(Some(NO_SCRIPT.into())) };
+        let Some(source) = sources.get(&words[1]) else { return Ok(Some(NO_SCRIPT.into())) };
         (words[0], words[1]) = ([b"eval", suffix].concat().into(), source);
-    } else if words[1].len() <= SOURCE_BYTES_MAX {
-        store.scripts.insert(&words[1]);
+    } else {
+        sources.insert(&words[1]);
     }
     let Some(keys) = parsed(&words[2]).and_then(|count: usize| words[3..].get(..count)) else {
         return Ok(None);
@@ -134,7 +127,7 @@ async fn evaluate(store: &Store, words: &[Bytes], is_resp3: bool) -> Answer<Opti
     for _ in 0..ATTEMPTS_MAX {
         let Some((watched, mut commands)) = read(store, keys).await? else { return Ok(None) };
         commands.push(words.clone());
-        let (now, seed) = (store.kv.client().node().wall().unix_ms(), store.seed());
+        let (now, seed) = (node.wall().unix_ms(), store.seed());
         let copy = Batch { now, seed, is_resp3, watched: Some(vec![]), commands, database: None };
         let rehearsal = tokio::task::spawn_blocking(|| rehearse(copy)).await;
         let Rehearsal { reply, mut calls } =
@@ -190,7 +183,7 @@ async fn transact(
     is_write: bool,
 ) -> Answer<Outcome> {
     let mut batch = Batch { watched: Some(watched), commands, ..Batch::default() };
-    store.send(&mut batch, is_write, None, true).await
+    store.run(&mut batch, is_write, None).await
 }
 
 /// Whether a call depends on nothing but these strings.

@@ -261,7 +261,7 @@ impl Session<'_> {
         is_write: bool,
         of: Option<Uuid>,
     ) -> Answer<Outcome> {
-        let run = pin!(self.port.store.run(batch, is_write, of));
+        let run = pin!(scripts::run(self.port, batch, is_write, of));
         until_caller_leaves(self.socket.closed(), run).await
     }
 

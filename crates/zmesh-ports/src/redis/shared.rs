@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use parking_lot::Mutex;
 
 use super::clients::Clients;
+use super::sources::Sources;
 use super::store::Store;
 use super::topics::Topics;
 use super::waiters::Waiters;
@@ -19,6 +20,7 @@ pub(super) const CONNECTIONS_MAX: usize = 10_000;
 pub(super) struct Shared {
     pub(super) node: Node,
     pub(super) store: Store,
+    pub(super) sources: Sources,
     pub(super) topics: Topics,
     pub(super) waiters: Waiters,
     pub(super) clients: Mutex<Clients>,
@@ -29,6 +31,6 @@ impl Shared {
     pub(super) fn new(node: &Node, (kv, log): (Kv, Log)) -> Self {
         let (node, store, topics) = (node.clone(), Store::new(kv), Topics::new(log));
         let (waiters, clients, tcp_port) = Default::default();
-        Self { node, store, topics, waiters, clients, tcp_port }
+        Self { node, store, sources: Sources::default(), topics, waiters, clients, tcp_port }
     }
 }

@@ -11,7 +11,6 @@ use uuid::Uuid;
 use super::cursors::Cursors;
 use super::plain_reads;
 use super::requeue::scalars;
-use super::scripts::{self, Sources};
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::command::extension::LEVEL;
@@ -34,7 +33,6 @@ pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
     pub(super) cursors: Cursors,
-    pub(super) scripts: Sources,
     /// Whether the members are known to have agreed on feature level 4.
     has_level_4: AtomicBool,
     /// How many keys the reads of this port have found, and missed.
@@ -51,14 +49,7 @@ impl Store {
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
         let (rng, (cursors, has_level_4, lookups)) =
             (fastrand::Rng::with_seed(seed), Default::default());
-        Self {
-            kv,
-            rng: Mutex::new(rng),
-            cursors,
-            scripts: Sources::default(),
-            has_level_4,
-            lookups,
-        }
+        Self { kv, rng: Mutex::new(rng), cursors, has_level_4, lookups }
     }
 
     pub(super) fn seed(&self) -> u64 {
@@ -86,19 +77,7 @@ impl Store {
         is_write: bool,
         cluster: Option<Uuid>,
     ) -> Answer<Outcome> {
-        // Boxed, because this future is large and rarely needed.
-        if !self.has_level_4()
-            && batch.commands.iter().any(|words| scripts::is_about_scripts(words))
-            && let Some(outcome) = Box::pin(scripts::run_at_port(self, batch)).await?
-        {
-            return Ok(outcome);
-        }
-        let mut outcome = self.send(batch, is_write, cluster, true).await?;
-        if !outcome.published.is_empty() {
-            let published = std::mem::take(&mut outcome.published);
-            Box::pin(scripts::publish(self.kv.client().node(), published)).await;
-        }
-        Ok(outcome)
+        self.send(batch, is_write, cluster, true).await
     }
 
     /// Runs a batch as a query. It ends with [`End::Writes`] instead of writing.
@@ -106,7 +85,7 @@ impl Store {
         self.send(batch, false, None, false).await
     }
 
-    pub(super) async fn send(
+    async fn send(
         &self,
         batch: &mut Batch,
         mut is_write: bool,

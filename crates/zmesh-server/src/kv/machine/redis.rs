@@ -14,6 +14,7 @@ mod lookups;
 #[cfg(feature = "lua")]
 pub(super) mod lua;
 pub mod reply;
+pub mod script_cache;
 pub mod scripts;
 mod watch;
 
@@ -48,24 +49,22 @@ pub(super) fn run(
 ) -> (Drafted, Outcome) {
     let mut db = Db::new(keyspace, batch.seed);
     db.is_query = !may_write;
-    db.scripting = std::mem::take(scripting);
     db.draft.database = batch.database.unwrap_or(0);
     let mut replies = Replies { is_resp3: batch.is_resp3, ..Replies::default() };
     let end = match &batch.watched {
-        None => pipeline(&mut db, &batch.commands, may_write, &mut replies),
+        None => pipeline(&mut db, &batch.commands, may_write, &mut replies, scripting),
         Some(watched) => {
-            let end = transaction(&mut db, watched, &batch.commands, &mut replies);
+            let end = transaction(&mut db, watched, &batch.commands, &mut replies, scripting);
             let end = if may_write || !db.draft.has_written_since(0) { end } else { End::Writes };
             if matches!(end, End::Failed(_) | End::Writes) {
                 db.draft.roll_back(0);
                 replies.all.clear();
-                db.scripting.published.clear();
+                scripting.published.clear();
             }
             end
         }
     };
-    let (numbered, published) = (db.numbered, std::mem::take(&mut db.scripting.published));
-    *scripting = db.scripting;
+    let (numbered, published) = (db.numbered, std::mem::take(&mut scripting.published));
     let lookups = if batch.database.is_some() { db.lookups.counts } else { [0; 2] };
     (
         db.keyspace.draft.finish(),
@@ -79,10 +78,11 @@ fn pipeline(
     commands: &[Vec<Bytes>],
     may_write: bool,
     replies: &mut Replies,
+    scripting: &mut Scripting,
 ) -> End {
     for words in commands {
-        let (mark, published) = (db.draft.mark(), db.scripting.published.len());
-        let reply = call(db, words);
+        let (mark, published) = (db.draft.mark(), scripting.published.len());
+        let reply = call(db, words, Some(scripting));
         if !may_write && db.draft.has_written_since(mark) {
             db.draft.roll_back(mark);
             // A waiting `XREADGROUP` would only record that its consumer was seen.
@@ -103,7 +103,7 @@ fn pipeline(
         }
         if let Err(limit) = reply.and_then(|reply| replies.push(&reply)) {
             db.draft.roll_back(mark);
-            db.scripting.published.truncate(published);
+            scripting.published.truncate(published);
             // The command reached a batch limit. If it was the first in the batch, reply with the
             // error. Otherwise it is retried in a new batch, with a fresh budget.
             if replies.all.is_empty() {
@@ -111,7 +111,7 @@ fn pipeline(
             }
             return End::Done;
         }
-        let has_done_enough = db.draft.has_done_enough() || db.scripting.has_done_enough();
+        let has_done_enough = db.draft.has_done_enough() || scripting.has_done_enough();
         if db.end != End::Done || replies.bytes > REPLIES_BYTES || has_done_enough {
             break;
         }
@@ -126,11 +126,12 @@ fn transaction(
     watched: &[(u64, Bytes)],
     commands: &[Vec<Bytes>],
     replies: &mut Replies,
+    scripting: &mut Scripting,
 ) -> End {
     let has_changed = watched.iter().any(|(version, key)| db.has_changed(key, *version));
     let all = db.check(0).and_then(|()| {
         commands.iter().filter(|_| !has_changed).try_for_each(|words| {
-            replies.push(&call(db, words)?)?;
+            replies.push(&call(db, words, Some(scripting))?)?;
             match (db.end == End::Again, db.draft.has_clock) {
                 (false, _) => Ok(()),
                 (true, false) => Err(Limit::Work.error()),
@@ -146,8 +147,12 @@ fn transaction(
 }
 
 /// Runs one command. Returns its reply, which may be an error reply, or `Err` if it reached a
-/// limit.
-fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
+/// limit. The calls of a script have no `scripting`.
+fn call(
+    db: &mut Db<'_>,
+    words: &[Bytes],
+    scripting: Option<&mut Scripting>,
+) -> Result<Reply, Error> {
     let mark = db.draft.mark();
     (db.end, db.priority) = (End::Done, Priority::Ordinary);
     let reply = commands::find(words).and_then(|command| {
@@ -159,10 +164,11 @@ fn call(db: &mut Db<'_>, words: &[Bytes]) -> Result<Reply, Error> {
         }
         db.draft.spend(words.len() * draft::STEP);
         db.lookups.start(command);
-        let reply = (command.run)(db, &mut Args::new(words))?;
-        if !command.is_script {
-            commands::events::notify(&mut db.draft, mark, command.name, words);
+        if let Some(scripting) = scripting.filter(|_| command.is_script) {
+            return scripting.run(db, command, words);
         }
+        let reply = (command.run)(db, &mut Args::new(words))?;
+        commands::events::notify(&mut db.draft, mark, command.name, words);
         Ok(reply)
     });
     if reply.is_err() {

@@ -38,6 +38,7 @@ use super::args::Args;
 use super::reply::{Answer, Error, shown};
 pub use command::Command;
 pub use databases::database;
+pub(super) use scripts::RECORD;
 
 /// All commands. Those whose names start with `_` are internal to the Redis port.
 pub fn all() -> impl Iterator<Item = &'static Command> {

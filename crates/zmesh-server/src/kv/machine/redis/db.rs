@@ -16,7 +16,6 @@ use super::batch::{Blocked, End, size};
 use super::glob::Glob;
 use super::lookups::Lookups;
 use super::reply::{Answer, Error, require};
-use super::scripts::Scripting;
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED};
 use crate::kv::layout::{
@@ -45,7 +44,6 @@ pub(crate) struct Db<'a> {
     pub(super) is_query: bool,
     /// The database of a flush that has ended with [`End::Again`], unless it is of all databases.
     pub(super) flushed: Option<u8>,
-    pub(super) scripting: Scripting,
     pub(super) lookups: Lookups,
 }
 
@@ -59,7 +57,6 @@ impl<'a> Db<'a> {
             end: End::Done,
             is_query: false,
             flushed: None,
-            scripting: Scripting::default(),
             lookups: Lookups::default(),
         }
     }

@@ -24,7 +24,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 
 use super::reply::{Answer, Error, require};
-use super::scripts::{NO_SCRIPT, name_of};
+use super::script_cache::{NO_SCRIPT, name_of};
 pub(super) use limits::Stopwatch;
 use limits::{Run, Switch, run_of};
 
@@ -121,6 +121,7 @@ impl Interpreter {
         let mut slot = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let state = slot.take().ok_or(NO_SCRIPT)?;
         state.lua.set_app_data(Run::new(invocation, Arc::clone(&self.switch)));
+        state.lua.set_app_data(json::Settings::default());
         // mlua panics if a script exhausts its references. That must not stop the replica.
         let reply = catch_unwind(AssertUnwindSafe(|| state.run(script, invocation, call)));
         let exceeded = state.lua.remove_app_data::<Run>().and_then(|mut run| run.exceeded.take());

@@ -11,7 +11,6 @@
 //!
 //! Pure and deterministic, except for the [`Mode::Record`] of a leader.
 
-pub(super) mod cache;
 #[cfg(feature = "lua")]
 pub(in crate::kv::machine) mod recorder;
 
@@ -21,19 +20,13 @@ use super::super::capacity::Priority;
 use super::super::draft::{Access, Limit};
 use super::args::Args;
 use super::batch::{self, End};
-use super::commands;
+use super::commands::{Command, RECORD};
 use super::db::Db;
 use super::reply::{Answer, Error, Reply, require};
+use super::script_cache as cache;
 use crate::codec::{Malformed, Reader};
 
-/// The command that replaces a script in a prepared batch.
-pub(super) const RECORD: &str = "_record";
-
 pub const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");
-pub const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
-const NO_LUA: Error = Error::new(
-    "ERR the store's leader was built without the feature `lua`, and cannot run scripts (nothing was done)",
-);
 const FLUSH_TOO_LARGE: Error =
     Error::new("ERR too many keys to flush in a script (nothing was changed)");
 /// No client sees this error.
@@ -81,6 +74,44 @@ impl Scripting {
         Self { mode, ..Self::default() }
     }
 
+    /// Runs a command that may be a script or a record.
+    pub(super) fn run(&mut self, db: &mut Db<'_>, command: &Command, words: &[Bytes]) -> Answer {
+        let args = &mut Args::new(words);
+        match &mut self.mode {
+            #[cfg(feature = "lua")]
+            Mode::Record(recorder) if needs_lua(words) => Ok(recorder.record(db, args)),
+            Mode::Replay if command.name == RECORD => self.replay(db, &words[1]),
+            // The transaction ended before this script when it was prepared.
+            Mode::Replay if needs_lua(words) => {
+                self.is_stale = true;
+                Err(STALE)
+            }
+            #[cfg(feature = "lua")]
+            Mode::Record(_) => (command.run)(db, args),
+            Mode::Refuse | Mode::Replay => (command.run)(db, args),
+        }
+    }
+
+    /// Repeats what a script did.
+    fn replay(&mut self, db: &mut Db<'_>, record: &Bytes) -> Answer {
+        let Record { reply, cached, calls } = Record::decode(record.clone()).map_err(|_| STALE)?;
+        let mut session = Session::begin(db);
+        let is_same = !self.is_stale
+            && cached.is_none_or(|script| session.cache(db, &script).is_ok())
+            && calls.iter().all(|(words, expected)| {
+                let reply = session.call(db, words);
+                reply.is_ok_and(|reply| digest(&encoded(&reply, false)) == *expected)
+            });
+        session.end(db);
+        self.is_stale = !is_same;
+        require(is_same, STALE)?;
+        let calls = calls.into_iter().map(|(words, _)| words);
+        self.published.extend(calls.filter(|words| {
+            words.len() == 3 && matches!(Args::new(words).name().as_str(), "publish" | "spublish")
+        }));
+        Ok(Reply::Encoded(reply))
+    }
+
     /// Whether a pipeline should start no further command.
     pub(super) fn has_done_enough(&self) -> bool {
         match &self.mode {
@@ -115,44 +146,6 @@ pub fn needs_lua(words: &[Bytes]) -> bool {
     }
 }
 
-/// The name of a script: its SHA-1 hash in hexadecimal.
-pub fn name_of(source: &[u8]) -> String {
-    sha1_smol::Sha1::from(source).digest().to_string()
-}
-
-/// Runs a command that [needs Lua](needs_lua).
-#[cfg_attr(not(feature = "lua"), expect(unused_variables))]
-pub(super) fn evaluate(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    match db.scripting.mode {
-        #[cfg(feature = "lua")]
-        Mode::Record(_) => recorder::record(db, args),
-        Mode::Refuse => Err(NO_LUA),
-        // The transaction ended before this script when it was prepared.
-        Mode::Replay => {
-            db.scripting.is_stale = true;
-            Err(STALE)
-        }
-    }
-}
-
-/// Repeats what a script did.
-pub(super) fn replay(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    if !matches!(db.scripting.mode, Mode::Replay) {
-        return Err(commands::unknown(args.all));
-    }
-    let Record { reply, cached, calls } =
-        Record::decode(args.word()?.clone()).map_err(|_| STALE)?;
-    let mut session = Session::begin(db);
-    let is_same = !db.scripting.is_stale
-        && cached.is_none_or(|script| session.cache(db, &script).is_ok())
-        && calls.iter().all(|(words, expected)| {
-            session.call(db, words).is_ok_and(|reply| digest(&encoded(&reply, false)) == *expected)
-        });
-    session.end(db);
-    db.scripting.is_stale = !is_same;
-    require(is_same, STALE).map(|()| Reply::Encoded(reply))
-}
-
 /// The calls of one script. Recording and replaying share this, so that they act alike.
 struct Session {
     /// The seed of `math.random`.
@@ -182,8 +175,7 @@ impl Session {
         if CONNECTION_COMMANDS.contains(&name.as_str()) {
             return Ok(connection_command(db, &name, words).unwrap_or_else(Reply::from));
         }
-        require(name != RECORD, STALE)?;
-        let reply = super::call(db, words)?;
+        let reply = super::call(db, words, None)?;
         if db.draft.has_written_since(mark) {
             self.priority = self.priority.max(db.priority);
         }
@@ -197,16 +189,13 @@ impl Session {
     }
 }
 
-fn connection_command(db: &mut Db<'_>, name: &str, words: &[Bytes]) -> Answer {
+fn connection_command(db: &Db<'_>, name: &str, words: &[Bytes]) -> Answer {
     let mut args = Args::new(words);
     Ok(match (name, args.rest()) {
         ("echo" | "ping", [text]) => text.into(),
         ("ping", []) => Reply::Status("PONG"),
         // Nobody has received the message yet.
-        ("publish" | "spublish", [_, _]) => {
-            db.scripting.published.push(words.to_vec());
-            Reply::Integer(0)
-        }
+        ("publish" | "spublish", [_, _]) => Reply::Integer(0),
         ("time", []) => {
             let now = db.moment.time.to_wall(db.now);
             Reply::pair((now / 1_000).to_string(), (now % 1_000 * 1_000).to_string())

@@ -1,22 +1,20 @@
 //! Shell: Runs scripted batches on a copy of the store, and rewrites them for the log.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::super::draft::{Access, Drafted};
 use super::super::moment::Moment;
 use super::super::redis::batch::{Batch, PREPARED};
-use super::super::redis::scripts::recorder::Recorder;
+use super::super::redis::scripts::recorder::{ROUND_TIME, Recorder};
 use super::super::redis::scripts::{Mode, Scripting};
 use super::super::{KvMachine, redis};
 use crate::kv::command::LogTime;
 use crate::kv::layout::Row;
 use crate::replica::Preparer;
 
-/// The time and the size after which a round starts no further batch or script.
-const ROUND_TIME: Duration = Duration::from_millis(100);
+/// The size after which a round starts no further batch.
 const ROUND_BYTES: usize = 4 << 20;
 
 impl KvMachine {
@@ -29,9 +27,10 @@ impl KvMachine {
             interpreter: Arc::clone(&self.interpreter),
             ..Self::default()
         };
-        let (mut end, mut bytes, mut last) = (None, 0, None::<Drafted>);
+        let (mut started, mut bytes, mut last) = (None::<Instant>, 0, None::<Drafted>);
         Box::new(move |command| {
-            let is_over = bytes > ROUND_BYTES || end.is_some_and(|end| Instant::now() >= end);
+            let is_over =
+                bytes > ROUND_BYTES || started.is_some_and(|it| it.elapsed() > ROUND_TIME);
             if is_over || last.as_ref().is_some_and(|last| last.purge.is_some()) {
                 return None;
             }
@@ -40,8 +39,8 @@ impl KvMachine {
                 copy.commit_copy(drafted);
             }
             let Ok(batch) = Batch::decode(command.slice(1..)) else { return Some(command.clone()) };
-            let end = *end.get_or_insert_with(|| Instant::now() + ROUND_TIME);
-            let (drafted, batch) = copy.prepare(batch, end, bytes_max);
+            let started = *started.get_or_insert_with(Instant::now);
+            let (drafted, batch) = copy.prepare(batch, started, bytes_max);
             let prepared = batch.encode_as(PREPARED);
             (last, bytes) = (Some(drafted), bytes + prepared.len());
             Some(prepared)
@@ -52,11 +51,11 @@ impl KvMachine {
     pub(super) fn prepare(
         &self,
         mut batch: Batch,
-        end: Instant,
+        started: Instant,
         bytes_max: usize,
     ) -> (Drafted, Batch) {
         batch.now = self.time.now;
-        let recorder = Recorder::new(Arc::clone(&self.interpreter), &batch, end, bytes_max);
+        let recorder = Recorder::new(Arc::clone(&self.interpreter), &batch, started, bytes_max);
         let mut scripting = Scripting::new(Mode::Record(Box::new(recorder)));
         let moment = Moment::new(self.time, None);
         let keyspace = self.keyspace(&moment, Access::Redis);

@@ -204,7 +204,7 @@ fn scripts_can_neither_leave_the_sandbox_nor_leave_state_behind() {
 #[test]
 fn cache_evicts_evaluated_scripts_before_loaded_ones() {
     let mut world = World::new();
-    let name = |source: &str| super::super::redis::scripts::name_of(source.as_bytes());
+    let name = |source: &str| super::super::redis::script_cache::name_of(source.as_bytes());
     let large = |number: usize| format!("return {number} --{}", " ".repeat(3 << 20));
     world.run(&["script", "load", "return 1"]);
     (0..6).for_each(|number| assert_eq!(world.eval(&large(number)), format!(":{number}")));

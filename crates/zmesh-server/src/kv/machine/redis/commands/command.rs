@@ -22,7 +22,7 @@ pub struct Command {
     pub(in crate::kv::machine) priority: Priority,
     /// Whether the command is unknown below feature level 4.
     pub needs_level_4: bool,
-    /// Whether the command runs other commands, which report their own keyspace events.
+    /// Whether the command may run a script.
     pub(in crate::kv::machine) is_script: bool,
     pub(crate) run: Run,
 }

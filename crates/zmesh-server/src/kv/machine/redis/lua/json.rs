@@ -7,11 +7,10 @@
 
 use std::fmt;
 
-use mlua::{IntoLua, Lua, LuaString, Table, Value};
+use mlua::{AppDataRefMut, IntoLua, Lua, LuaString, Table, Value};
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
-use super::limits::{self, run_of};
-use super::{DEPTH_MAX, number, raise};
+use super::{DEPTH_MAX, limits, number, raise};
 
 /// What a script can configure, until it ends.
 #[derive(Clone, Copy, Debug)]
@@ -48,24 +47,24 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     ];
     for (name, max, field) in numbers {
         let configure = move |lua: &Lua, new: Option<usize>| {
-            let mut run = run_of(lua)?;
-            let setting = field(&mut run.json);
+            let mut settings = settings_of(lua)?;
+            let setting = field(&mut settings);
             *setting = new.unwrap_or(*setting).clamp(1, max);
             Ok(*setting)
         };
         library.set(name, lua.create_function(configure)?)?;
     }
     let invalid_numbers = |lua: &Lua, new: Option<bool>| {
-        let mut run = run_of(lua)?;
-        run.json.encodes_invalid_numbers = new.unwrap_or(run.json.encodes_invalid_numbers);
-        Ok(run.json.encodes_invalid_numbers)
+        let mut settings = settings_of(lua)?;
+        settings.encodes_invalid_numbers = new.unwrap_or(settings.encodes_invalid_numbers);
+        Ok(settings.encodes_invalid_numbers)
     };
     library.set("encode_invalid_numbers", lua.create_function(invalid_numbers)?)?;
     let sparse = |lua: &Lua, new: (Option<bool>, Option<usize>, Option<usize>)| {
-        let mut run = run_of(lua)?;
-        let old = run.json.sparse;
-        run.json.sparse = (new.0.unwrap_or(old.0), new.1.unwrap_or(old.1), new.2.unwrap_or(old.2));
-        Ok(run.json.sparse)
+        let mut settings = settings_of(lua)?;
+        let old = settings.sparse;
+        settings.sparse = (new.0.unwrap_or(old.0), new.1.unwrap_or(old.1), new.2.unwrap_or(old.2));
+        Ok(settings.sparse)
     };
     library.set("encode_sparse_array", lua.create_function(sparse)?)?;
     // There is no buffer to keep.
@@ -73,9 +72,13 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
+fn settings_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, Settings>> {
+    lua.app_data_mut().map_or_else(|| raise("no script is running"), Ok)
+}
+
 fn decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {
     limits::check(lua)?;
-    let (text, depth_left) = (text.as_bytes(), run_of(lua)?.json.decode_depth);
+    let (text, depth_left) = (text.as_bytes(), settings_of(lua)?.decode_depth);
     let mut parser = serde_json::Deserializer::from_slice(&text);
     let value = Decoder { lua, depth_left }.deserialize(&mut parser);
     value.and_then(|value| parser.end().map(|()| value)).or_else(raise)
@@ -159,7 +162,7 @@ impl<'de> Visitor<'de> for Decoder<'_> {
 }
 
 fn encode(lua: &Lua, value: Value) -> mlua::Result<LuaString> {
-    let settings = run_of(lua)?.json;
+    let settings = *settings_of(lua)?;
     let mut encoder = Encoder { lua, settings, out: Vec::new() };
     encoder.value(&value, 1)?;
     lua.create_string(encoder.out)

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use mlua::{AppDataRefMut, HookTriggers, Lua, Table, Value, VmState};
 
 use super::super::reply::Error;
-use super::{Invocation, json};
+use super::Invocation;
 
 /// Two attempts must fit into the timeout of a request.
 const TIME_MAX: Duration = Duration::from_secs(2);
@@ -49,7 +49,6 @@ pub(super) struct Run {
     /// The protocol of the replies to its calls.
     pub(super) is_resp3: bool,
     pub(super) rng: fastrand::Rng,
-    pub(super) json: json::Settings,
 }
 
 impl Stopwatch {
@@ -79,7 +78,6 @@ impl Run {
             exceeded: None,
             is_resp3: false,
             rng: fastrand::Rng::with_seed(invocation.seed),
-            json: json::Settings::default(),
         }
     }
 }

@@ -3,19 +3,23 @@
 //! Invariant: a script that reaches a limit leaves the draft as replaying its record will: unchanged.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::super::args::Args;
 use super::super::batch::{self, Batch};
-use super::super::commands;
+use super::super::commands::{self, RECORD};
 use super::super::db::Db;
 use super::super::lua::{Compiled, Interpreter, Invocation, Stopwatch};
 use super::super::reply::{Answer, Error, Reply, require};
-use super::{Mode, NO_SCRIPT, RECORD, Record, Session, cache, digest, encoded, name_of, needs_lua};
+use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
+use super::{Record, Session, digest, encoded, needs_lua};
 use crate::codec::Writer;
 
+/// The time after which a round starts no further batch, and a pipeline no further command.
+pub(in crate::kv::machine) const ROUND_TIME: Duration = Duration::from_millis(100);
 /// The size of the records after which a pipeline continues in another batch.
 const RECORDS_BYTES: usize = 256 << 10;
 /// An upper bound on the size of a batch without its commands, or of a record of an error.
@@ -38,8 +42,8 @@ pub(in crate::kv::machine) struct Recorder {
     records: Vec<Bytes>,
     bytes: usize,
     bytes_max: usize,
-    /// When a pipeline starts no further command.
-    end: Instant,
+    /// The start of the round.
+    started: Instant,
     /// The scripts of a batch share one time limit.
     stopwatch: Stopwatch,
 }
@@ -57,7 +61,7 @@ impl Recorder {
     pub(in crate::kv::machine) fn new(
         interpreter: Arc<Interpreter>,
         batch: &Batch,
-        end: Instant,
+        started: Instant,
         bytes_max: usize,
     ) -> Self {
         let size =
@@ -70,13 +74,27 @@ impl Recorder {
             records: Vec::new(),
             bytes: 0,
             bytes_max: bytes_max.saturating_sub(fixed),
-            end,
+            started,
             stopwatch: Stopwatch::start(),
         }
     }
 
+    /// Runs a command that needs Lua, and appends its record.
+    pub(super) fn record(&mut self, db: &mut Db<'_>, args: &mut Args<'_>) -> Reply {
+        let (session, bytes_left) = (Session::begin(db), self.bytes_max.saturating_sub(self.bytes));
+        let mut recording = Recording { db, session, record: Record::default(), bytes_left };
+        let reply = recording.run(self, args);
+        let Recording { db, session, mut record, .. } = recording;
+        session.end(db);
+        record.reply = reply.unwrap_or_else(|error| encoded(&error.into(), false));
+        let bytes = record.encode();
+        self.bytes += bytes.len();
+        self.records.push(bytes);
+        Reply::Encoded(record.reply)
+    }
+
     pub(super) fn has_done_enough(&self) -> bool {
-        self.bytes > RECORDS_BYTES || Instant::now() >= self.end
+        self.bytes > RECORDS_BYTES || self.started.elapsed() > ROUND_TIME
     }
 
     /// Replaces the scripts by their records. Those that did not run lose their arguments.
@@ -89,25 +107,6 @@ impl Recorder {
             };
         }
     }
-}
-
-/// Runs a command that needs Lua, and appends its record.
-pub(super) fn record(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let Mode::Record(mut recorder) = std::mem::take(&mut db.scripting.mode) else {
-        return Err(super::NO_LUA);
-    };
-    let session = Session::begin(db);
-    let bytes_left = recorder.bytes_max.saturating_sub(recorder.bytes);
-    let mut recording = Recording { db, session, record: Record::default(), bytes_left };
-    let reply = recording.run(&recorder, args);
-    let Recording { db, session, mut record, .. } = recording;
-    session.end(db);
-    record.reply = reply.unwrap_or_else(|error| encoded(&error.into(), false));
-    let bytes = record.encode();
-    recorder.bytes += bytes.len();
-    recorder.records.push(bytes);
-    db.scripting.mode = Mode::Record(recorder);
-    Ok(Reply::Encoded(record.reply))
 }
 
 impl Recording<'_, '_> {
@@ -175,10 +174,9 @@ impl Recording<'_, '_> {
     /// Undoes a step if it fails.
     fn atomically<T>(&mut self, step: impl FnOnce(&mut Self) -> Answer<T>) -> Answer<T> {
         let (savepoint, seed) = (self.db.draft.savepoint(), self.db.seed);
-        let (published, bytes_left) = (self.db.scripting.published.len(), self.bytes_left);
+        let bytes_left = self.bytes_left;
         step(self).inspect_err(|_| {
             self.db.draft.restore(savepoint);
-            self.db.scripting.published.truncate(published);
             self.record.calls.clear();
             (self.db.seed, self.bytes_left) = (seed, bytes_left);
         })

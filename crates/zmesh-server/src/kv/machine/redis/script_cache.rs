@@ -5,13 +5,14 @@
 
 use bytes::Bytes;
 
-use super::super::super::capacity::Priority;
-use super::super::super::draft::Access;
-use super::super::db::Db;
-use super::super::reply::Answer;
-use super::name_of;
+use super::super::capacity::Priority;
+use super::super::draft::Access;
+use super::db::Db;
+use super::reply::{Answer, Error};
 use crate::kv::command::KeyRange;
 use crate::kv::layout::SCRIPTS;
+
+pub const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
 
 /// A full store accepts scripts, because clients release locks with them.
 pub(super) const PRIORITY: Priority = Priority::Leased;
@@ -26,11 +27,16 @@ pub(super) struct Script {
     pub(super) source: Bytes,
 }
 
-pub(in super::super) fn has(db: &Db<'_>, name: &[u8]) -> bool {
+/// The name of a script: its SHA-1 hash in hexadecimal.
+pub fn name_of(source: &[u8]) -> String {
+    sha1_smol::Sha1::from(source).digest().to_string()
+}
+
+pub(super) fn has(db: &Db<'_>, name: &[u8]) -> bool {
     db.draft.has(&row(name))
 }
 
-pub(in super::super) fn source(db: &Db<'_>, name: &[u8]) -> Option<Bytes> {
+pub(super) fn source(db: &Db<'_>, name: &[u8]) -> Option<Bytes> {
     db.draft.get(&row(name))?.get(1..).map(Bytes::copy_from_slice)
 }
 
@@ -39,7 +45,7 @@ pub(super) fn is_loaded(db: &Db<'_>, name: &[u8]) -> bool {
     db.draft.get(&row(name)).is_some_and(|value| value.starts_with(&[1]))
 }
 
-pub(in super::super) fn flush(db: &mut Db<'_>) {
+pub(super) fn flush(db: &mut Db<'_>) {
     db.remove_all(SCRIPTS.into(), usize::MAX);
 }
 
