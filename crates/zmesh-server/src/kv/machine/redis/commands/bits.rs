@@ -90,6 +90,12 @@ fn count(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, wanted) = (args.word()?, args.integer()?);
     require(matches!(wanted, 0 | 1), "ERR The bit argument must be 1 or 0.")?;
+    if db.draft.has_clock && args.len() > 2 {
+        // Redis checks the unit before the range.
+        let mut unit = args.clone();
+        unit.words(2)?;
+        unit.option(&["BYTE", "BIT"]).ok_or(Error::SYNTAX)?;
+    }
     let (has_end, bounds) = (args.len() > 1, bounds(args)?);
     let Some(value) = db.string(key)? else { return Ok((-wanted).into()) };
     let bits = bounds(value.len());

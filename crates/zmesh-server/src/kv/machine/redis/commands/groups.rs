@@ -14,12 +14,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::super::args::Args;
-use super::super::db::Db;
+use super::super::db::{Db, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require, shown};
 use super::command::{Command, consume, read, shrink};
 use super::stream_id::{Id, Reading, numbers, packed};
 use super::streams::{Stream, found_or_wait};
 use crate::kv::command::KeyRange;
+use crate::kv::machine::notifications::Flags;
 
 pub(super) const COMMANDS: &[Command] = &[
     shrink("xgroup", -2, manage),
@@ -94,6 +95,16 @@ impl Group {
         let [_, active] = numbers(db.draft.get(&key).unwrap_or_default());
         let times = packed(&[db.now, if is_active { db.now } else { active }], &[]);
         db.draft.put(key, times);
+    }
+
+    /// Like [`touch`](Self::touch), for a command that creates a missing consumer implicitly.
+    fn serve(&self, db: &mut Db<'_>, consumer: &[u8], is_active: bool) {
+        let is_new = db.draft.is_notifying() && !db.draft.has(&self.element(b'c', consumer));
+        self.touch(db, consumer, is_active);
+        if is_new {
+            let Object { key, header } = &self.stream.object;
+            db.draft.notify(Flags::of_kind(header.kind), "xgroup-createconsumer", key);
+        }
     }
 
     /// Adds a consumer with its seen time and active time.
@@ -244,7 +255,7 @@ fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
                 .map(|it| it.redelivered(consumer, db.now, group.stream.has(db, it.id)))
                 .collect()
         };
-        group.touch(db, consumer, wants_new && !given.is_empty());
+        group.serve(db, consumer, wants_new && !given.is_empty());
         if !wants_new || !given.is_empty() {
             found.push((key.into(), group.stream.entries(db, given.iter().map(|it| it.id))));
         }
@@ -296,7 +307,7 @@ fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         group.put(db, Pending { deliveries: deliveries.unwrap_or(again.deliveries), ..again });
         true
     });
-    group.touch(db, consumer, !ids.is_empty());
+    group.serve(db, consumer, !ids.is_empty());
     Ok(if only_ids { Reply::array(ids) } else { group.stream.entries(db, ids) })
 }
 
@@ -326,7 +337,7 @@ fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             claimed.push(pending.id);
         }
     }
-    group.touch(db, consumer, !claimed.is_empty());
+    group.serve(db, consumer, !claimed.is_empty());
     let claimed = if only_ids { Reply::array(claimed) } else { group.stream.entries(db, claimed) };
     Ok(Reply::array([next.into(), claimed, Reply::array(deleted)]))
 }

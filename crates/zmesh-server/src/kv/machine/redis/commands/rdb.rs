@@ -72,10 +72,11 @@ impl Value {
     pub(super) fn decode(payload: &Bytes, spend: Spend<'_>) -> Answer<Self> {
         let (checked, checksum) = payload.split_last_chunk().ok_or(DAMAGED)?;
         let (body, version) = checked.split_last_chunk().ok_or(DAMAGED)?;
+        let version = u16::from_le_bytes(*version);
         let is_intact = || CHECKSUM.checksum(checked) == u64::from_le_bytes(*checksum);
-        require(spend(payload.len()) && is_intact(), DAMAGED)?;
+        require(version <= VALKEY_9_VERSION && spend(payload.len()) && is_intact(), DAMAGED)?;
         let mut input = Input::new(payload.slice(..body.len()), spend);
-        let value = Self::read(&mut input, u16::from_le_bytes(*version))?;
+        let value = Self::read(&mut input, version)?;
         require(input.is_empty() && value.is_valid(), BAD).map(|()| value)
     }
 
