@@ -169,7 +169,7 @@ const SIZES: [Peer; 2] = [Peer::ZmeshManyKeys, Peer::ZmeshFewKeys];
 const UNSYNCED: [Peer; 4] =
     [Peer::ZmeshUnsynced, Peer::FloorUnsynced, Peer::Jetstream, Peer::RedisEverysec];
 
-const CASES: [Case; 23] = [
+const CASES: [Case; 24] = [
     ("request", Operation::Request, 1, &REQUEST),
     ("request, 128 in flight", Operation::Request, 128, &[Peer::Zmesh, Peer::Nats]),
     ("nats request", Operation::Request, 1, &NATS),
@@ -192,7 +192,8 @@ const CASES: [Case; 23] = [
     ("resp set, 1 pipeline", Operation::Pipeline { sets: 100 }, 1, &RESP),
     ("resp set, 8 pipelines", Operation::Pipeline { sets: 100 }, 8, &RESP),
     ("resp mixed, 8 pipelines", Operation::Pipeline { sets: 50 }, 8, &RESP),
-    ("jobs, 16 workers", Operation::Job, 256, &JOBS),
+    ("jobs, 256 in flight", Operation::Job, 256, &JOBS),
+    ("jobs, 2048 in flight", Operation::Job, 2_048, &JOBS),
 ];
 
 /// One logical client, which runs operations sequentially.
