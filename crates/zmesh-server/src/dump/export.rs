@@ -6,13 +6,14 @@
 
 mod scheduled;
 
+mod outbox;
+
 use std::io::{self, Write};
 use std::ops::Range;
 use std::time::Duration;
 
 use super::elements::{Builder, line_of};
 use super::leased::Leased;
-use super::outbox::Outbox;
 use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
 use crate::kv::command::extension::LEVEL;
@@ -25,6 +26,7 @@ use crate::log::{self, Log, PAGE_ROWS_MAX, ReadLimits, Record, Refusal, Stored, 
 use crate::node::Node;
 use crate::protocol::headers::Headers;
 use crate::service::Service;
+use outbox::Outbox;
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);

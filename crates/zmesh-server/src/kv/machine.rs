@@ -30,9 +30,11 @@ use crate::replica::{
     Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stage, Stamp,
 };
 
+mod backlogs;
 mod capacity;
 mod draft;
 mod events;
+mod feed_index;
 mod feeds;
 mod fence;
 mod history;

@@ -14,7 +14,7 @@ use super::KvMachine;
 use super::draft::{Changes, Draft};
 use super::outbox::Stamp;
 use super::store::NewValue;
-use super::version::{Version, cost};
+use super::version::Version;
 use super::view::View;
 use crate::kv::command::outbox::{FEEDS_MAX, Feed, Item, Lane, OUTPUTS_MAX};
 use crate::kv::command::{Failure, KeyRange, Kind};
@@ -27,22 +27,9 @@ use crate::protocol::headers::Headers;
 
 /// The first ordinal of a feed's records within a revision. Those of the transaction come first.
 const FIRST_ORDINAL: u64 = OUTPUTS_MAX as u64;
-/// About what an entry adds to the key and value of its record, besides twice the topic's name.
-const ENTRY_BYTES: usize = 100;
 /// The keys and bytes after which one step of the initial copy ends.
 const COPIED_KEYS: usize = 1_024;
 const COPIED_BYTES: usize = 1 << 20;
-
-/// The feeds by row, derived from their rows.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Feeds(BTreeMap<Bytes, Running>);
-
-#[derive(Clone, Debug, Eq, PartialEq)]
-struct Running {
-    feed: Feed,
-    /// The revision of the feed's creation.
-    created: u64,
-}
 
 /// What happened to a key.
 #[derive(Clone, Copy, Debug)]
@@ -60,59 +47,11 @@ enum Content<'a> {
     Collection(Header),
 }
 
-impl Feeds {
-    /// Updates the feeds when a row is written or deleted.
-    pub(super) fn replaced(&mut self, name: &[u8], after: Option<&Version>) {
-        if !name.starts_with(FEEDS) {
-            return;
-        }
-        self.0.remove(name);
-        if let Some(row) = after
-            && let Ok(feed) = Feed::read(&mut Bytes::copy_from_slice(row.value()))
-        {
-            self.0.insert(Bytes::copy_from_slice(name), Running { feed, created: row.created });
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(super) fn list(&self) -> Vec<Feed> {
-        self.0.values().map(|running| running.feed.clone()).collect()
-    }
-
-    /// A feed that still copies keys to this topic, with the revision of its creation.
-    pub(super) fn copying(&self, topic: &[u8]) -> Option<(&Feed, u64)> {
-        let mut all = self.0.values().filter(|it| it.feed.copying.is_some());
-        all.find(|it| it.feed.topic.as_bytes() == topic).map(|it| (&it.feed, it.created))
-    }
-
-    /// The topics of the feeds that were created after a revision, and still copy keys.
-    pub(super) fn copying_after(&self, revision: u64) -> impl Iterator<Item = &[u8]> {
-        let new = self.0.values().filter(move |it| it.created > revision);
-        new.filter(|it| it.feed.copying.is_some()).map(|it| it.feed.topic.as_bytes())
-    }
-
-    /// About how many bytes the records take if this row is written.
-    pub(super) fn cost(&self, row: &[u8], value: &[u8]) -> u64 {
-        let Some(key) = Row::of(row).key() else { return 0 };
-        let bytes = |feed: &Feed| cost(key.len() + 2 * feed.topic.len() + ENTRY_BYTES, value.len());
-        self.of(key).map(bytes).sum()
-    }
-
-    /// The feeds that a key belongs to. Locks and the notes of mirrors belong to none.
-    fn of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Feed> {
-        let feeds = self.0.values().map(|running| &running.feed);
-        feeds.filter(|feed| key.starts_with(&feed.prefix) && !is_of_system(key))
-    }
-}
-
 impl Draft<'_> {
     /// Returns 0, the number of feeds removed.
     pub(super) fn create_feed(&mut self, source: u64, feed: &Feed) -> Result<u64, Failure> {
-        let feeds = &self.index.feeds.0;
-        match feeds.get(&row(feed.name.as_bytes())).map(|running| &running.feed) {
+        let feeds = &self.index.feeds;
+        match feeds.get(&row(feed.name.as_bytes())) {
             Some(known) if (&known.prefix, &known.topic) == (&feed.prefix, &feed.topic) => {}
             Some(_) => return Err(Failure::FeedExists),
             None if feeds.len() >= FEEDS_MAX => return Err(Failure::FeedsFull),

@@ -3,11 +3,11 @@
 //! Pure. Invariant: the index depends only on the current rows, leases and eviction policy, so a
 //! replica that restores a snapshot builds the same index as one that applied every command.
 
-use super::feeds::Feeds;
+use super::backlogs::Backlogs;
+use super::feed_index::Feeds;
 use super::key::Key;
 use super::moment::Moment;
 use super::notifications::Flags;
-use super::outbox::Backlogs;
 use super::scan_order::ScanOrder;
 use super::store::Store;
 use super::timers::{Timer, Timers};

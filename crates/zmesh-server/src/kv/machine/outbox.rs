@@ -6,7 +6,6 @@
 //! Pure. Invariant: an entry is removed only by a confirmation or by an operator, and neither needs
 //! free space.
 
-mod backlogs;
 mod processed;
 
 use bytes::Bytes;
@@ -26,7 +25,6 @@ use crate::kv::outbox::{
 use crate::log::relayed::{Parcel, sequence};
 use crate::mutant::store_forgets_processed;
 use crate::replica::Effects;
-pub(super) use backlogs::Backlogs;
 
 /// Maximum entries that a query returns, and that a command removes.
 const ENTRIES_MAX: usize = 1_024;
@@ -214,7 +212,7 @@ impl KvMachine {
         number(self.store.get(SOURCE).map(|row| row.value()))
     }
 
-    fn blocked(&self, lane: &Lane) -> Option<String> {
+    pub(super) fn blocked(&self, lane: &Lane) -> Option<String> {
         let row = self.store.get(&lane_row(BLOCKED, lane))?;
         // Corrupt rows may have any length.
         let reason = &row.value()[..row.value().len().min(4_096)];

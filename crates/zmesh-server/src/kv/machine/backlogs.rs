@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::KvMachine;
+use super::version::Version;
 use crate::kv::command::outbox::{Backlog, Entry, Lane};
-use crate::kv::machine::KvMachine;
-use crate::kv::machine::version::Version;
 use crate::kv::outbox::{entry_of, entry_rows, number};
 
 /// The lanes that have entries.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(in crate::kv::machine) struct Backlogs(BTreeMap<Lane, Size>);
+pub(super) struct Backlogs(BTreeMap<Lane, Size>);
 
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 struct Size {
@@ -26,7 +26,7 @@ struct Size {
 
 impl Backlogs {
     /// Updates the sizes when a row is written or deleted.
-    pub(in crate::kv::machine) fn replaced(
+    pub(super) fn replaced(
         &mut self,
         name: &[u8],
         before: Option<&Version>,
@@ -55,7 +55,7 @@ impl Backlogs {
 
 impl KvMachine {
     /// Whether any topic got work after a revision. This runs for every batch of commands.
-    pub(in crate::kv::machine) fn has_backlog_after(&self, revision: u64) -> bool {
+    pub(super) fn has_backlog_after(&self, revision: u64) -> bool {
         self.topics_after(revision).next().is_some()
     }
 
