@@ -127,8 +127,22 @@ async fn records_that_fall_due_during_a_dump_are_restored_once() {
     Export::new(source.client(), "source").write(&mut out, &mut |_, _, _| {}).await.unwrap();
     restore(&out.1, Import::new(target.client())).await;
     assert_eq!(numbers(&jobs(&target)).await, Vec::from_iter(0..700));
-    restore(&out.1, Import::new(target.client()).merge()).await;
+    assert_eq!(restore(&out.1, Import::new(target.client()).merge()).await, 0, "none was lost");
     assert_eq!(numbers(&jobs(&target)).await, Vec::from_iter(0..700), "after a second restore");
+}
+
+#[tokio::test]
+async fn repeated_restore_reports_a_cancelled_record_but_no_appended_one() {
+    let (source, target) = (builder(1).start().await.unwrap(), builder(1).start().await.unwrap());
+    jobs(&source).append(Record::new("soon")).deliver_after(Duration::from_secs(1)).await.unwrap();
+    let distant = jobs(&source).append_batch(numbered(0..2)).deliver_after(HOUR).await.unwrap();
+    let mut out = Vec::new();
+    Export::new(source.client(), "source").write(&mut out, &mut |_, _, _| {}).await.unwrap();
+    restore(&out, Import::new(target.client())).await;
+    jobs(&target).tail(Start::First).next().await.unwrap();
+    assert_eq!(restore(&out, Import::new(target.client()).merge()).await, 0);
+    assert!(jobs(&target).cancel_scheduled(distant.id).await.unwrap());
+    assert_eq!(restore(&out, Import::new(target.client()).merge()).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,10 +7,11 @@
 //! none. The options from the dump are applied last, because they might reject some of the records.
 //! Scheduled records follow that, because one that is due takes the next offset.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::error::ImportError;
 use crate::log::schedule::ScheduleCommand;
+use crate::log::schedule::payloads::id_in;
 use crate::log::{
     self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders,
 };
@@ -75,6 +76,10 @@ pub(super) struct Restored {
     /// The scheduled records waiting to be written, and below their size.
     scheduled: Vec<log::Batch>,
     scheduled_bytes: usize,
+    /// The ids of the scheduled records that the topic has appended after the dump's records, as
+    /// far as offset `appended_to`.
+    appended: BTreeSet<u64>,
+    appended_to: u64,
     /// The records of the dump, so far, that the topic no longer has.
     pub(super) removed: u64,
 }
@@ -126,6 +131,8 @@ impl Restored {
             batch: Batch::default(),
             scheduled: Vec::new(),
             scheduled_bytes: 0,
+            appended: BTreeSet::new(),
+            appended_to: 0,
             removed: 0,
         }
     }
@@ -221,9 +228,37 @@ impl Restored {
         self.scheduled_bytes = 0;
         if count > 0 {
             let (topic, id) = (self.topic.name_bytes(), self.id);
+            let ids = items.iter().map(|item| item.base).collect();
             let copy = ScheduleCommand::Copy { topic, id, mirror_end: None, items };
-            self.removed += self.topic.change_schedule(&copy).await?;
+            if self.topic.change_schedule(&copy).await? > 0 {
+                self.removed += self.count_lost(ids).await?;
+            }
         }
         Ok(appended + count)
+    }
+
+    /// Counts the scheduled records that are neither pending nor in the topic. It looks in that
+    /// order, so that it finds one that falls due meanwhile.
+    async fn count_lost(&mut self, mut ids: BTreeSet<u64>) -> Result<u64, ImportError> {
+        let mut after = ids.first().map_or(0, |first| first.saturating_sub(1));
+        while ids.last().is_some_and(|last| after < *last) {
+            let pending = self.topic.scheduled(after, u16::MAX).await?;
+            after = pending.last().map_or(u64::MAX, |last| last.id);
+            pending.iter().for_each(|record| _ = ids.remove(&record.id));
+        }
+        let end = self.topic.view().await?.next;
+        self.appended_to = self.appended_to.max(self.place);
+        while self.appended_to < end {
+            let limits = ReadLimits::default();
+            self.appended_to = match self.topic.read_with_headers(self.appended_to, limits).await {
+                Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => first,
+                Err(error) => return Err(error.into()),
+                Ok((read, headers)) => {
+                    self.appended.extend(headers.iter().filter_map(id_in));
+                    read.records.last().map_or(end, |last| last.offset + 1)
+                }
+            };
+        }
+        Ok(ids.difference(&self.appended).count() as u64)
     }
 }
