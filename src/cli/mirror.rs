@@ -131,12 +131,19 @@ async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Resul
     if !context.out.is_json() {
         return context.out.text(&describe(&what, &promotion).join("\n"));
     }
-    let Promotion { position, not_copied, is_incomplete, next_offset, expiring_keys, .. } =
-        promotion;
+    let Promotion {
+        position,
+        not_copied,
+        is_incomplete,
+        next_offset,
+        expiring_keys,
+        redelivered,
+        ..
+    } = promotion;
     context.out.json(&json!({
         "ended": what.to_string(), "kind": kind(&what), "name": what.name(), "position": position,
         "not_copied": not_copied.end - not_copied.start, "next_offset": next_offset,
-        "expiring_keys": expiring_keys, "incomplete": is_incomplete,
+        "expiring_keys": expiring_keys, "incomplete": is_incomplete, "redelivered": redelivered,
     }))
 }
 
@@ -165,6 +172,11 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
     lines.extend(next_offset.map(|next| match next < not_copied.end {
         true => format!("next offset: {next}; offsets are reused, as a member cannot skip them"),
         false => format!("next offset: {next}"),
+    }));
+    lines.extend(promotion.redelivered.iter().map(|(group, count)| {
+        format!(
+            "consumer group {group} receives up to {count} acknowledged or dropped records again"
+        )
     }));
     if *expiring_keys > 0 {
         lines.push(format!("keys that had a lease and now expire after its TTL: {expiring_keys}"));

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy, Refusal, Start};
 use zmesh::log::{Compaction, Log, Record, Topic, TopicOptions};
 use zmesh::testing::TestCluster;
+use zmesh_testkit::waiting::until;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Far more than a retry is late, and less than a step of the timer wheels with default options.
@@ -127,32 +128,37 @@ async fn keys_stay_in_order_through_retries_and_a_failover() {
 
 #[tokio::test]
 #[ignore = "full tier: waits for compaction"]
-async fn key_whose_records_were_compacted_away_continues_with_its_last_one() {
+async fn consumer_groups_skip_what_was_compacted_away() {
     let (_cluster, topic) = jobs(1).await;
+    let (options, plain) = (GroupOptions::default(), topic.group("plain"));
+    let (behind, blocked) = (create(&topic, options, ordered()).await, topic.group("blocked"));
+    plain.create(Start::First, options).await.unwrap();
+    blocked.create_with(Start::First, options, ordered()).await.unwrap();
+    for _ in 0..10 {
+        topic.append_batch(vec![Record::with_key("hot", vec![0; 100]); 2_000]).await.unwrap();
+    }
+    topic.append(Record::with_key("cold", "v")).await.unwrap();
+    let mut member = blocked.member("ada").join().await.unwrap();
+    member.next().await.unwrap().bury().await.unwrap();
+    member.leave().await.unwrap();
+
     let compaction = Compaction { after: Duration::ZERO, dirty_percent: 1, ..Default::default() };
     let options = TopicOptions { compaction: Some(compaction), ..TopicOptions::default() };
-    topic.create(options).await.unwrap();
-    let group = create(&topic, GroupOptions::default(), ordered()).await;
-    for key in ["hot", "hot", "cold"] {
-        topic.append_batch(vec![Record::with_key(key, vec![0; 100]); 700]).await.unwrap();
+    topic.configure(options).await.unwrap();
+    let is_unblocked = async || (blocked.status().await.ok()?.dead == 0).then_some(());
+    until("the end of the dead letter", is_unblocked).await;
+    for group in [plain, behind, blocked] {
+        let (mut member, mut offsets) = (group.member("ada").join().await.unwrap(), Vec::new());
+        for _ in 0..2 {
+            let delivery = timeout(DEADLINE, member.next()).await.unwrap().unwrap();
+            offsets.push(delivery.offset);
+            delivery.ack().await.unwrap();
+        }
+        offsets.sort_unstable();
+        assert_eq!(offsets, [19_999, 20_000], "{}", group.name());
+        let status = group.status().await.unwrap();
+        assert_eq!((status.lag, status.counts.acked, status.counts.skipped), (0, 2, 19_999));
     }
-    let compacted = async {
-        while topic.read(0, Default::default()).await.unwrap().records[0].offset == 0 {
-            tokio::time::sleep(ms(500)).await;
-        }
-    };
-    timeout(DEADLINE, compacted).await.unwrap();
-    let mut member = group.member("ada").join().await.unwrap();
-    let last_hot = async {
-        loop {
-            let delivery = member.next().await.unwrap();
-            if delivery.record.key.as_deref() == Some(b"hot") {
-                return delivery.offset;
-            }
-            delivery.bury().await.unwrap();
-        }
-    };
-    assert_eq!(timeout(DEADLINE, last_hot).await.unwrap(), 1_399);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use zmesh::kv::Kv;
-use zmesh::log::groups::GroupOptions;
+use zmesh::log::groups::{GroupOptions, GroupPolicy};
 use zmesh::log::{self, Compaction, Record, Refusal, Start, Topic, TopicOptions};
 use zmesh::mirror::{self, Mirror, MirrorError, State, What};
 use zmesh::testing::TestCluster;
@@ -367,4 +367,26 @@ async fn source_that_is_behind_its_copy_is_refused_even_after_catching_up() {
     wait_for_same_keys(&east.kv, &west.kv).await;
     west.wait_for(&orders(), State::Following).await;
     wait_for_same_records(&source, &west.orders()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promotion_counts_the_acknowledged_records_that_are_delivered_again() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    let records = ["a", "a", "b", "c", "d"].map(|key| Record::with_key(key, "v"));
+    east.orders().append_batch(records.into()).await.unwrap();
+    let (group, policy) = (east.orders().group("g"), GroupPolicy::default().ordered_by_key(true));
+    group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
+    let mut clerk = group.member("ada").join().await.unwrap();
+    clerk.next().await.unwrap().bury().await.unwrap();
+    for _ in 0..2 {
+        clerk.next().await.unwrap().ack().await.unwrap();
+    }
+    let running = run(west.mirror_of(&east, &orders()));
+    let is_copied = async || {
+        let status = west.orders().group("g").status().await.ok()?;
+        ((status.floor, status.lag) == (1, 4)).then_some(())
+    };
+    until("the position", is_copied).await;
+    stop(running).await;
+    assert_eq!(west.promote(&orders()).await.redelivered, [("g".to_owned(), 2)].into());
 }

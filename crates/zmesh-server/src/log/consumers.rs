@@ -12,6 +12,7 @@
 //! time or, below feature level 4, through [alarms](GroupAlarm).
 
 mod clock;
+mod compacted;
 mod group;
 pub(super) mod keys;
 mod machine;

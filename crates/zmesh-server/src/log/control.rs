@@ -5,7 +5,8 @@
 //! action    0 | aside | options                         begin; `aside` may be empty
 //!           1 | first u64 | next u64                    advance
 //!           2 | (cursor | offset u64) list | group list cursors
-//!           3 | group | options | policy | floor u64 | (offset u64 | tries u32) list   consumer group
+//!           3 | group | options | policy | floor u64 | finished u64
+//!             | (offset u64 | tries u32) list             consumer group
 //!           4 | next u64                                promote
 //!           5 | from | aside                            restore
 //! ```
@@ -68,6 +69,8 @@ pub(crate) struct GroupPosition {
     /// The lowest offset that is neither done nor a dead letter.
     pub(crate) floor: u64,
     pub(crate) dead: Vec<DeadLetter>,
+    /// The number of records above `floor` that are done, which the copy will deliver again.
+    pub(crate) finished: u64,
 }
 
 impl Control {
@@ -110,12 +113,13 @@ impl Action {
                 });
                 out.put_list(groups, |out, group| out.put_name(group.as_bytes()));
             }
-            Self::Group(GroupPosition { name, options, policy, floor, dead }) => {
+            Self::Group(GroupPosition { name, options, policy, floor, dead, finished }) => {
                 out.put_u8(3);
                 out.put_name(name.as_bytes());
                 put_options(out, options);
                 policy.put(out);
                 out.put_u64_le(*floor);
+                out.put_u64_le(*finished);
                 out.put_list(dead, |out, letter| {
                     out.put_u64_le(letter.offset);
                     out.put_u32_le(letter.tries);
@@ -152,10 +156,10 @@ impl Action {
                 let (name, options) = (group_name(input)?, read_options(input)?);
                 let policy = GroupPolicy::read(input)?;
                 options.check().and(policy.check()).map_err(|_| Malformed)?;
-                let floor = offset(input)?;
+                let (floor, finished) = (offset(input)?, input.u64()?);
                 let dead = input
                     .list(|input| Ok(DeadLetter { offset: input.u64()?, tries: input.u32()? }))?;
-                Self::Group(GroupPosition { name, options, policy, floor, dead })
+                Self::Group(GroupPosition { name, options, policy, floor, dead, finished })
             }
             4 => Self::Promote { next: offset(input)? },
             5 => Self::Restore { from: name(input)?, aside: name(input)? },
@@ -190,6 +194,7 @@ mod tests {
             options: Default::default(),
             policy: GroupPolicy::default().ordered_by_key(true),
             floor: 3,
+            finished: 4,
             dead,
         };
         for action in [

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{MirrorError, What, target};
 use crate::log::control::{Action, GroupPosition};
-use crate::log::groups::{DeadLetter, GroupError, GroupPolicy, GroupStatus};
+use crate::log::groups::{DeadLetter, GroupError, GroupPolicy, GroupStatus, PolicyStatus};
 use crate::log::{Error, Topic};
 
 /// Every this many rounds, positions are sent even if they are unchanged: a local cursor or
@@ -17,7 +17,7 @@ const ROUNDS_PER_REFRESH: u32 = 20;
 #[derive(Default)]
 pub(super) struct Positions {
     cursors: Vec<(String, u64)>,
-    groups: BTreeMap<String, (GroupStatus, Vec<DeadLetter>, GroupPolicy)>,
+    groups: BTreeMap<String, (GroupStatus, Vec<DeadLetter>, PolicyStatus)>,
 }
 
 /// Sends positions to the target when they change.
@@ -42,10 +42,15 @@ impl Positions {
         let policies = if groups.is_empty() { None } else { source.policies().await? };
         for status in groups {
             let policy = match policies.as_ref().map(|all| all.get(&status.name)) {
-                Some(Some(found)) => found.policy,
+                Some(Some(found)) => *found,
                 // The consumer group was just deleted.
                 Some(None) => continue,
-                None => GroupPolicy::default(),
+                // An earlier release does not say which dead letters lie above the floor.
+                None => {
+                    let alive = status.in_flight + status.available + status.delayed;
+                    let finished = (status.next - status.floor).saturating_sub(alive);
+                    PolicyStatus::new(GroupPolicy::default(), (0, 0), (finished, 0))
+                }
             };
             let of_dead = |it: &GroupStatus| (it.dead, it.counts.buried, it.counts.dropped);
             let known = before.remove(&status.name).filter(|it| of_dead(&it.0) == of_dead(&status));
@@ -66,8 +71,10 @@ impl Positions {
         let cursors = Action::Cursors { cursors, groups: self.groups.keys().cloned().collect() };
         let groups = self.groups.iter().map(move |(name, (status, dead, policy))| {
             let (options, floor, dead) = (status.options, status.floor.min(end), dead.clone());
+            let (policy, finished) =
+                (policy.policy, policy.finished.saturating_add(policy.repeats));
             let position =
-                GroupPosition { name: name.clone(), options, policy: *policy, floor, dead };
+                GroupPosition { name: name.clone(), options, policy, floor, dead, finished };
             (name.clone(), Action::Group(position))
         });
         std::iter::once((String::new(), cursors)).chain(groups)

@@ -7,6 +7,7 @@
 //! Invariant: the record is written first and the checkpoint is deleted last, so a promotion that
 //! was interrupted is still listed as a mirror, and repeating it completes it.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
@@ -16,7 +17,7 @@ use super::replaced::Replacement;
 use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, target, topic};
 use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::log::control::Action;
-use crate::log::{Bookmark, Log, Topic, TopicView};
+use crate::log::{self, Bookmark, Log, Refusal, Topic, TopicView};
 use crate::node::Node;
 
 /// The outcome of [`promote`].
@@ -40,6 +41,9 @@ pub struct Promotion {
     pub next_offset: Option<u64>,
     /// The number of keys that had a lease in the source, and now expire after that lease's TTL.
     pub expiring_keys: u64,
+    /// For each consumer group that will receive records again which it had acknowledged or dropped
+    /// in the source, their number at most. One that a consumer has joined here is not listed.
+    pub redelivered: BTreeMap<String, u64>,
 }
 
 /// The outcome of [`undo`].
@@ -71,7 +75,10 @@ pub struct Undone {
 /// Dropping the future is like an error.
 pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, MirrorError> {
     let store = Kv::new(target);
-    let Some(mut promotion) = stop(&store, what, false).await? else { return Ok(None) };
+    // Consumers may join as soon as the topic is promoted.
+    let redelivered = redelivered(topic_of(&store, what)).await?;
+    let Some(promotion) = stop(&store, what, false).await? else { return Ok(None) };
+    let mut promotion = Promotion { redelivered, ..promotion };
     if let What::Keys(prefix) = what {
         promotion.expiring_keys = keys::promote(&store, prefix).await?;
     }
@@ -178,6 +185,17 @@ fn topic_of(store: &Kv, what: &What) -> Option<Topic> {
     }
 }
 
+/// The number of finished records that each copied consumer group will receive again.
+async fn redelivered(topic: Option<Topic>) -> Result<BTreeMap<String, u64>, log::Error> {
+    let Some(topic) = topic else { return Ok(BTreeMap::new()) };
+    let policies = match topic.policies().await {
+        Err(log::Error::Refused(Refusal::TopicUnknown)) => None,
+        policies => policies?,
+    };
+    let repeats = policies.into_iter().flatten().map(|(group, status)| (group, status.repeats));
+    Ok(repeats.filter(|(_, repeats)| *repeats > 0).collect())
+}
+
 /// Records the promotion and makes the data writable.
 async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion>, MirrorError> {
     let (topic, is_new) = (topic_of(store, what), is_mirror(store, what).await?);
@@ -204,6 +222,7 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
         is_incomplete,
         next_offset,
         expiring_keys: 0,
+        redelivered: BTreeMap::new(),
     }))
 }
 

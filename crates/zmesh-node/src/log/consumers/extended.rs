@@ -3,14 +3,17 @@
 //! ```text
 //! command   16 | group | start | options | policy                       create
 //!           17 | group | member u64 | settlements                       retry
+//!           18 | group | member u64 | settlements | from u64 | until u64   skip
 //! query     16                                                          policies
-//! response  16 | (group | policy | blocked keys u64 | blocked records u64) list
+//! response  16 | (group | policy | blocked keys u64 | blocked records u64
+//!                | finished u64 | repeats u64) list
 //! ```
 //!
 //! The fields are those of [commands](super::command) and [policies](super::policy). Earlier
 //! releases refuse all of these as malformed. Pure; decoding never panics.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -29,6 +32,7 @@ pub const POLICIES_QUERY: &[u8] = &[POLICIES];
 
 const CREATE: u8 = 16;
 const RETRY: u8 = 17;
+const SKIP: u8 = 18;
 const POLICIES: u8 = 16;
 
 /// The policy status of each consumer group of a topic, by name.
@@ -41,6 +45,8 @@ pub enum ExtendedCommand {
     Create { group: String, start: Start, options: GroupOptions, policy: GroupPolicy },
     /// Reports failed deliveries, which are redelivered after the backoff.
     Retry { group: String, member: u64, deliveries: Vec<Settlement> },
+    /// Reports deliveries whose records were compacted away, and a range without any record.
+    Skip { group: String, member: u64, deliveries: Vec<Settlement>, gap: Range<u64> },
 }
 
 impl ExtendedCommand {
@@ -60,13 +66,23 @@ impl ExtendedCommand {
                 out.put_u64_le(*member);
                 put_settlements(&mut out, deliveries);
             }
+            Self::Skip { group, member, deliveries, gap } => {
+                out.put_u8(SKIP);
+                put_text(&mut out, group);
+                out.put_u64_le(*member);
+                put_settlements(&mut out, deliveries);
+                out.put_u64_le(gap.start);
+                out.put_u64_le(gap.end);
+            }
         }
         out.freeze()
     }
 
     /// Decodes a command, or returns `None` if it is of another kind.
     pub fn decode(bytes: &[u8]) -> Option<Result<Self, Refusal>> {
-        let (&number @ (CREATE | RETRY), mut input) = bytes.split_first()? else { return None };
+        let (&number @ (CREATE | RETRY | SKIP), mut input) = bytes.split_first()? else {
+            return None;
+        };
         let command = Self::read(number, &mut input).and_then(|it| input.end().map(|()| it));
         Some(command.map_err(|Malformed| Refusal::Malformed).and_then(Self::checked))
     }
@@ -79,7 +95,14 @@ impl ExtendedCommand {
         }
         let (member, deliveries) = (input.u64()?, read_settlements(input)?);
         let is_in_limit = deliveries.len() <= BATCH_MAX;
-        is_in_limit.then_some(Self::Retry { group, member, deliveries }).ok_or(Malformed)
+        if number == RETRY {
+            return is_in_limit
+                .then_some(Self::Retry { group, member, deliveries })
+                .ok_or(Malformed);
+        }
+        let gap = input.u64()?..input.u64()?;
+        let is_valid = is_in_limit && !gap.is_empty();
+        is_valid.then_some(Self::Skip { group, member, deliveries, gap }).ok_or(Malformed)
     }
 
     fn checked(self) -> Result<Self, Refusal> {
@@ -87,7 +110,7 @@ impl ExtendedCommand {
             Self::Create { group, options, policy, .. } => {
                 check_name(group).and(options.check()).and(policy.check())?;
             }
-            Self::Retry { group, .. } => check_name(group)?,
+            Self::Retry { group, .. } | Self::Skip { group, .. } => check_name(group)?,
         }
         Ok(self)
     }
@@ -102,6 +125,8 @@ pub fn encode_policies(policies: &[(&str, PolicyStatus)]) -> Bytes {
         status.policy.put(out);
         out.put_u64_le(status.blocked_keys);
         out.put_u64_le(status.blocked_records);
+        out.put_u64_le(status.finished);
+        out.put_u64_le(status.repeats);
     });
     out.freeze()
 }
@@ -111,7 +136,8 @@ pub fn decode_policies(bytes: &[u8]) -> Option<Policies> {
     let mut input = bytes.strip_prefix(&[POLICIES])?;
     let policies = input.list(|input| {
         let (group, policy) = (input.text()?, GroupPolicy::read(input)?);
-        Ok((group, PolicyStatus::new(policy, (input.u64()?, input.u64()?))))
+        let blocked = (input.u64()?, input.u64()?);
+        Ok((group, PolicyStatus::new(policy, blocked, (input.u64()?, input.u64()?))))
     });
     policies.ok().filter(|_| input.is_empty()).map(Policies::from_iter)
 }

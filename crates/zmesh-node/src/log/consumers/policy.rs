@@ -73,6 +73,14 @@ pub struct PolicyStatus {
     /// The records that wait behind those dead letters, as far as the consumer group has read. They
     /// are part of its lag.
     pub blocked_records: u64,
+    /// The records above the lowest unfinished one that are done.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub finished: u64,
+    /// In a mirror's copy that no consumer has joined, the source's `finished`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub repeats: u64,
 }
 
 impl GroupPolicy {
@@ -183,8 +191,12 @@ impl Eq for Backoff {}
 
 impl PolicyStatus {
     #[doc(hidden)]
-    pub const fn new(policy: GroupPolicy, (blocked_keys, blocked_records): (u64, u64)) -> Self {
-        Self { policy, blocked_keys, blocked_records }
+    pub const fn new(
+        policy: GroupPolicy,
+        (blocked_keys, blocked_records): (u64, u64),
+        (finished, repeats): (u64, u64),
+    ) -> Self {
+        Self { policy, blocked_keys, blocked_records, finished, repeats }
     }
 }
 

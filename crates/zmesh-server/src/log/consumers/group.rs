@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock::{Clock, Timer};
-use super::keys::Keys;
 use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX};
 use super::order::Order;
 use super::policy::{GroupPolicy, PolicyStatus};
@@ -52,16 +51,23 @@ pub(super) struct State {
     /// Without the clock, runs while there are consumers.
     pub(super) member_wheel: Wheel,
     pub(super) counts: Counts,
+    /// In a mirror's copy that no consumer has joined: the records from `next` on that the source
+    /// had finished.
+    pub(super) repeats: u64,
 }
 
 /// The delivery history of a record.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Tried {
     /// The number of attempts, excluding deliveries that were released unprocessed.
     pub(super) tries: u32,
     /// The number of the last delivery. The consumer that received it may still acknowledge the
     /// record.
     pub(super) delivery: u64,
+    /// Whether only the last attempt remains, and the one before ended without a verdict. The
+    /// record may have crashed or hung its consumer, or only have been prefetched with one that did.
+    /// A consumer holds one suspect at a time, so that they do not all become dead letters.
+    pub(super) is_suspect: bool,
 }
 
 /// A record assigned to a consumer.
@@ -110,6 +116,7 @@ impl State {
             delivery_wheel: Wheel::default(),
             member_wheel: Wheel::default(),
             counts: Counts::default(),
+            repeats: 0,
         }
     }
 
@@ -126,6 +133,7 @@ impl State {
         let time = self.start_timer(Timer::Session(index), self.options.session_timeout);
         let member = Member { name: name.to_owned(), time, in_flight: 0 };
         self.members.insert(index, member);
+        self.repeats = 0;
         self.stop_idle_wheels();
         Ok(())
     }
@@ -155,13 +163,12 @@ impl State {
         self.trim(bounds.first);
         self.keep_alive(member)?;
         let limit = usize::try_from(max.min(self.capacity_of(member))).unwrap_or(BATCH_MAX);
-        let mut delivered = Vec::new();
+        let (mut delivered, mut from) = (Vec::new(), 0);
         while delivered.len() < limit.min(BATCH_MAX) {
-            let again = self.available.pop_first().map(|(offset, tried)| (offset, tried.tries));
-            let Some((offset, tries)) = again.or_else(|| Some((self.take_new(bounds)?, 0))) else {
-                break;
-            };
-            delivered.push(self.deliver(member, offset, tries));
+            let again = self.next_available(member, from);
+            from = again.unwrap_or(u64::MAX);
+            let Some(offset) = again.or_else(|| self.take_new(bounds)) else { break };
+            delivered.push(self.deliver(member, offset));
         }
         self.stop_idle_wheels();
         Ok(delivered)
@@ -172,7 +179,7 @@ impl State {
         if !self.members.contains_key(&member) {
             return Err(Refusal::NotMember);
         }
-        let is_available = self.available.range(bounds.first..).next().is_some();
+        let is_available = self.next_available(member, bounds.first).is_some();
         Ok(self.capacity_of(member) > 0 && (is_available || self.has_new(bounds)))
     }
 
@@ -213,13 +220,6 @@ impl State {
         offsets.iter().map(drop_one).collect()
     }
 
-    /// Takes in the keys of a range of records, if the consumer group is ordered.
-    pub(super) fn learn(&mut self, keys: &Keys) {
-        if let Some(order) = &mut self.order {
-            self.counts.skipped += order.learn(keys, &mut self.next);
-        }
-    }
-
     /// Drops the state of records that the topic no longer retains.
     pub(super) fn trim(&mut self, first: u64) {
         let mut skipped = first.saturating_sub(self.next);
@@ -258,7 +258,12 @@ impl State {
 
     pub(super) fn policy_status(&self) -> PolicyStatus {
         let blocked = self.order.as_ref().map(|order| order.blocked(self.dead.keys().copied()));
-        PolicyStatus::new(self.policy, blocked.unwrap_or_default())
+        let floor = self.low_water_mark();
+        let alive = self.in_flight.len() + self.available.len() + self.delayed.len();
+        let unfinished = (alive + self.dead.range(floor..).count()) as u64
+            + self.order.as_ref().map_or(0, Order::undelivered);
+        let finished = (self.next - floor).saturating_sub(unfinished);
+        PolicyStatus::new(self.policy, blocked.unwrap_or_default(), (finished, self.repeats))
     }
 
     /// Lists consumers, starting at id `from`.
@@ -295,6 +300,17 @@ impl State {
         alive as u64 + (self.dead.len() as u64).saturating_sub(u64::from(self.options.dead_max))
     }
 
+    /// The first record from offset `from` on that may be redelivered to this consumer.
+    fn next_available(&self, member: u64, from: u64) -> Option<u64> {
+        let mut available = self.available.range(from..);
+        let (offset, tried) = available.next()?;
+        let is_held = |record: &InFlight| record.member == member && record.tried.is_suspect;
+        if tried.is_suspect && self.in_flight.values().any(is_held) {
+            return available.find(|(_, tried)| !tried.is_suspect).map(|(offset, _)| *offset);
+        }
+        Some(*offset)
+    }
+
     fn has_new(&self, bounds: Bounds) -> bool {
         let is_there = self.next.max(bounds.first) < bounds.next;
         self.order.as_ref().map_or(is_there, Order::has_ready)
@@ -319,12 +335,14 @@ impl State {
         self.options.member_pending_max.saturating_sub(in_flight)
     }
 
-    fn deliver(&mut self, member: u64, offset: u64, tries: u32) -> Delivered {
+    /// Assigns a record that is available or new.
+    fn deliver(&mut self, member: u64, offset: u64) -> Delivered {
+        let Tried { tries, is_suspect, .. } = self.available.remove(&offset).unwrap_or_default();
         self.deliveries += 1;
         if tries > 0 {
             self.counts.redelivered += 1;
         }
-        let tried = Tried { tries: tries + 1, delivery: self.deliveries };
+        let tried = Tried { tries: tries + 1, delivery: self.deliveries, is_suspect };
         let time = self.start_timer(Timer::Ack(offset), self.options.ack_timeout);
         self.in_flight.insert(offset, InFlight { member, tried, time });
         if let Some(member) = self.members.get_mut(&member) {
@@ -404,7 +422,7 @@ impl State {
 
     /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used
     /// up.
-    pub(super) fn put_back(&mut self, offset: u64, tried: Tried, after: Duration) {
+    fn put_back(&mut self, offset: u64, tried: Tried, after: Duration) {
         if tried.tries >= self.options.tries_max {
             self.bury(offset, tried);
         } else if after.is_zero() {
@@ -415,8 +433,14 @@ impl State {
         }
     }
 
+    /// Like [`put_back`](Self::put_back), for a delivery that ended without a verdict.
+    pub(super) fn abandon(&mut self, offset: u64, tried: Tried, after: Duration) {
+        let is_suspect = self.clock.is_some() && tried.tries + 1 == self.options.tries_max;
+        self.put_back(offset, Tried { is_suspect, ..tried }, after);
+    }
+
     fn bury(&mut self, offset: u64, tried: Tried) {
-        self.dead.insert(offset, tried);
+        self.dead.insert(offset, Tried { is_suspect: false, ..tried });
         self.counts.buried += 1;
     }
 
@@ -428,7 +452,7 @@ impl State {
         let assigned: Vec<_> = assigned.map(|(offset, record)| (*offset, record.tried)).collect();
         for (offset, tried) in assigned {
             self.take_in_flight(offset);
-            self.put_back(offset, tried, delay(self, tried));
+            self.abandon(offset, tried, delay(self, tried));
         }
     }
 

@@ -66,6 +66,11 @@ pub(in crate::log) enum Extension {
     None,
     /// The new consumer group has this policy.
     Policy(GroupPolicy),
+    /// The records were compacted away, as were all from offset `from` to below `until`.
+    Skip {
+        from: u64,
+        until: u64,
+    },
 }
 
 impl Extension {
@@ -77,6 +82,10 @@ impl Extension {
             ExtendedCommand::Retry { group, member, deliveries } => {
                 let verdict = Verdict::Again { after: Duration::ZERO };
                 (GroupCommand::Settle { group, member, verdict, deliveries }, Self::Backoff)
+            }
+            ExtendedCommand::Skip { group, member, deliveries, gap } => {
+                let skip = Self::Skip { from: gap.start, until: gap.end };
+                (GroupCommand::Settle { group, member, verdict: Verdict::Ack, deliveries }, skip)
             }
         }
     }
@@ -176,15 +185,16 @@ impl Groups {
         if self.groups.len() >= GROUPS_MAX && !self.contains(&at.name) {
             return false;
         }
-        let GroupPosition { name, options, policy, floor, dead } = at;
+        let GroupPosition { name, options, policy, floor, dead, finished } = at;
         let mut group = State::new(index, *options, *policy, Start::Offset(*floor).resolve(bounds));
+        group.repeats = bounds.next.saturating_sub(group.next).min(*finished);
         // The records from the start position on are delivered again, dead letters included.
         let done = bounds.first..group.next;
         let limit = options.dead_max as usize + options.pending_max as usize;
         for letter in dead.iter().filter(|letter| done.contains(&letter.offset)).take(limit) {
             group.deliveries = 1;
             let tries = letter.tries.min(options.tries_max);
-            group.dead.insert(letter.offset, Tried { tries, delivery: 1 });
+            group.dead.insert(letter.offset, Tried { tries, delivery: 1, is_suspect: false });
         }
         group.order = policy.ordered_by_key.then(|| Order::with_dead(group.dead.keys().copied()));
         self.groups.insert(name.clone(), Arc::new(group));
@@ -229,6 +239,12 @@ impl Groups {
                 }
             }
         }
+    }
+
+    /// Tells the ordered consumer groups that the records below `until` have been compacted.
+    pub(in crate::log) fn compacted(&mut self, until: u64) {
+        let ordered = self.groups.values_mut().filter(|group| group.order.is_some());
+        ordered.for_each(|group| Arc::make_mut(group).compacted(until));
     }
 
     /// Passes scanned keys to the consumer group with this id.
@@ -337,8 +353,15 @@ impl Groups {
                 return Ok(GroupResponse::Settled(outcomes));
             }
             GroupCommand::Settle { group, member, verdict, deliveries } => {
-                let verdict = (*verdict, extension == Extension::Backoff);
-                let outcomes = self.group(group, now)?.settle(*member, verdict, deliveries, bounds);
+                let group = self.group(group, now)?;
+                let outcomes = if let Extension::Skip { from, until } = extension {
+                    group.trim(bounds.first);
+                    // A gap ends at a record.
+                    group.skip(deliveries, if until < bounds.next { from..until } else { 0..0 })
+                } else {
+                    let verdict = (*verdict, extension == Extension::Backoff);
+                    group.settle(*member, verdict, deliveries, bounds)
+                };
                 return Ok(GroupResponse::Settled(outcomes));
             }
             GroupCommand::Tick { group, id, wheel, round } => {

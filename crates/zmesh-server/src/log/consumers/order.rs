@@ -13,6 +13,7 @@
 //! lanes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
 
@@ -37,7 +38,8 @@ pub(super) struct Order {
     lanes: BTreeMap<u64, Lane>,
     /// The records that can be delivered and never were: heads, and records without a key.
     ready: BTreeSet<u64>,
-    /// The dead letters that a mirror has copied, until a scan has found their keys.
+    /// The dead letters that a mirror has copied or that compaction may have removed, until a scan
+    /// has looked for them.
     unknown: BTreeSet<u64>,
     /// The key hash of each head, by offset.
     heads: BTreeMap<u64, u64>,
@@ -81,8 +83,11 @@ impl Order {
             removed = self.refill(keys, old);
         }
         if keys.from <= *next && self.unknown.is_empty() {
-            let left_out = new.iter().find(|(offset, key)| !self.admit(*offset, *key));
-            *next = left_out.map_or_else(|| keys.until.max(*next), |(offset, _)| *offset);
+            let admitted = new.iter().take_while(|(offset, key)| self.admit(*offset, *key)).count();
+            let end =
+                new.get(admitted).map_or_else(|| keys.until.max(*next), |(offset, _)| *offset);
+            removed += end - *next - admitted as u64;
+            *next = end;
         }
         removed
     }
@@ -98,6 +103,42 @@ impl Order {
         if let Some(&key) = self.heads.get(&offset) {
             self.change(key, |lane| lane.head = None);
         }
+    }
+
+    /// Forgets a head that compaction has removed. Most records behind it are then gone too, so its
+    /// queue joins the overflow, where a scan finds the remaining ones.
+    pub(super) fn skip(&mut self, offset: u64) {
+        self.unknown.remove(&offset);
+        let Some(&key) = self.heads.get(&offset) else { return };
+        self.change(key, |lane| {
+            if let (Some(&from), Some(&back)) = (lane.queue.front(), lane.queue.back()) {
+                let last = lane.overflow.map_or(back, |overflow| overflow.last);
+                lane.overflow = Some(Overflow { from, last, count: lane.behind() });
+            }
+            (lane.head, lane.queue) = (None, VecDeque::new());
+        });
+    }
+
+    /// [Skips](Self::skip) the ready records in a range, and returns their number.
+    pub(super) fn skip_ready(&mut self, gap: Range<u64>) -> u64 {
+        let gone = Vec::from_iter(self.ready.range(gap).copied());
+        for offset in &gone {
+            self.ready.remove(offset);
+            self.skip(*offset);
+        }
+        gone.len() as u64
+    }
+
+    /// Asks for a scan of those dead letters that block a key.
+    pub(super) fn verify(&mut self, dead: impl Iterator<Item = u64>) {
+        self.unknown.extend(dead.filter(|offset| self.heads.contains_key(offset)));
+    }
+
+    /// The dead letters that this scan has looked for and not found.
+    pub(super) fn missing(&self, keys: &Keys) -> Vec<u64> {
+        let is_missing =
+            |offset: &u64| keys.records.binary_search_by_key(offset, |it| it.0).is_err();
+        self.unknown.range(keys.from..keys.until).copied().filter(is_missing).collect()
     }
 
     /// Forgets the records below `first`. Returns how many of them were never delivered.

@@ -4,7 +4,8 @@
 //! groups     version u8 | group list, by name
 //! group      name text | id u64 | options | next u64 | deliveries u64 | wheel | wheel | counts
 //!            | member list | in flight list | available list | delayed list | dead list
-//!            | in version 2: log time ms u64, or 0 | policy | order, if ordered by key
+//!            | in version 2: log time ms u64, or 0 | policy | repeats u64 | suspect offset list
+//!            | order, if ordered by key
 //! order      ready offset list | unknown offset list | lane list
 //! lane       key hash u64 | offset list | 0, or 1 and the overflow: from, last, count u64
 //! wheel      round u64 | turning u8              of deliveries, then of members
@@ -17,8 +18,8 @@
 //! ```
 //!
 //! Pure. Decoding validates the input, because an inconsistent state would go unnoticed later.
-//! Equal states produce equal bytes: the version is 2 only if a consumer group uses the clock or has
-//! a policy.
+//! Equal states produce equal bytes: the version is 2 only if a consumer group uses the clock, has
+//! a policy or has repeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,13 +80,17 @@ pub(super) fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
 
 /// The oldest version that can store these consumer groups.
 fn version_of(groups: &GroupMap) -> u8 {
-    let is_plain = |it: &Arc<State>| it.clock.is_none() && it.policy == GroupPolicy::default();
+    let is_plain = |it: &Arc<State>| {
+        it.clock.is_none() && it.policy == GroupPolicy::default() && it.repeats == 0
+    };
     if groups.values().all(is_plain) { VERSION } else { POLICY_VERSION }
 }
 
 fn put_policy(out: &mut BytesMut, group: &State) {
     out.put_u64_le(group.clock.as_ref().map_or(0, |clock| clock.now));
     group.policy.put(out);
+    out.put_u64_le(group.repeats);
+    out.put_list(&suspects(group), |out, offset| out.put_u64_le(*offset));
     group.order.iter().for_each(|order| order.put(out));
 }
 
@@ -94,10 +99,27 @@ fn read_policy(input: &mut &[u8], group: &mut State) -> Result<(), Malformed> {
         group.queue_timers(now);
     }
     group.policy = GroupPolicy::read(input)?;
+    group.repeats = input.u64()?;
+    for (offset, ()) in read_map(input, |input| Ok((input.u64()?, ())))? {
+        let tried = (group.in_flight.get_mut(&offset).map(|it| &mut it.tried))
+            .or_else(|| group.delayed.get_mut(&offset).map(|it| &mut it.tried))
+            .or_else(|| group.available.get_mut(&offset));
+        tried.ok_or(Malformed)?.is_suspect = true;
+    }
     if group.policy.ordered_by_key {
         group.order = Some(Order::read(input, group.next, &delivered(group))?);
     }
     Ok(())
+}
+
+/// The offsets of the [suspects](Tried::is_suspect), sorted.
+fn suspects(group: &State) -> Vec<u64> {
+    let in_flight = group.in_flight.iter().map(|(offset, it)| (offset, &it.tried));
+    let delayed = group.delayed.iter().map(|(offset, it)| (offset, &it.tried));
+    let suspects = in_flight.chain(delayed).chain(&group.available).filter(|it| it.1.is_suspect);
+    let mut offsets = Vec::from_iter(suspects.map(|(offset, _)| *offset));
+    offsets.sort_unstable();
+    offsets
 }
 
 /// The offsets that were delivered and are not done, sorted.
@@ -191,7 +213,7 @@ fn read_wheel(input: &mut &[u8]) -> Result<Wheel, Malformed> {
 
 fn read_tried(input: &mut &[u8]) -> Result<(u64, Tried), Malformed> {
     let offset = input.u64()?;
-    Ok((offset, Tried { tries: input.u32()?, delivery: input.u64()? }))
+    Ok((offset, Tried { tries: input.u32()?, delivery: input.u64()?, is_suspect: false }))
 }
 
 /// Reads a map whose keys must be in ascending order.

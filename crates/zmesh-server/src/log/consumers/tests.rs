@@ -170,6 +170,54 @@ fn record_that_fails_too_often_becomes_a_dead_letter() {
     assert_eq!(tries(&topic.fetch(a, 1)), [(0, 1)], "requeueing resets the attempts");
 }
 
+/// The first record crashes every consumer that gets it, before the others have run.
+#[test]
+fn poison_record_takes_no_prefetched_record_with_it() {
+    // A crash is noticed by the session timeout, or by an ack timeout that is shorter.
+    for ack_timeout in [1, 30].map(Duration::from_secs) {
+        let mut topic = Topic::new(12, GroupOptions { tries_max: 3, ack_timeout, ..options() });
+        topic.now = Some(1);
+        for expected in [12, 12, 1] {
+            let member = topic.join("a");
+            let held = topic.fetch(member, 99);
+            assert_eq!((held[0].offset, held.len()), (0, expected));
+            let ready = topic.groups.query(topic.bounds, &GroupQuery::Ready { group: g(), member });
+            assert_eq!(ready, GroupResponse::Ready(false));
+            assert_eq!(Groups::decode(&topic.groups.encode()).unwrap(), topic.groups);
+            while let Some(due) = topic.groups.next_timer() {
+                topic.now = Some(due);
+                topic.groups.run_timers(due, 0);
+            }
+        }
+        assert_eq!(topic.dead(), [DeadLetter { offset: 0, tries: 3 }]);
+        let (a, b) = (topic.join("a"), topic.join("b"));
+        topic.bounds.next += 2;
+        let held = topic.fetch(a, 99);
+        assert_eq!(tries(&held), [(1, 3), (12, 1), (13, 1)], "other records flow as usual");
+        assert_eq!(tries(&topic.fetch(b, 99)), [(2, 3)]);
+        topic.settle(a, Verdict::Ack, held[0]);
+        assert_eq!(tries(&topic.fetch(a, 99)), [(3, 3)]);
+    }
+}
+
+/// Another consumer may have read its record before compaction removed it.
+#[test]
+fn gap_is_skipped_in_one_step_and_spares_other_deliveries() {
+    let mut topic = Topic::new(1_000, options());
+    let (a, b) = (topic.join("a"), topic.join("b"));
+    let (Delivered { offset, delivery, .. }, other) = (topic.fetch(a, 1)[0], topic.fetch(b, 1)[0]);
+    let deliveries = vec![Settlement { offset, delivery }];
+    let skip = extended::ExtendedCommand::Skip { group: g(), member: a, deliveries, gap: 0..999 };
+    let decoded = extended::ExtendedCommand::decode(&skip.encode()).unwrap().unwrap();
+    let (command, extension) = Extension::split(decoded);
+    let context = Context { index: 9, bounds: topic.bounds, now: Some(1), extension };
+    topic.groups.apply_in(context, &command, &mut topic.changes);
+    assert_eq!(topic.settle(b, Verdict::Ack, other), Outcome::Done);
+    let GroupStatus { lag, counts, .. } = topic.status();
+    assert_eq!((lag, counts.acked, counts.skipped), (1, 1, 998));
+    assert_eq!(tries(&topic.fetch(a, 9)), [(999, 1)]);
+}
+
 /// Unhandled dead letters are never discarded: the consumer group stalls instead.
 #[test]
 fn excess_dead_letters_stall_delivery_and_are_kept() {

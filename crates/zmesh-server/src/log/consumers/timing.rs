@@ -143,7 +143,7 @@ impl State {
             Timer::Ack(offset) => {
                 let Some(tried) = self.take_in_flight(offset) else { return };
                 self.counts.expired += 1;
-                self.put_back(offset, tried, self.backoff(tried));
+                self.abandon(offset, tried, self.backoff(tried));
             }
             Timer::Delay(offset) => {
                 let Some(tried) = self.take_delayed(offset) else { return };

@@ -354,6 +354,7 @@ impl Topic {
         let next = self.points.at(self.points.swept()).map(|point| point.offset);
         if next.is_none_or(|next| next >= until) {
             (self.round, self.cleaned) = (None, until);
+            self.groups.compacted(until);
         }
     }
 

@@ -185,7 +185,7 @@ impl Task {
         member: u64,
         mut fetched: VecDeque<(Delivered, Ticket)>,
     ) -> Result<(), GroupError> {
-        let mut gap = GAP_MIN;
+        let (mut gap, mut gone, mut compacted) = (GAP_MIN, Vec::new(), 0..0);
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
             let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset), gap);
             let limits = ReadLimits { records, ..ReadLimits::default() };
@@ -210,9 +210,10 @@ impl Task {
             gap = ((GAP_BYTES * records.len() / bytes.max(1)) as u64).clamp(GAP_MIN, GAP_MAX);
             for (stored, headers) in records.into_iter().zip(headers) {
                 // Missing records were compacted away.
-                let is_gone = |(delivered, _): &(Delivered, _)| delivered.offset < stored.offset;
-                while fetched.front().is_some_and(is_gone) {
-                    fetched.pop_front().into_iter().for_each(|(_, ticket)| ticket.gone());
+                let missing = fetched.partition_point(|(it, _)| it.offset < stored.offset);
+                if missing > 0 {
+                    compacted = fetched[0].0.offset..stored.offset;
+                    gone.extend(fetched.drain(..missing));
                 }
                 let is_next = |(delivered, _): &(Delivered, _)| delivered.offset == stored.offset;
                 if fetched.front().is_some_and(is_next)
@@ -229,6 +230,14 @@ impl Task {
                     self.buffer(Ok(delivery)).await;
                 }
             }
+        }
+        if !gone.is_empty() {
+            let of =
+                |(it, _): &(Delivered, _)| Settlement { offset: it.offset, delivery: it.delivery };
+            let deliveries = gone.iter().map(of).collect();
+            self.group.skip(member, deliveries, compacted).await?;
+            // This has an effect only in a consumer group that cannot skip yet.
+            gone.into_iter().for_each(|(_, ticket)| ticket.gone());
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Shell: The handle to a consumer group. It works on any node that is linked to a replica.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -182,6 +183,21 @@ impl Group {
             Report::Verdict(verdict) => verdict,
         };
         self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
+    }
+
+    /// Reports deliveries whose records were compacted away, and a range without any record. Does
+    /// nothing until every member understands that.
+    pub(super) async fn skip(
+        &self,
+        member: u64,
+        deliveries: Vec<Settlement>,
+        gap: Range<u64>,
+    ) -> Result<(), GroupError> {
+        if self.topic.client().await?.agreed_level() >= extended::LEVEL {
+            let skip = ExtendedCommand::Skip { group: self.name.clone(), member, deliveries, gap };
+            decode_answer(self.propose(skip.encode()).await?)?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn done(&self, command: &GroupCommand) -> Result<(), GroupError> {

@@ -156,6 +156,7 @@ fn positions_follow_the_source_until_they_are_used_here() {
             policy: Default::default(),
             floor,
             dead,
+            finished: 0,
         })
     };
     let at = |world: &World, cursor| {

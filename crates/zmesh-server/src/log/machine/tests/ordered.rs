@@ -231,6 +231,35 @@ fn dead_letter_blocks_its_key_until_it_is_requeued_or_dropped() {
     }
 }
 
+/// The outbox forgets that a record was processed once it lies in a settled range.
+#[test]
+fn records_that_wait_behind_their_key_are_not_settled() {
+    let mut queue = Queue::new(&[]);
+    // The backlog of key 2 exceeds its queue.
+    queue.append(&[[1, 2, 3].as_slice(), &[2; 1_100], &[4]].concat());
+    let all = Vec::from_iter(0..queue.keys.len() as u64);
+    let settled = |queue: &Queue| {
+        let ranges = queue.world.machine.topics[&name("t")].groups.settled_around("g", &all);
+        Vec::from_iter(ranges.into_iter().flatten())
+    };
+    assert!(settled(&queue).is_empty(), "ready, but never delivered");
+    assert_eq!(queue.fetch(9), [0, 1, 2, 1_103]);
+    let blocker = queue.held.remove(1);
+    queue.settle(Verdict::Ack);
+    assert_eq!(settled(&queue), [0, 2]);
+    queue.held.push(blocker);
+    queue.settle(Verdict::Bury);
+    assert_eq!(settled(&queue), [0, 2]);
+    queue.clear_dead(false);
+    // Without a scan, the key runs out of queued records and has no head.
+    while !queue.fetch(9).is_empty() {
+        queue.settle(Verdict::Ack);
+    }
+    assert_eq!(settled(&queue), Vec::from_iter(0..queue.open[&2][0]));
+    queue.drain();
+    assert_eq!(settled(&queue), all);
+}
+
 /// A mirror copies the offsets of dead letters, but not their keys.
 #[test]
 fn mirrored_dead_letter_still_blocks_its_key() {
@@ -244,7 +273,7 @@ fn mirrored_dead_letter_still_blocks_its_key() {
     queue.world.apply(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 1 });
     let (id, dead) = (queue.world.view("t").id, vec![DeadLetter { offset: 0, tries: 1 }]);
     let (options, policy) = (GroupOptions::default(), ordered());
-    let position = GroupPosition { name: g(), options, policy, floor: 2, dead };
+    let position = GroupPosition { name: g(), options, policy, floor: 2, dead, finished: 0 };
     control(&mut queue, id, Action::Group(position));
     queue.finish(1);
     assert_eq!(queue.next_scan(), None);

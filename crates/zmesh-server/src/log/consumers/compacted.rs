@@ -1,0 +1,66 @@
+//! How a consumer group skips the records that compaction has removed.
+//!
+//! The state cannot read the log. It learns of removed records from a consumer that was assigned
+//! one and, if it is ordered, from scans.
+//!
+//! Pure and deterministic.
+
+use std::ops::Range;
+
+use super::group::State;
+use super::keys::Keys;
+use super::response::{Outcome, Settlement};
+
+impl State {
+    /// Skips deliveries whose records are gone, and the unassigned offsets in `gap`, where the topic
+    /// has no record. Other deliveries stay: their records may have been read in time.
+    pub(super) fn skip(&mut self, deliveries: &[Settlement], gap: Range<u64>) -> Vec<Outcome> {
+        let outcomes = deliveries.iter().map(|it| self.skip_delivery(*it)).collect();
+        for offset in Vec::from_iter(self.available.range(gap.clone()).map(|(offset, _)| *offset)) {
+            self.available.remove(&offset);
+            self.count_skipped(offset);
+        }
+        if let Some(order) = &mut self.order {
+            self.counts.skipped += order.skip_ready(gap);
+        } else if gap.contains(&self.next) {
+            self.counts.skipped += gap.end - self.next;
+            self.next = gap.end;
+        }
+        outcomes
+    }
+
+    /// Takes in the keys of a range of records, if the consumer group is ordered.
+    pub(super) fn learn(&mut self, keys: &Keys) {
+        for offset in self.order.as_ref().map_or_else(Vec::new, |order| order.missing(keys)) {
+            if self.dead.remove(&offset).is_some() {
+                self.count_skipped(offset);
+            }
+        }
+        if let Some(order) = &mut self.order {
+            self.counts.skipped += order.learn(keys, &mut self.next);
+        }
+    }
+
+    /// Has a scan look for the dead letters below `until` that block a key.
+    pub(super) fn compacted(&mut self, until: u64) {
+        if let Some(order) = &mut self.order {
+            order.verify(self.dead.range(..until).map(|(offset, _)| *offset));
+        }
+    }
+
+    fn skip_delivery(&mut self, Settlement { offset, delivery }: Settlement) -> Outcome {
+        if self.in_flight.get(&offset).is_none_or(|record| record.tried.delivery != delivery) {
+            return Outcome::Stale;
+        }
+        self.take_in_flight(offset);
+        self.count_skipped(offset);
+        Outcome::Done
+    }
+
+    fn count_skipped(&mut self, offset: u64) {
+        self.counts.skipped += 1;
+        if let Some(order) = &mut self.order {
+            order.skip(offset);
+        }
+    }
+}
