@@ -6,9 +6,10 @@ use std::future::Future;
 use std::time::UNIX_EPOCH;
 
 use pyo3::prelude::*;
-use zmesh::log::groups::{GroupError, GroupPolicy};
+use zmesh::log::groups::{GroupError, GroupPolicy, Outcome};
 use zmesh::log::{self, PAGE_ROWS_MAX, ReadLimits, Refusal, Start, Topic};
 use zmesh::replica::Acks;
+use zmesh::{Effect, ErrorCode};
 
 use crate::convert::Seconds;
 use crate::data::Unsigned;
@@ -353,8 +354,20 @@ impl Log {
         let offsets: Vec<_> = offsets.into_iter().map(|offset| offset.0).collect();
         self.on_topic(topic, timeout, |topic| async move {
             let group = topic.group(group);
-            if retry { group.requeue(&offsets).await } else { group.drop_dead(&offsets).await }?;
-            Ok(())
+            let outcomes = if retry {
+                group.requeue(&offsets).await
+            } else {
+                group.drop_dead(&offsets).await
+            }?;
+            let left = outcomes.iter().filter(|outcome| **outcome == Outcome::Full).count();
+            if left == 0 {
+                return Ok(());
+            }
+            let message = format!("{left} of {} dead letters were not requeued", offsets.len());
+            let effect =
+                if outcomes.contains(&Outcome::Done) { Effect::Unknown } else { Effect::None };
+            let failure = Failure::new(ErrorCode::GroupFull, message).effect(effect).retry(true);
+            Err(failure.next_step("repeat the call once pending records are settled"))
         })
     }
 }

@@ -75,6 +75,23 @@ def test_dead_letter_can_be_inspected(node: zmesh.Node) -> None:
     assert letter.record and (letter.tries, letter.record.key, letter.record.text) == (2, "k", "poison")
 
 
+def test_generator_is_no_handler(node: zmesh.Node) -> None:
+    """Its body would not run, so its jobs must not be acknowledged."""
+    node.log.create_group("lazy", "g", zmesh.GroupOptions(tries=1))
+    node.log.append("lazy", "job")
+    with node.log.worker("lazy", "g", lambda job: (yield job)):
+        wait_until(lambda: node.log.dead_letters("lazy", "g") == [0])
+
+
+def test_dead_letters_that_do_not_fit_are_reported(node: zmesh.Node) -> None:
+    node.log.create_group("crowded", "g", zmesh.GroupOptions(tries=1, pending=2, pending_of_member=2))
+    node.log.extend("crowded", ["a", "b", "c"])
+    with node.log.worker("crowded", "g", lambda job: job.bury()):
+        wait_until(lambda: len(node.log.dead_letters("crowded", "g")) == 3)
+    with pytest.raises(zmesh.Error, match="1 of 3 dead letters"):
+        node.log.retry_dead_letters("crowded", "g", [0, 1, 2])
+
+
 def test_handler_can_drain_its_own_worker(cluster: Cluster) -> None:
     async def scenario() -> list[str]:
         async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
@@ -98,7 +115,7 @@ def test_job_is_processed_once_with_its_keys_and_records(node: zmesh.Node) -> No
     with node.log.join("payments", "g") as member, next(member) as job:
         steps = [txn.append("receipts", "paid", key="ada"), txn.add("paid", 5), txn.ack(job)]
         refused = node.store.transact(steps, when=[txn.exists("paid")])
-        assert not refused and node.outbox.offsets(refused) == {}
+        assert not refused and not job.processed and node.outbox.offsets(refused) == {}
         first, second = node.store.transact(steps), node.store.transact(steps)
     assert (first.was_processed, first.results) == (False, [None, 5, None])
     assert (second.was_processed, second.results) == (True, [])

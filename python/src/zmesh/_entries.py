@@ -96,12 +96,10 @@ class Outcome:
     """One result per operation, as documented in `zmesh.txn`."""
     failed: int | None = None
     """The zero-based index of the condition that did not hold."""
+    was_processed: bool = False
+    """Whether it was skipped because a job that it acknowledges had been processed. It is then `ok`, and
+    :attr:`Delivery.processed` distinguishes that job from any others."""
     _committed: Committed | None = field(default=None, compare=False, repr=False)
-
-    @property
-    def was_processed(self) -> bool:
-        """Whether it was skipped because a job that it acknowledges had been processed. It is then `ok`."""
-        return self._committed is not None and self._committed.was_processed
 
     def __bool__(self) -> bool:
         return self.ok

@@ -72,8 +72,13 @@ class Delivery:
         self._has_verdict, self._receiver = False, runtime.caller()
 
     @property
+    def processed(self) -> bool:
+        """Whether a transaction has acknowledged the record, or found that another one had."""
+        return self._native.is_processed()
+
+    @property
     def _settled(self) -> bool:
-        return self._has_verdict or self._native.is_processed()
+        return self._has_verdict or self.processed
 
     async def __aenter__(self) -> Delivery:
         return self
@@ -92,7 +97,7 @@ class Delivery:
 
         >>> await job.done()
         """
-        if not self._native.is_processed():
+        if not self.processed:
             await self._settle(self._native.ack())
 
     async def retry(self, after: float | None = None) -> None:

@@ -340,7 +340,9 @@ class Log:
     async def retry_dead_letters(
         self, topic: str, group: str, offsets: Iterable[int], *, timeout: float | None = None
     ) -> None:
-        """Requeues dead letters for delivery.
+        """Requeues dead letters for delivery, and ignores other offsets, so it is safe to repeat.
+
+        Raises ``GROUP_FULL`` if some do not fit within :attr:`GroupOptions.pending`.
 
         >>> await log.retry_dead_letters("jobs", "mailers", [7])
         """

@@ -198,7 +198,8 @@ class Store:
         operation = self._native.transact(log, when, do, otherwise, bound[0] if bound else None, timeout)
         revision, failed, rows, committed = await self._runtime.wait(operation)
         results = [entry_of(row) if isinstance(row, tuple) else row for row in rows]
-        return Outcome(failed is None, Revision(*revision), results, failed, committed)
+        was_processed = committed is not None and committed.was_processed
+        return Outcome(failed is None, Revision(*revision), results, failed, was_processed, committed)
 
     def list(
         self,

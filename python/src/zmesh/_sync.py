@@ -253,6 +253,11 @@ class Delivery(_Entered[aio.Delivery]):
         """Number of deliveries of this record, including this one."""
         return self._inner.tries
 
+    @property
+    def processed(self) -> bool:
+        """Whether a transaction has acknowledged the record, or found that another one had."""
+        return self._inner.processed
+
     bury = blocking(aio.Delivery.bury)
     done = blocking(aio.Delivery.done)
     more_time = blocking(aio.Delivery.more_time)

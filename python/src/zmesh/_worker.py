@@ -91,7 +91,11 @@ class Worker:
             async with job:
                 result = self._handler(job)
                 if inspect.isawaitable(result):
-                    await result
+                    result = await result
+                if inspect.isgenerator(result) or inspect.isasyncgen(result):
+                    raise TypeError(
+                        "the handler of a worker must not be a generator, whose body would not run"
+                    )
                 has_run = True
         except Exception as error:
             if has_run and isinstance(error, Error):

@@ -60,7 +60,8 @@ impl Error {
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::Client(error) => error.code(),
-            Self::GroupsDiffer { .. } | Self::NoHeaders | Self::NoSchedule => ErrorCode::Refused,
+            Self::GroupsDiffer { .. } | Self::NoHeaders => ErrorCode::Refused,
+            Self::NoSchedule => ErrorCode::Outdated,
             Self::InvalidCommand(_) => ErrorCode::InvalidPayload,
             Self::InvalidRecord(InvalidRecord::TooLarge) => ErrorCode::PayloadTooLarge,
             Self::InvalidRecord(_) => ErrorCode::InvalidPayload,

@@ -64,7 +64,7 @@ impl GroupError {
         match self {
             Self::Left | Self::Replaced { .. } => ErrorCode::NotInGroup,
             Self::Log(error) => error.code(),
-            Self::NoPolicy => ErrorCode::Refused,
+            Self::NoPolicy => ErrorCode::Outdated,
             Self::Refused(refusal) => refusal.code(),
             Self::Removed { .. } => ErrorCode::OffsetTooOld,
             Self::Stale { .. } => ErrorCode::StaleDelivery,
