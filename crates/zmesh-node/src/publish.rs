@@ -120,6 +120,13 @@ impl Node {
         Service::of(self).subscribers(self)
     }
 
+    /// Sends the changes to subscriptions now instead of in the background. This node's own
+    /// messages and [subscribers](Self::subscribers) reflect them when it returns.
+    #[doc(hidden)]
+    pub fn announce_subscriptions(&self) {
+        Service::of(self).send_updates(self);
+    }
+
     /// This node's totals of published, received and lost messages.
     pub fn publications(&self) -> Publications {
         Service::of(self).publications()

@@ -200,3 +200,19 @@ def test_what_lettuce_sends_at_connect(cluster: Cluster) -> None:
         ask("CLIENT MAINT_NOTIFICATIONS on moving-endpoint-type internal-ip")
     assert ask("CLIENT GETNAME") == b"shop"
     connection.disconnect()
+
+
+def test_client_reply_silences_replies_but_not_commands(cluster: Cluster, one: Redis) -> None:
+    lines = ["client reply off", "incr n", "client reply on", "client reply skip", "incr n", "incr n", "quit"]
+    with socket.create_connection(("127.0.0.1", cluster.ports["n1"]), 60) as raw:
+        raw.sendall("".join(f"{line}\r\n" for line in lines).encode())
+        assert raw.makefile("rb").read().split() == [b"+OK", b":3", b"+OK"]
+
+
+def test_a_channel_has_no_subscriber_once_unsubscribe_is_confirmed(one: Redis) -> None:
+    with one.pubsub() as subscriber:
+        for _ in range(20):
+            for command, count in ((subscriber.subscribe, 1), (subscriber.unsubscribe, 0)):
+                command("brief")
+                until(lambda: (subscriber.get_message(timeout=1) or {}).get("type", "").endswith("subscribe"))
+                assert one.publish("brief", "") == count

@@ -37,6 +37,7 @@ use crate::time::Time;
 const BATCH_BYTES: usize = 64 << 10;
 /// The maximum size of a command from a client that has not authenticated, as in Redis.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
+const QUEUED: Reply = Reply::Status("QUEUED");
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 const WRONG_PASSWORD: Error =
     Error::new("WRONGPASS invalid username-password pair or user is disabled.");
@@ -90,6 +91,17 @@ struct State {
     credentials: Option<Credentials>,
     transaction: Transaction,
     channels: Channels,
+    /// How many more replies `CLIENT REPLY` discards.
+    silenced: u64,
+}
+
+impl State {
+    /// Counts a command's reply, and returns whether the client wants it.
+    fn wants(&mut self, reply: &Reply) -> bool {
+        let is_wanted = self.silenced == 0 || matches!(reply, Reply::Push(_));
+        self.silenced = self.silenced.saturating_sub(1);
+        is_wanted
+    }
 }
 
 impl Session<'_> {
@@ -175,7 +187,9 @@ impl Session<'_> {
     /// memory budget does not allow.
     fn reply(&mut self, name: &'static str, is_write: bool, answer: Answer, took: Duration) {
         let mut reply = answer.unwrap_or_else(Reply::from);
-        if let Err(problem) = self.socket.try_write(&reply, self.state.is_resp3) {
+        if self.state.wants(&reply)
+            && let Err(problem) = self.socket.try_write(&reply, self.state.is_resp3)
+        {
             reply = Error::from(if is_write { problem.in_part() } else { problem }).into();
             self.write(&reply);
         }
@@ -233,7 +247,8 @@ impl Session<'_> {
                 self.reply(request.name, is_write, answer, self.now() - started);
             }
             request => match request.and_then(|request| self.queue(request)) {
-                Ok(()) => self.write(&Reply::Status("QUEUED")),
+                Ok(()) if self.state.wants(&QUEUED) => self.write(&QUEUED),
+                Ok(()) => {}
                 Err(error) => {
                     self.state.transaction.has_failed |= is_queued;
                     self.reply(info::INVALID, false, Err(error), Duration::ZERO);
@@ -334,6 +349,16 @@ impl Session<'_> {
     async fn answer(&mut self, name: &str, args: &mut Args<'_>) -> Answer {
         let port = self.port;
         match name {
+            "client" if args.flag("REPLY") => {
+                self.state.silenced = match args.option(&["ON", "OFF", "SKIP"]) {
+                    Some("ON") => 0,
+                    Some("OFF") => u64::MAX,
+                    // The reply to this command, and the next.
+                    Some(_) => self.state.silenced.max(2),
+                    None => return Err(Error::SYNTAX),
+                };
+                Ok(OK)
+            }
             "client" => port.clients.lock().answer(self.id, args),
             "command" => introspection::command(args),
             "config" => introspection::config(port, args).await,
@@ -442,6 +467,9 @@ impl Session<'_> {
             if number < names.len() {
                 self.write(&confirmation(Some(name), &self.state.channels));
             }
+        }
+        if command.ends_with("unsubscribe") {
+            self.port.node.announce_subscriptions();
         }
         Ok(confirmation(names.last(), &self.state.channels))
     }

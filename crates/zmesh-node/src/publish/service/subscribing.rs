@@ -199,7 +199,7 @@ impl Service {
     }
 
     /// Sends the due interest updates to publishers, and returns the next wake-up time.
-    pub(super) fn send_updates(self: &Arc<Self>, node: &Node) -> Option<Time> {
+    pub(in crate::publish) fn send_updates(self: &Arc<Self>, node: &Node) -> Option<Time> {
         let now = self.clock.now();
         let mut publishing = self.publishing.lock();
         self.refresh(node, now, &mut publishing);

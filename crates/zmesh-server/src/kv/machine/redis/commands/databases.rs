@@ -48,12 +48,10 @@ fn move_key(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 /// `SWAPDB` moves every key, so the work budget limits the size of the databases.
 fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let mut index = |invalid: &'static str| {
-        args.clone().integer().map_err(|_| invalid)?;
-        database(args)
-    };
-    let (first, second) =
-        (index("ERR invalid first DB index")?, index("ERR invalid second DB index")?);
+    let mut numbers = args.clone();
+    numbers.integer().map_err(|_| "ERR invalid first DB index")?;
+    numbers.integer().map_err(|_| "ERR invalid second DB index")?;
+    let (first, second) = (database(args)?, database(args)?);
     if first == second {
         return Ok(OK);
     }
