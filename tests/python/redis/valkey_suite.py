@@ -12,6 +12,7 @@ cannot be run, and count as failures.
 from __future__ import annotations
 
 import re
+import socket
 import subprocess
 import sys
 import tempfile
@@ -38,6 +39,11 @@ SHARE_MIN = 0.95
 HERE = Path(__file__).resolve().parent
 
 
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
 def run(sources: Path, unit: str) -> str:
     """Returns the runner's output for one unit."""
     if unit in EDITS:
@@ -50,6 +56,8 @@ def run(sources: Path, unit: str) -> str:
         command = ["./runtest", "--host", "127.0.0.1", "--port", str(cluster.ports["n1"])]
         command += ["--single", f"unit/{unit}", "--ignore-encoding", "--ignore-digest", "--durable"]
         command += ["--clients", "1", "--timeout", "300", "--tags", TAGS]
+        # The runner itself listens 32 below its base port.
+        command += ["--baseport", str(free_port() + 32)]
         command += ["--skipfile", str(HERE / "valkey_skipped.txt")]
         ran = subprocess.run(
             command, cwd=sources, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
