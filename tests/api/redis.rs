@@ -54,6 +54,16 @@ impl Mesh {
 }
 
 impl Client {
+    /// The lines of a section of `INFO`.
+    async fn info(&mut self, section: &str) -> Vec<String> {
+        self.send(&format!("INFO {section}")).await;
+        let mut lines = Vec::new();
+        while lines.last().is_none_or(|line: &String| !line.is_empty()) {
+            lines.push(self.line().await);
+        }
+        lines
+    }
+
     async fn send(&mut self, command: &str) {
         self.0.write_all(format!("{command}\r\n").as_bytes()).await.unwrap();
     }
@@ -170,6 +180,19 @@ async fn notifications_of_all_members_arrive_once_and_in_order_through_a_failove
 }
 
 #[tokio::test]
+async fn move_notifies_its_push_first_and_an_unchanged_bit_notifies_nothing() {
+    let mesh = Mesh::start().await;
+    let (mut subscriber, mut writer) = (mesh.client(0).await, mesh.client(1).await);
+    writer.call("RPUSH a 1; SETBIT bits 1 1; CONFIG SET notify-keyspace-events KA").await;
+    subscriber.call("PSUBSCRIBE __keyspace@0__:*").await;
+    writer.call("SETBIT bits 1 1; LMOVE a b LEFT RIGHT").await;
+    for event in ["b rpush", "a lpop", "a del"] {
+        let expected = format!("pmessage __keyspace@0__:* __keyspace@0__:{event}");
+        assert_eq!(subscriber.read().await, expected);
+    }
+}
+
+#[tokio::test]
 async fn shard_channels_are_apart_from_channels_and_patterns() {
     let mesh = Mesh::start().await;
     let (mut subscriber, mut publisher) = (mesh.client(0).await, mesh.client(1).await);
@@ -201,11 +224,7 @@ async fn info_counts_the_reads_of_its_port() {
     let mesh = Mesh::start().await;
     let mut client = mesh.client(0).await;
     client.call("SET k 1; MGET k a b; SCARD s; INCR k; SCAN 1").await;
-    client.send("INFO stats").await;
-    let mut lines = Vec::new();
-    while lines.last().is_none_or(|line: &String| !line.is_empty()) {
-        lines.push(client.line().await);
-    }
+    let lines = client.info("stats").await;
     for field in ["total_commands_processed:5", "keyspace_hits:1", "keyspace_misses:3"] {
         assert!(lines.iter().any(|line| line == field), "{field} in {lines:?}");
     }

@@ -143,7 +143,7 @@ pub use machine::{
 pub use options::{Options, ReplicaSettings, SyncMode};
 #[cfg(feature = "replica")]
 #[doc(hidden)]
-pub use preparation::{Preparer, Stage};
+pub use preparation::{Attempt, Preparer, Stage};
 #[cfg(feature = "replica")]
 pub use rejoin::{may_rejoin, prepare_rejoin};
 #[cfg(feature = "replica")]

@@ -92,6 +92,49 @@ async fn endless_script_lets_other_writes_pass_and_can_be_killed() {
     assert_eq!(runner.call("GET k").await, "nil");
 }
 
+#[tokio::test]
+#[ignore = "full tier: the scripts run until they time out"]
+async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum() {
+    let mesh = Mesh::at_level(4).await;
+    let endless = async |at| mesh.client(at).await.eval("while true do end", "0").await;
+    let quick = async {
+        let mut client = mesh.client(1).await;
+        for count in 1..=3 {
+            assert_eq!(client.eval(COUNT, "1 n").await, count.to_string());
+        }
+    };
+    let (replies, ()) = tokio::join!(join_all((0..5).map(endless)), quick);
+    let (ran, waited): (Vec<_>, Vec<_>) = replies.iter().partition(|it| it.contains("time limit"));
+    assert!(!ran.is_empty() && !waited.is_empty(), "{replies:?}");
+    for reply in waited {
+        let words = ["TRYAGAIN BUSY", "other scripts", "SCRIPT KILL", "nothing was done"];
+        assert!(words.iter().all(|it| reply.contains(it)), "{replies:?}");
+    }
+}
+
+#[tokio::test]
+async fn info_reports_the_script_cache() {
+    let mesh = Mesh::at_level(4).await;
+    let mut client = mesh.client(0).await;
+    client.eval("return 1", "0").await;
+    until("INFO has the store's answer", async || {
+        client.info("memory").await.contains(&"number_of_cached_scripts:1".into()).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn below_level_4_info_omits_expiries_and_copy_refuses_other_databases() {
+    let mesh = Mesh::at_level(3).await;
+    let mut client = mesh.client(0).await;
+    assert_eq!(client.call("SET a 1 EX 100; COPY a b DB 0").await, "1");
+    assert!(client.call("COPY a b DB 1").await.contains("earlier release"));
+    until("INFO has the store's answer", async || {
+        client.info("keyspace").await.contains(&"db0:keys=2".into()).then_some(())
+    })
+    .await;
+}
+
 /// The port resends a command after a second.
 #[tokio::test]
 #[ignore = "full tier: the script runs for seconds"]

@@ -19,6 +19,7 @@ use super::disk::writer::{Begun, Syncing, Waiting, Written, spawn_background};
 use super::machine::Machine;
 use super::operation;
 use super::options::{Options, SyncMode};
+use super::preparation::Attempt;
 use super::shared::{Input, Leadership, Shared};
 use super::status::Status;
 use super::throttle::throttled;
@@ -227,7 +228,7 @@ struct Driver<M> {
     /// Snapshot work on another thread, which keeps the directory locked until it finishes.
     job: Option<tokio::task::JoinHandle<JobDone>>,
     /// The commands that another thread is preparing.
-    preparation: Option<tokio::task::JoinHandle<Vec<Bytes>>>,
+    preparation: Option<tokio::task::JoinHandle<Vec<Attempt>>>,
     /// The schedule and rate limit of scrubbing, and the state of the current pass.
     scrub_limiter: RateLimiter,
     pass: Pass,
@@ -295,7 +296,7 @@ impl<M: Machine> Driver<M> {
                     // A job that panicked would panic on every retry, so stop the replica.
                     self.core.job_done(done?);
                 }
-                commands = preparation => self.core.prepared(self.shared.clock.now(), commands?),
+                attempts = preparation => self.core.prepared(self.shared.clock.now(), attempts?),
                 written = write => (self.syncing, self.written) = (None, Some(written)),
                 () = self.shared.wake.notified() => {}
                 () = &mut timer, if due.is_some() => {}

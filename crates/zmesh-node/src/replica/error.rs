@@ -162,6 +162,9 @@ pub enum ReplicaError {
     /// The response to a read does not fit into the node's memory budget. Nothing was changed.
     #[error(transparent)]
     Memory(Exhausted),
+    /// A script timed out while the leader was running scripts. Nothing was changed.
+    #[error("timed out while other scripts were running: try again, or end them with SCRIPT KILL")]
+    ScriptsRunning,
 }
 
 impl ReplicaError {
@@ -179,7 +182,7 @@ impl ReplicaError {
             Self::MemberName => ErrorCode::InvalidPayload,
             Self::MemberOutdated { .. } => ErrorCode::Refused,
             Self::MemberUnknown { .. } => ErrorCode::MemberUnknown,
-            Self::Memory(_) => ErrorCode::Busy,
+            Self::Memory(_) | Self::ScriptsRunning => ErrorCode::Busy,
             Self::NoQuorum => ErrorCode::NoQuorum,
             Self::NoSpace => ErrorCode::NoSpace,
             Self::NotFormed { .. } => ErrorCode::NotFormed,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::applied_log::AppliedLog;
-use super::preparation::{Preparer, Stage};
+use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
 use crate::member::{LEVEL_MAX, LEVEL_MIN};
@@ -124,7 +124,7 @@ pub trait Machine {
     /// A prepared command has at most `bytes_max` bytes.
     #[doc(hidden)]
     fn preparer(&self, _now: u64, _bytes_max: usize) -> Preparer {
-        Box::new(|command| Some(command.clone()))
+        Box::new(|command, _| Some(Attempt::Prepared(command.clone())))
     }
 
     /// A no-op command that [marks](Effects::mark) its position in the log, if the state machine

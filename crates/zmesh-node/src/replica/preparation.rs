@@ -21,20 +21,32 @@ pub enum Stage {
     Unprepared,
 }
 
-/// Prepares commands in sequence on one copy of the state, so that each sees the effects of those
-/// before it. It may block. Except for the first command, it may return `None` to end the round.
+/// What a [`Preparer`] made of a command.
 #[doc(hidden)]
-pub type Preparer = Box<dyn FnMut(&Bytes) -> Option<Bytes> + Send>;
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Attempt {
+    /// The command was on trial, and too slow. It has not changed the copy.
+    Interrupted,
+    /// The command to propose.
+    Prepared(Bytes),
+}
+
+/// Prepares commands in sequence on one copy of the state, so that each sees the effects of those
+/// before it. It may block, but only briefly if the flag puts the command on trial. Except for the
+/// first command, it may return `None` to end the round.
+#[doc(hidden)]
+pub type Preparer = Box<dyn FnMut(&Bytes, bool) -> Option<Attempt> + Send>;
 
 /// A round of commands to prepare, on another thread than the replica's.
 pub(super) struct Preparation {
     pub(super) preparer: Preparer,
     pub(super) commands: Vec<Bytes>,
+    pub(super) is_trial: bool,
 }
 
 impl Preparation {
-    /// Returns the prepared form of the first commands.
-    pub(super) fn run(self) -> Vec<Bytes> {
-        self.commands.iter().map_while(self.preparer).collect()
+    /// Attempts the first commands.
+    pub(super) fn run(mut self) -> Vec<Attempt> {
+        self.commands.iter().map_while(|command| (self.preparer)(command, self.is_trial)).collect()
     }
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use super::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
-use super::preparation::{Preparer, Stage};
+use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{self, Logged, Stamp};
 use crate::replica::submission::CommandId;
 
@@ -436,11 +436,14 @@ impl<M: Machine> Machine for Sessions<M> {
 
     fn preparer(&self, now: u64, bytes_max: usize) -> Preparer {
         let mut prepare = self.inner.preparer(now, bytes_max.saturating_sub(ENVELOPE_BYTES_MAX));
-        Box::new(move |submission| {
+        Box::new(move |submission, is_trial| {
             // The command is the last field of a submission.
             let command = inner_command(submission).unwrap_or_default();
             let envelope = &submission[..submission.len() - command.len()];
-            Some([envelope, &prepare(&command)?].concat().into())
+            Some(match prepare(&command, is_trial)? {
+                Attempt::Interrupted => Attempt::Interrupted,
+                Attempt::Prepared(it) => Attempt::Prepared([envelope, &it].concat().into()),
+            })
         })
     }
 

@@ -56,12 +56,17 @@ pub(super) async fn info(port: &Shared, traffic: &Traffic, requested: &[Bytes]) 
     };
     let keyspace =
         async { timeout(STORE_TIMEOUT, is_shown("Keyspace").then(|| keyspace(port))?).await.ok()? };
-    let (usage, keyspace) = tokio::join!(usage, keyspace);
+    let scripts =
+        async { timeout(STORE_TIMEOUT, is_shown("Memory").then(|| scripts(port))?).await.ok()? };
+    let (usage, keyspace, scripts) = tokio::join!(usage, keyspace, scripts);
     let sections = SECTIONS.into_iter().filter(|name| is_shown(name)).map(|name| {
         let lines = match name {
             "Server" => server(port),
             "Clients" => clients(port, traffic),
-            "Memory" => usage.as_ref().map(memory).unwrap_or_default(),
+            "Memory" => {
+                usage.as_ref().map(memory).unwrap_or_default()
+                    + scripts.as_deref().unwrap_or_default()
+            }
             "Persistence" => lines(&[("loading", &0), ("async_loading", &0)]),
             "Stats" => stats(port, traffic, usage.as_ref()),
             // Every node accepts writes, so clients need not know the other nodes.
@@ -125,6 +130,19 @@ fn memory(usage: &Usage) -> String {
     ])
 }
 
+/// The lines about the script cache.
+async fn scripts(port: &Shared) -> Option<String> {
+    let store = Some(&port.store).filter(|store| store.has_level_4())?;
+    let usage = store.ask(vec!["_scripts".into()]).await.ok()?;
+    let (count, bytes) = str::from_utf8(&usage).ok()?.split_once(' ')?;
+    Some(lines(&[
+        ("used_memory_scripts_eval", &bytes),
+        ("number_of_cached_scripts", &count),
+        ("used_memory_scripts", &bytes),
+        ("used_memory_scripts_human", &human(bytes.parse().ok()?)),
+    ]))
+}
+
 /// Formats a size as Redis does.
 fn human(bytes: u64) -> String {
     match [(30, 'G'), (20, 'M'), (10, 'K')].into_iter().find(|(shift, _)| bytes >> shift > 0) {
@@ -184,7 +202,6 @@ async fn keyspace(port: &Shared) -> Option<String> {
     if store.has_level_4() {
         return store.ask(vec!["_keyspace".into()]).await.ok().map(text);
     }
-    // Such members have one database, and do not know the average TTL, for which Redis reports 0.
-    let (keys, usage) = tokio::join!(store.ask(vec!["dbsize".into()]), store.kv.usage());
-    Some(format!("db0:keys={},expires={},avg_ttl=0\n", text(keys.ok()?), usage.ok()?.expiring))
+    // Such members have one database, and do not count the keys that expire.
+    Some(format!("db0:keys={}\n", text(store.ask(vec!["dbsize".into()]).await.ok()?)))
 }

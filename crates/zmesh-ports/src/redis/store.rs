@@ -176,8 +176,7 @@ fn encode(batch: &Batch) -> Bytes {
 }
 
 fn needs_level_4(batch: &Batch) -> bool {
-    let mut found = batch.commands.iter().filter_map(|words| commands::named(words.first()?));
-    found.any(|command| command.needs_level_4)
+    batch.commands.iter().any(|words| commands::needs_level_4(words))
 }
 
 fn flushes(batch: &Batch) -> bool {

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::entries::Entries;
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::Args;
+use crate::kv::redis::commands::TOPIC_PREFIX;
 use crate::kv::redis::commands::stream_id::{Id, Reading, interval};
 use crate::kv::redis::reply::{Error, OK, Reply, require};
 use crate::log::groups::{self, Group, GroupError, GroupOptions, Receipt, Start, Verdict};
@@ -22,7 +23,6 @@ use crate::port::caller::Caller;
 use crate::port::problem::Problem;
 use crate::protocol::headers::Headers;
 
-const PREFIX: &[u8] = b"zmesh:";
 const FIELDS: (&str, &str) = ("content-type", "application/redis-fields+json");
 /// The maximum number of deliveries awaiting `XACK`. Beyond it, the oldest receipt is discarded and
 /// its record is redelivered.
@@ -42,7 +42,7 @@ pub(super) fn targets_topic(name: &str, words: &[Bytes]) -> bool {
         "xgroup" | "xinfo" => words.get(2..3),
         _ => words.get(1..2).filter(|_| name.starts_with('x')),
     };
-    keys.unwrap_or_default().iter().any(|key| key.starts_with(PREFIX))
+    keys.unwrap_or_default().iter().any(|key| key.starts_with(TOPIC_PREFIX))
 }
 
 /// The port's handle to the log.
@@ -66,7 +66,7 @@ impl Topics {
     }
 
     fn topic(&self, key: &[u8]) -> Answer<Topic> {
-        let name = key.strip_prefix(PREFIX).filter(|name| log::is_name(name));
+        let name = key.strip_prefix(TOPIC_PREFIX).filter(|name| log::is_name(name));
         Ok(self.log.topic(String::from_utf8_lossy(
             name.ok_or("ERR a topic is zmesh: and a name of letters, digits, - _ and .")?,
         )))

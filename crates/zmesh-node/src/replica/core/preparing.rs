@@ -5,74 +5,129 @@
 //! exclusive round: the leader holds back all other commands and ticks, and waits until its whole
 //! log is applied. Their state then cannot change before they are applied.
 //!
-//! Pure. Invariants: a command is in at most one list; commands are held back for one round at most.
+//! A command that is not alone is on trial: if it is slow, it is interrupted, and later gets a round
+//! of its own. All commands that waited for such a round are tried before the next one, so a quick
+//! command waits for one slow command at most.
+//!
+//! A client's attempts are shorter than a slow command. At its deadline, a command that has been run
+//! is therefore abandoned: it fails, but keeps its place and its result for a retry to adopt.
+//!
+//! Pure. Invariants: a command is in at most one list; commands are held back for one round at most;
+//! an abandoned command is never proposed.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::{Core, Operation, Waited};
 use crate::consensus::Log;
+use crate::replica::ack::Acks;
 use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
-use crate::replica::preparation::{Preparation, Stage};
+use crate::replica::preparation::{Attempt, Preparation, Stage};
 use crate::replica::stamp::Stamp;
 use crate::time::Time;
 
 /// Maximum number of commands in a round.
 const ROUND_MAX: usize = 1_024;
-/// How long a command that has been run continues after its deadline.
-const UNATTENDED_MAX: Duration = Duration::from_secs(5);
+/// How long an abandoned command waits for a retry.
+const ABANDONED_MAX: Duration = Duration::from_secs(1);
+/// After a round without a trial, slow commands pause for its duration divided by this. A client can
+/// then send several quick commands in sequence.
+const PAUSE_DIVISOR: u32 = 8;
 
 /// The commands that are not proposed yet because they need preparation.
 pub(super) struct Preparing<T> {
-    pub(super) fresh: VecDeque<Operation<T>>,
+    fresh: VecDeque<Operation<T>>,
+    /// The commands whose trial was interrupted.
+    slow: VecDeque<Operation<T>>,
     pub(super) stale: VecDeque<Operation<T>>,
     round: Option<Round<T>>,
     /// The work of the round, until the driver takes it.
     work: Option<Preparation>,
     /// The term and the index of the entry that the next round waits for.
     awaited: (u64, u64),
+    /// How many fresh commands are tried before the next slow one.
+    owed_trials: usize,
+    /// When the next slow command may start.
+    pause_end: Option<Time>,
     /// Whether commands and ticks are held back for an exclusive round.
     pub(super) is_exclusive: bool,
     /// Whether a read waits for a tick that is held back.
     owes_tick: bool,
 }
 
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Queue {
+    Fresh,
+    Slow,
+    Stale,
+}
+
 /// The commands that are being prepared.
 struct Round<T> {
     operations: Vec<Operation<T>>,
+    queue: Queue,
+    is_trial: bool,
+    started: Time,
     term: u64,
     /// The log time at which they run.
     time: u64,
 }
 
+impl<T> Operation<T> {
+    fn is_abandoned(&self) -> bool {
+        self.ticket.is_none() && self.acks != Acks::None
+    }
+}
+
 impl<T> Preparing<T> {
     pub(super) fn len(&self) -> usize {
-        self.fresh.len() + self.stale.len() + self.running().len()
+        self.fresh.len() + self.slow.len() + self.stale.len() + self.running().len()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Operation<T>> {
-        self.fresh.iter().chain(&self.stale).chain(self.running())
+        self.fresh.iter().chain(&self.slow).chain(&self.stale).chain(self.running())
     }
 
     pub(super) fn take_all(&mut self) -> Vec<Operation<T>> {
-        let Self { fresh, stale, round, .. } = std::mem::take(self);
-        fresh
-            .into_iter()
-            .chain(stale)
-            .chain(round.into_iter().flat_map(|it| it.operations))
-            .collect()
+        let Self { fresh, slow, stale, round, .. } = std::mem::take(self);
+        let running = round.into_iter().flat_map(|it| it.operations);
+        fresh.into_iter().chain(slow).chain(stale).chain(running).collect()
     }
 
-    /// The queue that rounds are taken from.
-    fn current(&mut self) -> &mut VecDeque<Operation<T>> {
-        if self.is_exclusive { &mut self.stale } else { &mut self.fresh }
+    fn queue(&mut self, queue: Queue) -> &mut VecDeque<Operation<T>> {
+        match queue {
+            Queue::Fresh => &mut self.fresh,
+            Queue::Slow => &mut self.slow,
+            Queue::Stale => &mut self.stale,
+        }
+    }
+
+    /// The queue that the next round is taken from, if one can start.
+    fn next_queue(&self, now: Time) -> Option<Queue> {
+        let waits = |queue: &VecDeque<Operation<T>>| !queue.iter().all(Operation::is_abandoned);
+        let is_slow_due = !self.is_paused(now) && (self.owed_trials == 0 || !waits(&self.fresh));
+        if waits(&self.stale) {
+            Some(Queue::Stale)
+        } else if is_slow_due && waits(&self.slow) {
+            Some(Queue::Slow)
+        } else {
+            waits(&self.fresh).then_some(Queue::Fresh)
+        }
+    }
+
+    fn is_paused(&self, now: Time) -> bool {
+        self.pause_end.is_some_and(|end| now < end)
     }
 
     fn running(&self) -> &[Operation<T>] {
         self.round.as_ref().map_or(&[], |round| &round.operations)
+    }
+
+    /// The commands that have been run, or are running.
+    fn started(&mut self) -> impl Iterator<Item = &mut Operation<T>> {
+        let running = self.round.iter_mut().flat_map(|round| &mut round.operations);
+        running.chain(&mut self.slow).chain(&mut self.stale)
     }
 }
 
@@ -80,10 +135,13 @@ impl<T> Default for Preparing<T> {
     fn default() -> Self {
         Self {
             fresh: VecDeque::new(),
+            slow: VecDeque::new(),
             stale: VecDeque::new(),
             round: None,
             work: None,
             awaited: (0, 0),
+            owed_trials: 0,
+            pause_end: None,
             is_exclusive: false,
             owes_tick: false,
         }
@@ -91,6 +149,17 @@ impl<T> Default for Preparing<T> {
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
+    /// Queues a command. A retry takes the place of its abandoned original.
+    pub(super) fn await_preparation(&mut self, operation: Operation<T>) {
+        let is_original =
+            |it: &&mut Operation<T>| it.is_abandoned() && it.id.is_some() && it.id == operation.id;
+        let original = self.preparing.started().find(is_original);
+        match original {
+            Some(original) => self.command_bytes -= std::mem::replace(original, operation).size,
+            None => self.preparing.fresh.push_back(operation),
+        }
+    }
+
     /// Takes the work of a new round. Pass its result to [`prepared`](Self::prepared).
     pub(in crate::replica) fn take_preparation(&mut self) -> Option<Preparation> {
         self.start_round();
@@ -98,22 +167,40 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Proposes the prepared commands of the round, and queues the others again.
-    pub(in crate::replica) fn prepared(&mut self, now: Time, commands: Vec<Bytes>) {
+    pub(in crate::replica) fn prepared(&mut self, now: Time, attempts: Vec<Attempt>) {
         self.now = now;
         self.expire();
-        let Some(Round { mut operations, term, time }) = self.preparing.round.take() else {
-            return;
-        };
+        let Some(round) = self.preparing.round.take() else { return };
+        let Round { operations: mut attempted, queue, is_trial, started, term, time } = round;
         let may_propose =
             self.is_leader() && self.consensus.term() == term && !self.consensus.is_transferring();
-        let rest = operations.split_off(if may_propose { commands.len() } else { 0 });
-        rest.into_iter().rev().for_each(|operation| self.preparing.current().push_front(operation));
-        // With the time of the round, no key expires between preparing and applying.
-        let entries = commands.iter().map(|command| Stamp { time, step: None }.attach(command));
+        let rest = attempted.split_off(if may_propose { attempts.len() } else { 0 });
+        rest.into_iter().rev().for_each(|it| self.preparing.queue(queue).push_front(it));
+        if is_trial {
+            self.preparing.owed_trials = self.preparing.owed_trials.saturating_sub(attempted.len());
+        } else {
+            self.preparing.owed_trials = self.preparing.fresh.len();
+            self.preparing.pause_end = Some(now + now.saturating_since(started) / PAUSE_DIVISOR);
+        }
+        let (mut operations, mut entries) = (Vec::new(), Vec::new());
+        for (operation, attempt) in attempted.into_iter().zip(attempts) {
+            match attempt {
+                Attempt::Interrupted => self.preparing.slow.push_back(operation),
+                // Later commands that depend on its changes turn out stale.
+                Attempt::Prepared(_) if operation.is_abandoned() => {
+                    self.command_bytes -= operation.size;
+                }
+                Attempt::Prepared(command) => {
+                    // With the time of the round, no key expires between preparing and applying.
+                    entries.push(Stamp { time, step: None }.attach(&command));
+                    operations.push(operation);
+                }
+            }
+        }
         if !self.has_space {
             operations.into_iter().for_each(|it| self.reject(it, ReplicaError::NoSpace));
         } else if !operations.is_empty()
-            && let Some(indexes) = self.propose_operations(operations, entries.collect(), true)
+            && let Some(indexes) = self.propose_operations(operations, entries, true)
         {
             self.preparing.awaited = (term, *indexes.end());
             self.proposed_ttl(*indexes.end());
@@ -128,37 +215,43 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.confirmed.entry(self.consensus.last_index() + 1).or_default().push(read);
     }
 
-    /// Answers the commands whose deadline has passed. Those that have been run continue without a
-    /// caller: a client's attempts are shorter than a slow command, and its next one gets the result.
+    /// Fails the commands whose deadline has passed, and abandons those that have been run.
     pub(super) fn expire_unprepared(&mut self) {
-        let (now, Preparing { fresh, stale, round, .. }) = (self.now, &mut self.preparing);
+        let (now, preparing) = (self.now, &mut self.preparing);
+        // Otherwise the next round waits for a commit.
+        let is_busy = preparing.round.is_some() || preparing.is_paused(now);
+        let error = if is_busy { ReplicaError::ScriptsRunning } else { ReplicaError::NoQuorum };
         let (mut late, mut tickets) = (Vec::new(), Vec::new());
-        for (queue, may_continue) in [(&mut *fresh, false), (&mut *stale, true)] {
-            let ends =
-                |it: &Operation<T>| it.deadline <= now && !(may_continue && it.ticket.is_some());
-            let (ended, rest): (VecDeque<_>, _) = queue.drain(..).partition(ends);
-            *queue = rest;
+        for queue in [Queue::Fresh, Queue::Slow, Queue::Stale] {
+            let ends = |it: &Operation<T>| {
+                it.deadline <= now && (queue == Queue::Fresh || it.ticket.is_none())
+            };
+            let (ended, rest): (VecDeque<_>, _) = preparing.queue(queue).drain(..).partition(ends);
+            *preparing.queue(queue) = rest;
             late.extend(ended);
         }
-        let running = round.iter_mut().flat_map(|round| &mut round.operations);
-        for operation in running.chain(stale).filter(|operation| operation.deadline <= now) {
-            operation.deadline = now + UNATTENDED_MAX;
+        for operation in preparing.started().filter(|operation| operation.deadline <= now) {
+            operation.deadline = now + ABANDONED_MAX;
             tickets.extend(operation.ticket.take());
         }
-        tickets.into_iter().for_each(|it| self.answer(it, Err(ReplicaError::QuorumFailed)));
-        late.into_iter().for_each(|operation| self.reject(operation, ReplicaError::NoQuorum));
+        tickets.into_iter().for_each(|it| self.answer(it, Err(error.clone())));
+        late.into_iter().for_each(|operation| self.reject(operation, error.clone()));
     }
 
     fn start_round(&mut self) {
         if self.preparing.round.is_some() {
             return;
         }
-        if self.preparing.stale.is_empty() {
+        let queue = self.preparing.next_queue(self.now);
+        if queue != Some(Queue::Stale) {
             self.end_exclusion();
-            if self.preparing.fresh.is_empty() {
-                return;
-            }
         }
+        let is_paused = self.preparing.is_paused(self.now);
+        let pause_end = self.preparing.pause_end;
+        if let Some(end) = pause_end.filter(|_| is_paused && !self.preparing.slow.is_empty()) {
+            self.expire_at(end);
+        }
+        let Some(queue) = queue else { return };
         if !self.is_leader() {
             for operation in self.preparing.take_all() {
                 self.reject(operation, self.not_leader());
@@ -176,25 +269,31 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.preparing.awaited = (term, self.require_tick().unwrap_or(0));
             return;
         }
-        self.preparing.is_exclusive = !self.preparing.stale.is_empty();
+        self.preparing.is_exclusive = queue == Queue::Stale;
         if self.preparing.is_exclusive && self.applied < self.consensus.last_index() {
             return;
         }
-        let operations = self.choose_round();
+        let operations = self.choose_round(queue);
         if !operations.is_empty() {
             let commands = operations.iter().map(|operation| operation.bytes.clone()).collect();
             let preparer = self.machine.preparer(time, self.options.command_bytes_max);
-            self.preparing.work = Some(Preparation { preparer, commands });
-            self.preparing.round = Some(Round { operations, term, time });
+            let is_alone = operations.len() == 1 && self.preparing.slow.is_empty() && !is_paused;
+            let (is_trial, started) = (queue == Queue::Fresh && !is_alone, self.now);
+            self.preparing.work = Some(Preparation { preparer, commands, is_trial });
+            self.preparing.round = Some(Round { operations, queue, is_trial, started, term, time });
         }
     }
 
     /// Takes the next commands. A retry waits for the original, and then needs no preparation.
-    fn choose_round(&mut self) -> Vec<Operation<T>> {
-        let queue = self.preparing.current();
+    fn choose_round(&mut self, queue: Queue) -> Vec<Operation<T>> {
+        let most = if queue == Queue::Slow { 1 } else { ROUND_MAX };
+        let queue = self.preparing.queue(queue);
         let (mut chosen, mut ids) = (Vec::new(), BTreeSet::new());
         for operation in std::mem::take(queue) {
-            if chosen.len() == ROUND_MAX || operation.id.is_some_and(|id| !ids.insert(id)) {
+            if chosen.len() == most
+                || operation.is_abandoned()
+                || operation.id.is_some_and(|id| !ids.insert(id))
+            {
                 queue.push_back(operation);
             } else if self.machine.stage(&operation.bytes) == Stage::Unprepared {
                 chosen.push(operation);

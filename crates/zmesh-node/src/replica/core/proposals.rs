@@ -43,7 +43,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.answer(operation.ticket.take(), Ok(applied));
         }
         match self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_clock() {
-            true => self.preparing.fresh.push_back(operation),
+            true => self.await_preparation(operation),
             false => self.queued.push(operation),
         }
     }

@@ -24,7 +24,7 @@ use super::merge::{directed, merged};
 use super::mirrors;
 use super::notifications::Notification;
 use super::store::{NewValue, Store};
-use super::version::{Version, cost};
+use super::version::{Version, charge};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
 use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row, header_row, stored_key};
 
@@ -197,7 +197,7 @@ impl<'a> Draft<'a> {
             return true;
         }
         let added = self.changes.iter().map(|(row, new)| size(row, new.as_ref()));
-        let removed = self.changes.keys().filter_map(|row| Some(self.store.get(row)?.cost()));
+        let removed = self.changes.keys().filter_map(|row| Some(self.store.get(row)?.charge()));
         self.store.fits_quota(added.sum(), removed.sum())
     }
 
@@ -218,7 +218,7 @@ impl<'a> Draft<'a> {
         let growth = first.map(|Undo { row, before, .. }| {
             let before = match before {
                 Some(before) => size(row, before.as_ref()),
-                None => self.store.get(row).map_or(0, Version::cost),
+                None => self.store.get(row).map_or(0, Version::charge),
             };
             let new = self.changes.get(row).and_then(Option::as_ref);
             let fed = new.filter(|_| pays_feeds).map(|it| self.index.feeds.cost(row, &it.value));
@@ -318,7 +318,7 @@ impl<'a> Draft<'a> {
         } else if value.len() > VALUE_BYTES_MAX {
             self.fail(Limit::ValueSize);
         }
-        self.written += cost(row.len(), value.len());
+        self.written += charge(&row, value.len());
         self.spend(value.len());
         self.split_trim(&row);
         let is_new = self.ended.contains(&row);
@@ -419,5 +419,5 @@ pub(super) struct Drafted {
 }
 
 fn size(row: &[u8], new: Option<&NewValue>) -> u64 {
-    new.map_or(0, |new| cost(row.len(), new.value.len()))
+    new.map_or(0, |new| charge(row, new.value.len()))
 }

@@ -243,12 +243,12 @@ impl Store {
 
     fn record(&mut self, event: Event) {
         if let Some(before) = event.replaced() {
-            self.live_bytes -= before.cost();
+            self.live_bytes -= before.charge();
             self.count_past(before);
         }
         match event.now.is_clear() {
             true => self.count_past(&event.now),
-            false => self.live_bytes += event.now.cost(),
+            false => self.live_bytes += event.now.charge(),
         }
         self.events.push(event);
     }
@@ -333,7 +333,7 @@ impl Store {
     /// Restores a snapshot version whose change is no longer in the history. Must be called before
     /// any changes are replayed.
     pub(super) fn restore_base(&mut self, version: Version) {
-        self.live_bytes += version.cost();
+        self.live_bytes += version.charge();
         self.live.insert(version.key.clone(), Latest::given(version));
     }
 

@@ -8,6 +8,7 @@ use std::ops::Deref;
 use triomphe::ThinArc;
 
 use super::key::Key;
+use crate::kv::layout::SCRIPTS;
 
 /// The bytes charged per version in addition to its key and value; roughly its memory overhead.
 const OVERHEAD: u64 = 100;
@@ -63,6 +64,11 @@ impl Version {
         self.version == 0
     }
 
+    /// Its [`charge`] while it is the latest version.
+    pub(super) fn charge(&self) -> u64 {
+        charge(self.key(), self.value().len())
+    }
+
     /// The size charged against the store's limits.
     pub(super) fn cost(&self) -> u64 {
         cost(self.key().len(), self.value().len())
@@ -80,6 +86,12 @@ impl Deref for Version {
 /// The size that a key and value are charged against the store's limits.
 pub(super) fn cost(key_bytes: usize, value_bytes: usize) -> u64 {
     (key_bytes + value_bytes) as u64 + OVERHEAD
+}
+
+/// What a row counts towards the quota. Cached scripts have a limit of their own, so that they never
+/// displace keys, and a full store can still run them.
+pub(super) fn charge(row: &[u8], value_bytes: usize) -> u64 {
+    if row.starts_with(SCRIPTS) { 0 } else { cost(row.len(), value_bytes) }
 }
 
 /// The numeric metadata of a version.

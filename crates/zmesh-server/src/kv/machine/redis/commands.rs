@@ -39,6 +39,7 @@ use super::reply::{Answer, Error, shown};
 pub use command::Command;
 pub use databases::database;
 pub(super) use scripts::RECORD;
+pub use streams::TOPIC_PREFIX;
 
 /// All commands. Those whose names start with `_` are internal to the Redis port.
 pub fn all() -> impl Iterator<Item = &'static Command> {
@@ -83,6 +84,12 @@ pub fn named(name: &[u8]) -> Option<&'static Command> {
 pub fn find(words: &[Bytes]) -> Answer<&'static Command> {
     let command = words.first().and_then(|name| named(name)).ok_or_else(|| unknown(words))?;
     Args::new(words).check_arity(command.arity).map(|()| command)
+}
+
+/// Whether released members lack a command, or the database that it names.
+pub fn needs_level_4(words: &[Bytes]) -> bool {
+    let Some(command) = words.first().and_then(|name| named(name)) else { return false };
+    command.needs_level_4 || command.name == "copy" && keys::copies_to_other_database(words)
 }
 
 pub fn unknown(words: &[Bytes]) -> Error {

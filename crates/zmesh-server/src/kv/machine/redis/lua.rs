@@ -11,6 +11,7 @@ mod json;
 mod limits;
 mod msgpack;
 mod patterns;
+mod random;
 mod resp;
 mod structs;
 
@@ -25,8 +26,9 @@ use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 
 use super::reply::{Answer, Error, require};
 use super::script_cache::{NO_SCRIPT, name_of};
-pub(super) use limits::Stopwatch;
+pub(super) use limits::{INTERRUPTED, Stopwatch};
 use limits::{Run, Switch, run_of};
+use random::Rand48;
 
 /// The chunk name of a script, as in Redis.
 const CHUNK: &str = "@user_script";
@@ -76,6 +78,8 @@ pub(super) struct Invocation<'a> {
     pub(super) is_resp3: bool,
     pub(super) seed: u64,
     pub(super) stopwatch: Stopwatch,
+    /// When the script is [interrupted](INTERRUPTED), if it is on trial.
+    pub(super) trial_end: Option<tokio::time::Instant>,
 }
 
 impl Interpreter {
@@ -244,8 +248,8 @@ fn register(lua: &Lua, native: &Table) -> mlua::Result<()> {
         Ok(())
     };
     native.set("log", lua.create_function(log)?)?;
-    native.set("random", lua.create_function(|lua, ()| Ok(run_of(lua)?.rng.f64()))?)?;
-    let seed = |lua: &Lua, seed: f64| run_of(lua).map(|mut run| run.rng.seed(seed.to_bits()));
+    native.set("random", lua.create_function(|lua, ()| Ok(run_of(lua)?.rng.fraction()))?)?;
+    let seed = |lua: &Lua, seed: f64| run_of(lua).map(|mut run| run.rng = Rand48::seeded(seed));
     native.set("randomseed", lua.create_function(seed)?)?;
     let set_resp3 = |lua: &Lua, is_resp3: bool| run_of(lua).map(|mut it| it.is_resp3 = is_resp3);
     native.set("set_resp3", lua.create_function(set_resp3)?)?;

@@ -1,12 +1,12 @@
 //! The scripts that `EVALSHA` can run. They are rows of the store, so every member has them.
 //!
-//! Pure. Invariant: the cache stays within its limits. It evicts the oldest scripts, those of `EVAL`
-//! before those of `SCRIPT LOAD`.
+//! Pure. Invariant: the cache stays within its own limits, and is not charged to the store's quota.
+//! It evicts the oldest scripts, those of `EVAL` first. Only `SCRIPT LOAD` evicts a loaded script.
 
 use bytes::Bytes;
 
-use super::super::capacity::Priority;
 use super::super::draft::Access;
+use super::super::version::cost;
 use super::db::Db;
 use super::reply::{Answer, Error};
 use crate::kv::command::KeyRange;
@@ -14,10 +14,10 @@ use crate::kv::layout::SCRIPTS;
 
 pub const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
 
-/// A full store accepts scripts, because clients release locks with them.
-pub(super) const PRIORITY: Priority = Priority::Leased;
+const TOO_LARGE: Error = Error::new(
+    "ERR the script is larger than the script cache: use EVAL, or see `zmesh kv limits` (nothing was changed)",
+);
 const SCRIPTS_MAX: usize = 2_048;
-const BYTES_MAX: usize = 16 << 20;
 
 /// A script in the cache.
 #[derive(Debug)]
@@ -49,25 +49,33 @@ pub(super) fn flush(db: &mut Db<'_>) {
     db.remove_all(SCRIPTS.into(), usize::MAX);
 }
 
+/// The number of cached scripts, and their size.
+pub(super) fn usage(db: &Db<'_>) -> (usize, u64) {
+    let rows = db.draft.range(&KeyRange::prefix(SCRIPTS), false);
+    rows.fold((0, 0), |(count, bytes), (row, it)| (count + 1, bytes + cost(row.len(), it.len())))
+}
+
 /// Adds a script. If that fails, the caller must roll the draft back.
 pub(super) fn insert(db: &mut Db<'_>, script: &Script) -> Answer<()> {
     let (mark, own) = (db.draft.mark(), row(name_of(&script.source).as_bytes()));
-    (db.priority, db.draft.access) = (PRIORITY, Access::Redis);
+    db.draft.access = Access::Redis;
+    let bytes_max = (db.draft.store.limits.bytes_max / 8).clamp(256 << 10, 16 << 20);
     let age = |row| db.draft.store.get(row).map_or(u64::MAX, |version| version.revision);
     let others = db.draft.range(&KeyRange::prefix(SCRIPTS), false).filter(|(row, _)| *row != own);
-    let mut others = Vec::from_iter(others.map(|(row, value)| {
-        (value.first().copied(), age(row), Bytes::copy_from_slice(row), value.len())
+    let mut others = Vec::from_iter(others.map(|(row, it)| {
+        (it.starts_with(&[1]), age(row), Bytes::copy_from_slice(row), cost(row.len(), it.len()))
     }));
     others.sort_unstable();
-    let mut bytes = script.source.len() + others.iter().map(|it| it.3).sum::<usize>();
-    for (count, (.., row, size)) in (1..=others.len()).rev().zip(others) {
-        if count < SCRIPTS_MAX && bytes <= BYTES_MAX {
-            break;
-        }
+    let value = [&[u8::from(script.is_loaded)], &script.source[..]].concat();
+    let mut bytes = cost(own.len(), value.len()) + others.iter().map(|it| it.3).sum::<u64>();
+    let mut count = 1 + others.len();
+    let mut victims = others.into_iter().filter(|(is_loaded, ..)| script.is_loaded || !is_loaded);
+    while count > SCRIPTS_MAX || bytes > bytes_max {
+        let (.., row, size) = victims.next().ok_or(TOO_LARGE)?;
         db.draft.remove(row);
-        bytes -= size;
+        (count, bytes) = (count - 1, bytes - size);
     }
-    db.draft.put(own, [&[u8::from(script.is_loaded)], &script.source[..]].concat().into());
+    db.draft.put(own, value.into());
     db.check(mark)
 }
 

@@ -97,7 +97,7 @@ impl Scripting {
         let Record { reply, cached, calls } = Record::decode(record.clone()).map_err(|_| STALE)?;
         let mut session = Session::begin(db);
         let is_same = !self.is_stale
-            && cached.is_none_or(|script| session.cache(db, &script).is_ok())
+            && cached.is_none_or(|script| cache::insert(db, &script).is_ok())
             && calls.iter().all(|(words, expected)| {
                 let reply = session.call(db, words);
                 reply.is_ok_and(|reply| digest(&encoded(&reply, false)) == *expected)
@@ -160,12 +160,6 @@ struct Session {
 impl Session {
     fn begin(db: &mut Db<'_>) -> Self {
         Self { seed: db.random(), priority: Priority::Ordinary, database: db.draft.database }
-    }
-
-    fn cache(&mut self, db: &mut Db<'_>, script: &cache::Script) -> Answer<()> {
-        cache::insert(db, script)?;
-        self.priority = self.priority.max(cache::PRIORITY);
-        Ok(())
     }
 
     /// Runs a command. Returns its reply, or `Err` if it reached a limit of the store.

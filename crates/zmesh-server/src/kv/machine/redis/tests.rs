@@ -68,6 +68,16 @@ fn expired_key_does_not_come_back_for_a_slower_clock() {
 }
 
 #[test]
+fn alphabetic_sort_keeps_the_order_of_equal_weights() {
+    let mut world = World::default();
+    world.tick();
+    world.run("rpush l 3 1 2");
+    for order in ["asc", "desc"] {
+        assert_eq!(world.run(&format!("sort l by w_* alpha {order}")), "*3 $1 3 $1 1 $1 2");
+    }
+}
+
+#[test]
 fn large_collection_expires_immediately_and_is_swept_later() {
     let mut world = World::default();
     world.run(&format!("sadd s {}; pexpire s 5", numbers(5_000)));

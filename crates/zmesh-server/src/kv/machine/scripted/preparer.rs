@@ -12,7 +12,7 @@ use super::super::redis::scripts::{Mode, Scripting};
 use super::super::{KvMachine, redis};
 use crate::kv::command::LogTime;
 use crate::kv::layout::Row;
-use crate::replica::Preparer;
+use crate::replica::{Attempt, Preparer};
 
 /// The size after which a round starts no further batch.
 const ROUND_BYTES: usize = 4 << 20;
@@ -28,7 +28,7 @@ impl KvMachine {
             ..Self::default()
         };
         let (mut started, mut bytes, mut last) = (None::<Instant>, 0, None::<Drafted>);
-        Box::new(move |command| {
+        Box::new(move |command, is_trial| {
             let is_over =
                 bytes > ROUND_BYTES || started.is_some_and(|it| it.elapsed() > ROUND_TIME);
             if is_over || last.as_ref().is_some_and(|last| last.purge.is_some()) {
@@ -38,24 +38,31 @@ impl KvMachine {
             if let Some(drafted) = last.take() {
                 copy.commit_copy(drafted);
             }
-            let Ok(batch) = Batch::decode(command.slice(1..)) else { return Some(command.clone()) };
+            let Ok(batch) = Batch::decode(command.slice(1..)) else {
+                return Some(Attempt::Prepared(command.clone()));
+            };
             let started = *started.get_or_insert_with(Instant::now);
-            let (drafted, batch) = copy.prepare(batch, started, bytes_max);
+            let Some((drafted, batch)) = copy.prepare(batch, started, bytes_max, is_trial) else {
+                return Some(Attempt::Interrupted);
+            };
             let prepared = batch.encode_as(PREPARED);
             (last, bytes) = (Some(drafted), bytes + prepared.len());
-            Some(prepared)
+            Some(Attempt::Prepared(prepared))
         })
     }
 
-    /// Runs a batch, and returns its changes and the batch that repeats them.
+    /// Runs a batch, and returns its changes and the batch that repeats them, unless it is on trial
+    /// and too slow.
     pub(super) fn prepare(
         &self,
         mut batch: Batch,
         started: Instant,
         bytes_max: usize,
-    ) -> (Drafted, Batch) {
+        is_trial: bool,
+    ) -> Option<(Drafted, Batch)> {
         batch.now = self.time.now;
-        let recorder = Recorder::new(Arc::clone(&self.interpreter), &batch, started, bytes_max);
+        let recorder =
+            Recorder::new(Arc::clone(&self.interpreter), &batch, started, bytes_max, is_trial);
         let mut scripting = Scripting::new(Mode::Record(Box::new(recorder)));
         let moment = Moment::new(self.time, None);
         let keyspace = self.keyspace(&moment, Access::Redis);
@@ -64,9 +71,12 @@ impl KvMachine {
             batch.commands.truncate(outcome.replies.len());
         }
         if let Mode::Record(recorder) = scripting.mode {
+            if recorder.is_interrupted() {
+                return None;
+            }
             recorder.rewrite(&mut batch.commands);
         }
-        (drafted, batch)
+        Some((drafted, batch))
     }
 
     fn commit_copy(&mut self, drafted: Drafted) {

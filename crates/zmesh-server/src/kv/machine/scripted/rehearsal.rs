@@ -23,8 +23,8 @@ pub struct Rehearsal {
 pub fn rehearse(batch: Batch) -> Answer<Rehearsal> {
     let mut machine = super::KvMachine::new();
     machine.time.now = batch.now;
-    let (_, batch) = machine.prepare(batch, tokio::time::Instant::now(), 1 << 20);
-    let record = batch.commands.last().and_then(|words| words.get(1)).cloned();
+    let prepared = machine.prepare(batch, tokio::time::Instant::now(), 1 << 20, false);
+    let record = prepared.and_then(|(_, batch)| batch.commands.last()?.get(1).cloned());
     let record = super::super::redis::scripts::Record::decode(record.unwrap_or_default());
     let record = record.map_err(|_| "ERR the script's keys are too large (nothing was done)")?;
     Ok(Rehearsal { reply: record.reply, calls: record.calls.into_iter().map(|it| it.0).collect() })

@@ -4,7 +4,7 @@ use super::super::redis::batch::{Batch, Outcome};
 use super::*;
 use crate::kv::{Command, Limits};
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
-use crate::replica::{CommandId, FEATURE_LEVEL, Machine, Stamp, image_bytes};
+use crate::replica::{Attempt, CommandId, FEATURE_LEVEL, Machine, Stamp, image_bytes};
 
 const COUNT: &str =
     "local n = (redis.call('get', 'n') or 0) + 1 redis.call('set', 'n', n) return n";
@@ -33,7 +33,14 @@ impl World {
     }
 
     fn prepare(&self, submission: &Bytes) -> Bytes {
-        self.machine.preparer(self.now, 8 << 20)(submission).unwrap()
+        let attempt = self.machine.preparer(self.now, 8 << 20)(submission, false);
+        let Some(Attempt::Prepared(prepared)) = attempt else { panic!("{attempt:?}") };
+        prepared
+    }
+
+    fn limit(&mut self, bytes_max: u64) {
+        let limits = Command::Limits(Limits { bytes_max, ..Limits::default() });
+        self.apply(&Submission::Once { command: limits.encode().unwrap() }.encode());
     }
 
     fn reply(&mut self, prepared: &Bytes) -> String {
@@ -135,8 +142,7 @@ fn script_that_reaches_a_limit_of_the_store_changes_nothing() {
     assert_undone(&["redis.pcall('set', '_lock/a', 1)"], "belong to zmesh");
     assert_undone(&["redis.pcall('get', '\\255redis/s')"], "belong to zmesh");
     let mut world = World::new();
-    let limits = Command::Limits(Limits { bytes_max: 10_000, ..Limits::default() });
-    world.apply(&Submission::Once { command: limits.encode().unwrap() }.encode());
+    world.limit(10_000);
     let fill = "for i = 1, 100 do redis.pcall('set', i, ('x'):rep(1000)) end";
     assert!(world.eval(fill).starts_with("-OOM"));
     assert_eq!(world.run(&["dbsize"]), ":0");
@@ -211,4 +217,63 @@ fn cache_evicts_evaluated_scripts_before_loaded_ones() {
     let names = [name("return 1"), name(&large(0)), name(&large(1))];
     assert_eq!(world.run(&["script", "exists", &names[0], &names[1], &names[2]]), "*3 :1 :0 :1");
     assert_eq!(world.run(&["dbsize"]), ":0");
+}
+
+#[test]
+fn cache_is_small_takes_no_space_from_keys_and_works_in_a_full_store() {
+    let mut world = World::new();
+    world.limit(10_000);
+    let loaded = world.run(&["script", "load", "return 7"]);
+    for number in 0..30 {
+        assert_eq!(world.eval(&format!("return 1 --{number}{}", " ".repeat(20_000))), ":1");
+    }
+    assert_eq!(world.machine.inner().store.bytes(), 0);
+    assert!(world.run(&["_scripts"]).contains(" 13 "));
+    assert_eq!(world.run(&["set", "k", &"x".repeat(9_800)]), "+OK");
+    world.limit(1_000);
+    let large = format!("return 2 --{}", " ".repeat(256 << 10));
+    assert_eq!(world.eval(&large), ":2");
+    assert!(world.run(&["script", "load", &large]).contains("larger than the script cache"));
+    let release = world.run(&["script", "load", "return redis.call('del', 'k')"]);
+    for (name, reply) in [(loaded, ":7"), (release, ":1")] {
+        assert_eq!(world.run(&["evalsha", &name["$40 ".len()..], "0"]), reply);
+    }
+}
+
+#[test]
+fn slow_script_on_trial_is_interrupted_even_under_pcall() {
+    let endless = "while true do pcall(function() while true do end end) end";
+    let submission = Submission::Once { command: scripted(&["eval", endless, "0"]) }.encode();
+    let attempt = World::new().machine.preparer(1_000, 8 << 20)(&submission, true);
+    assert_eq!(attempt, Some(Attempt::Interrupted));
+}
+
+#[test]
+fn libraries_return_the_values_of_redis() {
+    let mut world = World::new();
+    for (script, reply) in [
+        ("math.randomseed(42) return {math.random(1000), math.random(1000)}", "*2 :745 :343"),
+        ("return cmsgpack.pack(2^63) == '\\202\\95\\0\\0\\0'", ":1"),
+        ("return cjson.new().encode({cjson._VERSION})", "$9 [\"2.1.0\"]"),
+    ] {
+        assert_eq!(world.eval(script), reply);
+    }
+    let reply = world.run(&["eval_ro", "return redis.call('publish', 'a', 1)", "0"]);
+    assert!(reply.contains("read-only scripts"), "{reply}");
+}
+
+#[test]
+fn stream_cannot_get_the_name_of_a_topic() {
+    let mut world = World::new();
+    world.run(&["xadd", "s", "*", "a", "1"]);
+    for call in [
+        "'rename', 's', 'zmesh:t'",
+        "'renamenx', 's', 'zmesh:t'",
+        "'copy', 's', 'zmesh:t', 'db', 1",
+        "'restore', 'zmesh:t', 0, redis.call('dump', 's')",
+    ] {
+        assert!(world.eval(&format!("redis.call({call})")).contains("is the topic"), "{call}");
+    }
+    world.run(&["set", "k", "v"]);
+    assert_eq!(world.run(&["rename", "k", "zmesh:t"]), "+OK");
 }

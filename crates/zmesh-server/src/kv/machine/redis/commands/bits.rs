@@ -49,8 +49,11 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let new = args.option(&["0", "1"]).ok_or("ERR bit is not an integer or out of range")?;
     let mut value = db.string(key)?.unwrap_or_default().to_vec();
     let old = bit(&value, at);
-    put_bit(&mut value, at, new == "1");
-    db.draft.put(key.clone(), value.into());
+    let is_unchanged = at / 8 < value.len() && old == (new == "1");
+    if !(is_unchanged && db.draft.has_clock) {
+        put_bit(&mut value, at, new == "1");
+        db.draft.put(key.clone(), value.into());
+    }
     Ok(old.into())
 }
 

@@ -12,7 +12,7 @@ use super::groups::{Group, Pending};
 use super::rdb::{self, Value};
 use super::scores::Selection;
 use super::stream_id::numbers;
-use super::streams::Stream;
+use super::streams::{Stream, admit_name};
 use super::{lists, members, scores};
 use crate::kv::command::KeyRange;
 
@@ -74,6 +74,9 @@ fn restore(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(ttl >= 0, "ERR Invalid TTL value, must be >= 0")?;
     let expiry = (ttl > 0).then(|| ttl.saturating_add_unsigned(origin).unsigned_abs());
     let value = Value::decode(payload, &|work| db.draft.spend(work))?;
+    if matches!(value, Value::Stream(_)) {
+        admit_name(db, Kind::Stream, key)?;
+    }
     db.delete(key);
     if expiry.is_none_or(|expiry| expiry > db.now) {
         let object = import(db, key, value)?;

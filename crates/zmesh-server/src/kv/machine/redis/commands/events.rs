@@ -55,8 +55,10 @@ pub(in crate::kv::machine::redis) fn notify(
     let mut changes = draft.key_changes(mark);
     let first = words.get(1).map(|key| draft.scoped(key.clone()));
     let transfer = transfer_events(name, words);
+    // Redis reports a push before its pop, and otherwise the source first.
+    let is_push_first = transfer.is_some_and(|[from, _]| from.ends_with("pop"));
     if transfer.is_some() {
-        changes.sort_by_key(|change| Some(&change.key) != first.as_ref());
+        changes.sort_by_key(|change| (Some(&change.key) == first.as_ref()) == is_push_first);
     }
     for change in &changes {
         let key = &change.key;
@@ -73,7 +75,7 @@ pub(in crate::kv::machine::redis) fn notify(
                 let is_target = !is_source || words[1] == words[2];
                 let is_gone = change.after.is_none();
                 let all =
-                    [(is_source, (class, from)), (is_target, (class, to)), (is_gone, DELETED)];
+                    [(is_target, (class, to)), (is_source, (class, from)), (is_gone, DELETED)];
                 all.into_iter().filter_map(|(holds, event)| holds.then_some(event)).collect()
             }
             None => events(class, event_name(name, words), change),

@@ -4,12 +4,13 @@
 
 use bytes::Bytes;
 
-use super::super::args::Args;
+use super::super::args::{Args, parsed};
 use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::databases::{OUT_OF_RANGE, SAME_KEY, database};
+use super::streams::admit_name;
 use crate::kv::command::KeyRange;
 use crate::kv::machine::version::cost;
 
@@ -47,6 +48,7 @@ fn rename(db: &mut Db<'_>, args: &mut Args<'_>, replaces: bool) -> Answer {
     if from == to || !replaces && db.find(to).is_some() {
         return Ok(false.into());
     }
+    admit_name(db, object.kind, to)?;
     let selected = db.draft.database;
     relocate(db, object, selected, to);
     Ok(true.into())
@@ -85,7 +87,14 @@ fn copy(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(from != to || target != db.draft.database, SAME_KEY)?;
     let source =
         db.find(from).filter(|_| replaces || db.within(target, |db| db.find(to).is_none()));
+    source.iter().try_for_each(|source| admit_name(db, source.kind, to))?;
     Ok(source.inspect(|source| duplicate(db, source, target, to)).is_some().into())
+}
+
+/// Whether a `COPY` names a database other than 0.
+pub(super) fn copies_to_other_database(words: &[Bytes]) -> bool {
+    let mut options = words.get(3..).unwrap_or_default().windows(2);
+    options.any(|it| it[0].eq_ignore_ascii_case(b"DB") && parsed(&it[1]).is_some_and(|n: u8| n > 0))
 }
 
 /// Copies a key of the selected database to the key `to` of `database`.

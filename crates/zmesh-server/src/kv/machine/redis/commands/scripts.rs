@@ -6,7 +6,7 @@ use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::super::script_cache::{self as cache, NO_SCRIPT};
-use super::command::{Command, scripted};
+use super::command::{Command, read, scripted};
 
 pub(super) const COMMANDS: &[Command] = &[
     scripted("eval", -3, |_, _| Err(NO_LUA)),
@@ -15,6 +15,7 @@ pub(super) const COMMANDS: &[Command] = &[
     scripted("evalsha_ro", -3, |_, _| Err(NO_LUA)),
     scripted("script", -2, script),
     scripted(RECORD, 2, |_, _| Err(NO_LUA)),
+    read("_scripts", 1, describe).since_level_4(),
 ];
 
 /// The command that replaces a script in a prepared batch.
@@ -38,4 +39,10 @@ fn script(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         (Some(_), _) => Err(args.wrong_number()),
         (None, _) => Err(args.unknown_subcommand()),
     }
+}
+
+/// The number of cached scripts and their size, for `INFO memory`.
+fn describe(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
+    let (count, bytes) = cache::usage(db);
+    Ok(format!("{count} {bytes}").into())
 }

@@ -101,22 +101,25 @@ impl<'a> Options<'a> {
         args.end().map(|()| options)
     }
 
-    /// Sorts in ascending order. Elements of equal weight are ordered by their bytes.
-    fn sorted(&self, db: &mut Db<'_>, elements: Vec<Bytes>) -> Answer<Vec<Bytes>> {
+    /// Elements of equal weight are ordered by their bytes, but with `ALPHA` they keep their order.
+    fn sorted(&self, db: &mut Db<'_>, mut elements: Vec<Bytes>) -> Answer<Vec<Bytes>> {
         if matches!(self.by, Pattern::Constant) {
+            if self.is_descending {
+                elements.reverse();
+            }
             return Ok(elements);
         }
         let weighted = elements.into_iter().map(|element| {
             let weight = self.by.value(db, &element);
             if self.is_alpha {
-                return Ok((0, weight, element));
+                return Ok(((0, weight), element));
             }
             let number = weight.filter(|it| !it.is_empty()).map_or(Ok(0.0), |it| float(&it));
-            Ok((sortable(number.map_err(|_| NOT_NUMBER)?), None, element))
+            Ok(((sortable(number.map_err(|_| NOT_NUMBER)?), Some(element.clone())), element))
         });
         let mut weighted = weighted.collect::<Answer<Vec<_>>>()?;
-        weighted.sort_unstable();
-        Ok(weighted.into_iter().map(|(_, _, element)| element).collect())
+        weighted.sort_by(|(a, _), (b, _)| if self.is_descending { b.cmp(a) } else { a.cmp(b) });
+        Ok(weighted.into_iter().map(|(_, element)| element).collect())
     }
 }
 
@@ -136,10 +139,7 @@ fn elements(db: &mut Db<'_>, key: &Bytes) -> Answer<Vec<Bytes>> {
 
 fn sort(db: &mut Db<'_>, args: &mut Args<'_>, may_store: bool) -> Answer {
     let (key, options) = (args.word()?, Options::read(args, may_store)?);
-    let mut sorted = elements(db, key).and_then(|elements| options.sorted(db, elements))?;
-    if options.is_descending {
-        sorted.reverse();
-    }
+    let sorted = elements(db, key).and_then(|elements| options.sorted(db, elements))?;
     let mut values = Vec::new();
     for element in sorted.iter().skip(options.offset).take(options.count.unwrap_or(usize::MAX)) {
         values.extend(options.gets.iter().map(|pattern| pattern.value(db, element)));

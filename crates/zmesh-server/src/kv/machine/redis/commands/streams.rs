@@ -25,6 +25,9 @@ pub(super) const COMMANDS: &[Command] = &[
     read("xread", -4, follow),
 ];
 
+/// The prefix of the streams that the port serves from the log, in every database.
+pub const TOPIC_PREFIX: &[u8] = b"zmesh:";
+
 /// Maximum entries that one approximate trim removes by default.
 const TRIMMED_MAX: usize = 10_000;
 
@@ -299,4 +302,12 @@ pub(super) fn found_or_wait(
     }
     reading.timeout.inspect(|millis| db.block(*millis, reading.keys, again));
     Reply::NullArray
+}
+
+/// Refuses to give a stream the name of a topic, because no stream command could reach it.
+pub(super) fn admit_name(db: &Db<'_>, kind: Kind, key: &[u8]) -> Answer<()> {
+    require(
+        !(db.draft.has_clock && kind == Kind::Stream && key.starts_with(TOPIC_PREFIX)),
+        "ERR the stream zmesh:NAME is the topic NAME: choose another name (nothing was changed)",
+    )
 }

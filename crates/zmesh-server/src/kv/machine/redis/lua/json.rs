@@ -37,6 +37,9 @@ impl Default for Settings {
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
+    library.set("_NAME", "cjson")?;
+    library.set("_VERSION", "2.1.0")?;
+    library.set("new", lua.create_function(|lua, ()| self::library(lua))?)?;
     library.set("null", Value::NULL)?;
     library.set("decode", lua.create_function(decode)?)?;
     library.set("encode", lua.create_function(encode)?)?;

@@ -13,6 +13,7 @@ use mlua::{AppDataRefMut, HookTriggers, Lua, Table, Value, VmState};
 
 use super::super::reply::Error;
 use super::Invocation;
+use super::random::Rand48;
 
 /// Two attempts must fit into the timeout of a request.
 const TIME_MAX: Duration = Duration::from_secs(2);
@@ -32,6 +33,8 @@ pub(super) const STACK: Error =
     Error::new("ERR the script's recursion caused a stack overflow (nothing was changed)");
 const KILLED: Error =
     Error::new("ERR Script killed by user with SCRIPT KILL... (nothing was changed)");
+/// Ends a trial. No client sees this error.
+pub(in super::super) const INTERRUPTED: Error = Error::new("ERR the script must wait for its turn");
 
 /// The start of the time that scripts may take.
 #[derive(Clone, Copy, Debug)]
@@ -44,11 +47,12 @@ pub(super) struct Switch(AtomicU8);
 /// The state of the running script.
 pub(super) struct Run {
     stopwatch: Stopwatch,
+    trial_end: Option<tokio::time::Instant>,
     switch: Arc<Switch>,
     pub(super) exceeded: Option<Error>,
     /// The protocol of the replies to its calls.
     pub(super) is_resp3: bool,
-    pub(super) rng: fastrand::Rng,
+    pub(super) rng: Rand48,
 }
 
 impl Stopwatch {
@@ -74,10 +78,11 @@ impl Run {
         switch.0.store(Switch::RUNNING, Ordering::Relaxed);
         Self {
             stopwatch: invocation.stopwatch,
+            trial_end: invocation.trial_end,
             switch,
             exceeded: None,
             is_resp3: false,
-            rng: fastrand::Rng::with_seed(invocation.seed),
+            rng: Rand48(invocation.seed),
         }
     }
 }
@@ -112,6 +117,8 @@ pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
         run.exceeded.get_or_insert(KILLED);
     } else if run.stopwatch.0.elapsed() > TIME_MAX {
         run.exceeded.get_or_insert(TIME);
+    } else if run.trial_end.is_some_and(|end| tokio::time::Instant::now() > end) {
+        run.exceeded.get_or_insert(INTERRUPTED);
     }
     run.exceeded.as_ref().map_or(Ok(()), |limit| Err(mlua::Error::runtime(limit.text())))
 }

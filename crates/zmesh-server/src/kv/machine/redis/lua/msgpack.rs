@@ -53,8 +53,10 @@ fn write(lua: &Lua, out: &mut Vec<u8>, value: &Value, depth: usize) -> mlua::Res
         drop(encode::write_str_len(out, text.as_bytes().len() as u32));
         out.extend_from_slice(&text.as_bytes());
     } else if let Some(number) = number(value) {
+        // The cast saturates, and `i64::MAX` converts back to 2^63.
+        let is_integer = number as i64 as f64 == number && number as i64 != i64::MAX;
         match number {
-            _ if number as i64 as f64 == number => drop(encode::write_sint(out, number as i64)),
+            _ if is_integer => drop(encode::write_sint(out, number as i64)),
             _ if f64::from(number as f32) == number => drop(encode::write_f32(out, number as f32)),
             _ => drop(encode::write_f64(out, number)),
         }

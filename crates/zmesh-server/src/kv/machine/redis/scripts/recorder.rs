@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::super::args::Args;
 use super::super::batch::{self, Batch};
-use super::super::commands::{self, RECORD};
+use super::super::commands::{self, RECORD, TOPIC_PREFIX};
 use super::super::db::Db;
-use super::super::lua::{Compiled, Interpreter, Invocation, Stopwatch};
+use super::super::lua::{Compiled, INTERRUPTED, Interpreter, Invocation, Stopwatch};
 use super::super::reply::{Answer, Error, Reply, require};
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
 use super::{Record, Session, digest, encoded, needs_lua};
@@ -20,6 +20,9 @@ use crate::codec::Writer;
 
 /// The time after which a round starts no further batch, and a pipeline no further command.
 pub(in crate::kv::machine) const ROUND_TIME: Duration = Duration::from_millis(100);
+/// How long a script on trial may run, and how long after the start of its round.
+const TRIAL_TIME: Duration = Duration::from_millis(50);
+const TRIAL_ROUND_TIME: Duration = Duration::from_millis(250);
 /// The size of the records after which a pipeline continues in another batch.
 const RECORDS_BYTES: usize = 256 << 10;
 /// An upper bound on the size of a batch without its commands, or of a record of an error.
@@ -29,6 +32,7 @@ const TOO_LARGE: Error = Error::new(
     "ERR the script's commands and reply exceed 8 MiB: do less at a time (nothing was changed)",
 );
 const NOT_ALLOWED: Error = Error::new("ERR This Redis command is not allowed from script");
+const READ_ONLY: Error = Error::new("ERR Write commands are not allowed from read-only scripts.");
 /// The commands of connections and servers that Redis refuses in scripts, or that the port answers.
 const FORBIDDEN: &str = "auth client cluster command config discard eval eval_ro evalsha evalsha_ro \
     exec function hello info multi psubscribe pubsub punsubscribe quit readonly readwrite reset \
@@ -46,6 +50,9 @@ pub(in crate::kv::machine) struct Recorder {
     started: Instant,
     /// The scripts of a batch share one time limit.
     stopwatch: Stopwatch,
+    /// Whether a slow script is interrupted, and whether one was.
+    is_trial: bool,
+    is_interrupted: bool,
 }
 
 /// One script while it runs.
@@ -63,6 +70,7 @@ impl Recorder {
         batch: &Batch,
         started: Instant,
         bytes_max: usize,
+        is_trial: bool,
     ) -> Self {
         let size =
             |words: &Vec<Bytes>| if needs_lua(words) { OVERHEAD_BYTES } else { batch::size(words) };
@@ -76,16 +84,22 @@ impl Recorder {
             bytes_max: bytes_max.saturating_sub(fixed),
             started,
             stopwatch: Stopwatch::start(),
+            is_trial,
+            is_interrupted: false,
         }
     }
 
     /// Runs a command that needs Lua, and appends its record.
     pub(super) fn record(&mut self, db: &mut Db<'_>, args: &mut Args<'_>) -> Reply {
+        if self.is_interrupted {
+            return INTERRUPTED.into();
+        }
         let (session, bytes_left) = (Session::begin(db), self.bytes_max.saturating_sub(self.bytes));
         let mut recording = Recording { db, session, record: Record::default(), bytes_left };
         let reply = recording.run(self, args);
         let Recording { db, session, mut record, .. } = recording;
         session.end(db);
+        self.is_interrupted = reply.as_ref().is_err_and(|error| *error == INTERRUPTED);
         record.reply = reply.unwrap_or_else(|error| encoded(&error.into(), false));
         let bytes = record.encode();
         self.bytes += bytes.len();
@@ -94,7 +108,15 @@ impl Recorder {
     }
 
     pub(super) fn has_done_enough(&self) -> bool {
-        self.bytes > RECORDS_BYTES || self.started.elapsed() > ROUND_TIME
+        self.is_interrupted || self.bytes > RECORDS_BYTES || self.started.elapsed() > ROUND_TIME
+    }
+
+    pub(in crate::kv::machine) fn is_interrupted(&self) -> bool {
+        self.is_interrupted
+    }
+
+    fn trial_end(&self) -> Option<Instant> {
+        self.is_trial.then(|| (Instant::now() + TRIAL_TIME).min(self.started + TRIAL_ROUND_TIME))
     }
 
     /// Replaces the scripts by their records. Those that did not run lose their arguments.
@@ -138,6 +160,7 @@ impl Recording<'_, '_> {
             is_resp3: recorder.is_resp3,
             seed: self.session.seed,
             stopwatch: recorder.stopwatch,
+            trial_end: recorder.trial_end(),
         };
         self.atomically(|this| {
             let mut call = |words, is_resp3| this.call(words, is_resp3, may_write);
@@ -165,7 +188,7 @@ impl Recording<'_, '_> {
     fn cache(&mut self, script: cache::Script) -> Answer<()> {
         self.atomically(|this| {
             this.spend(script.source.len())?;
-            this.session.cache(this.db, &script)
+            cache::insert(this.db, &script)
         })?;
         self.record.cached = Some(script);
         Ok(())
@@ -222,6 +245,8 @@ impl Record {
 fn admit(words: &[Bytes], may_write: bool) -> Answer<()> {
     let name = Args::new(words).name();
     require(!FORBIDDEN.split(' ').any(|it| it == name), NOT_ALLOWED)?;
+    // Redis counts these as writes, because it replicates them.
+    require(may_write || !matches!(name.as_str(), "pfcount" | "publish" | "spublish"), READ_ONLY)?;
     if super::CONNECTION_COMMANDS.contains(&name.as_str()) {
         return Ok(());
     }
@@ -232,15 +257,12 @@ fn admit(words: &[Bytes], may_write: bool) -> Answer<()> {
         _ => words.get(1..2).filter(|_| name.starts_with('x')),
     };
     require(
-        !keys.unwrap_or_default().iter().any(|key| key.starts_with(b"zmesh:")),
+        !keys.unwrap_or_default().iter().any(|key| key.starts_with(TOPIC_PREFIX)),
         "ERR a script cannot use the streams zmesh:TOPIC",
     )?;
     let command = commands::named(name.as_bytes()).filter(|_| !name.starts_with('_'));
     let command = command.ok_or("ERR Unknown command called from script")?;
     (Args::new(words).check_arity(command.arity))
         .map_err(|_| "ERR Wrong number of args calling command from script")?;
-    require(
-        may_write || !command.is_write,
-        "ERR Write commands are not allowed from read-only scripts.",
-    )
+    require(may_write || !command.is_write, READ_ONLY)
 }
