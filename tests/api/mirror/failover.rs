@@ -390,3 +390,21 @@ async fn promotion_counts_the_acknowledged_records_that_are_delivered_again() {
     stop(running).await;
     assert_eq!(west.promote(&orders()).await.redelivered, [("g".to_owned(), 2)].into());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revisions_that_change_no_mirrored_key_are_no_lag() {
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    east.kv.set("users/1", "ada").await.unwrap();
+    let running = run(west.mirror_of(&east, &users()));
+    west.wait_for(&users(), State::Following).await;
+    east.kv.set("other", "key").await.unwrap();
+    let end = format!("{}@", east.kv.state().await.unwrap().revision);
+    until("the source's revision", async || {
+        let status = west.wait_for(&users(), State::Following).await;
+        assert_eq!(status.lag, 0);
+        status.position?.starts_with(&end).then_some(())
+    })
+    .await;
+    stop(running).await;
+    assert!(west.promote(&users()).await.not_copied.is_empty());
+}

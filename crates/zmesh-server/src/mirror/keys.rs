@@ -316,6 +316,11 @@ impl Keys<'_> {
                         self.checkpoint.is_rewound = true;
                         return Err(self.mirror.rewound());
                     }
+                    if events.is_empty() {
+                        let end = usage.state.revision;
+                        position.number =
+                            skip_unrelated(&source, &query, position.number, end).await?;
+                    }
                     self.report(position, usage.state.revision).await?;
                     self.check_chain().await?;
                 }
@@ -326,7 +331,7 @@ impl Keys<'_> {
             events.extend(page.events);
             query.from = page.next;
             // Some changes of the last revision may not have arrived yet.
-            position = Revision { number: page.next.revision.saturating_sub(1), ..from };
+            position.number = position.number.max(page.next.revision.saturating_sub(1));
             let whole = events.partition_point(|event| event.revision <= position.number);
             let rest = events.split_off(whole);
             let windows = tracker.windows(&std::mem::replace(&mut events, rest));
@@ -437,6 +442,25 @@ impl Keys<'_> {
             mark.value = self.checkpoint.to_bytes();
         }
     }
+}
+
+/// Returns the last revision up to `end` that `position` reaches without passing a change that
+/// matches the query. A waiting query does not report revisions that have none.
+async fn skip_unrelated(
+    source: &Kv,
+    query: &EventQuery,
+    mut position: u64,
+    end: u64,
+) -> Result<u64, kv::Error> {
+    let mut query = EventQuery { from: Position::after(position), limit: 1, ..query.clone() };
+    while position < end {
+        let page = source.row_changes(query.clone()).await?;
+        if !page.events.is_empty() || page.next == query.from {
+            break;
+        }
+        (position, query.from) = (page.next.revision.saturating_sub(1), page.next);
+    }
+    Ok(position.min(end))
 }
 
 fn is_large(key: &Key) -> bool {

@@ -89,13 +89,19 @@ impl Kv {
     /// the replica is of an earlier release.
     #[doc(hidden)]
     pub async fn next_row_changes(&self, query: EventQuery) -> Result<Events, Error> {
+        events(long_poll(|| self.ask_rows(Reader::Waiting(None), query.clone())).await?)
+    }
+
+    /// Like [`next_row_changes`](Self::next_row_changes), from the leader and without waiting.
+    #[doc(hidden)]
+    pub async fn row_changes(&self, query: EventQuery) -> Result<Events, Error> {
+        events(self.ask_rows(Reader::Leader, query).await?)
+    }
+
+    async fn ask_rows(&self, reader: Reader<'_>, query: EventQuery) -> Result<Answer, Error> {
         let all = Query::Events(EventQuery { range: KeyRange::all(), ..query.clone() }).encode()?;
         let query = ExtendedQuery::RowEvents(query).encode()?;
-        let poll = || async {
-            let answer = self.send_either(Reader::Waiting(None), query.clone(), all.clone());
-            Answer::decode(answer.await?)
-        };
-        events(long_poll(poll).await?)
+        Answer::decode(self.send_either(reader, query, all).await?)
     }
 }
 
