@@ -22,6 +22,9 @@ use super::{Connect, Context};
 /// Maximum lag, in entries, at which a member counts as caught up. Under load, the lag is never
 /// zero.
 const LAG_MAX: u64 = 1_000;
+/// The polls within which a member must receive all that was committed before them, to count as
+/// caught up. Entries may have any size, so their number is not enough.
+const ROUND_POLLS: u32 = 5;
 /// Interval between polls of a member's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time to wait for a new node to appear in the mesh, unless `--timeout` is given. The default of
@@ -369,7 +372,7 @@ impl<'a> Members<'a> {
     async fn catch_up(&self, node: &NodeId) -> Result<(), Failure> {
         for service in &self.services {
             let mut progress = Progress::new(self.context.out);
-            let name = service.service();
+            let (name, mut round) = (service.service(), Round::default());
             loop {
                 if self.client.time_left().is_zero() {
                     let message =
@@ -380,7 +383,7 @@ impl<'a> Members<'a> {
                 // Errors are retried on the next poll.
                 let roster = service.members(self.client.time_left()).await;
                 if let Ok(roster) = roster
-                    && show_progress(&roster, node, &mut progress)
+                    && show_progress(&roster, node, &mut round, &mut progress)
                 {
                     break;
                 }
@@ -410,8 +413,31 @@ impl<'a> Members<'a> {
     }
 }
 
+/// A member's attempt to reach a commit index within [`ROUND_POLLS`].
+#[derive(Debug, Default)]
+struct Round {
+    target: u64,
+    polls_left: u32,
+}
+
+impl Round {
+    /// Takes the result of a poll, and returns whether the member has reached the target in time.
+    fn is_complete(&mut self, commit: u64, lag: u64) -> bool {
+        if self.polls_left == 0 {
+            *self = Self { target: commit, polls_left: ROUND_POLLS };
+        }
+        self.polls_left -= 1;
+        commit.saturating_sub(lag) >= self.target
+    }
+}
+
 /// Shows a member's progress, and returns whether it has caught up.
-fn show_progress(roster: &Roster, node: &NodeId, progress: &mut Progress) -> bool {
+fn show_progress(
+    roster: &Roster,
+    node: &NodeId,
+    round: &mut Round,
+    progress: &mut Progress,
+) -> bool {
     let Some(member) = roster.member(node) else { return false };
     if member.voter {
         return true;
@@ -425,7 +451,8 @@ fn show_progress(roster: &Roster, node: &NodeId, progress: &mut Progress) -> boo
         let what = format!("{}: entries on {node}", roster.service);
         progress.set(&what, roster.commit.saturating_sub(follower.lag), roster.commit);
     }
-    follower.active && follower.state == FollowerState::Replicating && follower.lag <= LAG_MAX
+    let is_near = round.is_complete(roster.commit, follower.lag) && follower.lag <= LAG_MAX;
+    is_near && follower.active && follower.state == FollowerState::Replicating
 }
 
 fn unknown(node: &NodeId) -> Failure {

@@ -136,7 +136,7 @@ settings! {
         /// Maximum lag, in entries, at which a learner can be promoted to voter [default: 1000].
         ///
         /// With larger values, the quorum may have to wait for the new voter. With smaller values,
-        /// a learner may never qualify under load.
+        /// a learner may never qualify under load. It must also lack at most 8 MiB.
         #[arg(long, env = "ZMESH_PROMOTE_LAG", value_name = "COUNT")]
         promote_lag: u64 = Options::default().promote_lag_max;
 

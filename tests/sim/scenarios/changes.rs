@@ -93,6 +93,23 @@ fn learner_that_lags_is_not_promoted() {
     assert!(matches!(refused, Some(Err(ReplicaError::MemberLags { .. }))), "{refused:?}");
 }
 
+#[test]
+fn learner_that_lacks_a_few_large_entries_is_not_promoted() {
+    let (mut cluster, leader) = Cluster::elected(3);
+    let new = cluster.join(3);
+    let add = MemberChange::AddLearner { node: name(new), raft_id: new };
+    assert!(done(cluster.change(leader, add, 1)));
+    cluster.cut_off = Some(new);
+    for ticket in 10..30 {
+        cluster.propose(leader, &"x".repeat(450_000), ticket);
+        cluster.talk();
+    }
+    assert!(done(cluster.answer(leader, 29)));
+    let refused = cluster.change(leader, MemberChange::Promote(name(new)), 2);
+    let lags = ReplicaError::MemberLags { node: name(new), lag: 20, lag_max: 18 };
+    assert_eq!(refused, Some(Err(lags)));
+}
+
 /// A leader being removed transfers leadership first and redirects the request. Commands that
 /// arrive meanwhile are not rejected as overload.
 #[test]

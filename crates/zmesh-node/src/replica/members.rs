@@ -60,7 +60,7 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: `MEMBER_LAGS` if the learner is unresponsive or more than [`Options::promote_lag_max`](super::Options::promote_lag_max) entries behind, since the quorum would have to wait for it.
+    /// [`ClientError`]: `MEMBER_LAGS` if the learner is unresponsive or more than [`Options::promote_lag_max`](super::Options::promote_lag_max) entries or 8 MiB behind, since the quorum would have to wait for it.
     ///
     /// # Cancel safety
     ///

@@ -30,7 +30,7 @@ pub struct Options {
     pub in_sync_lag_max: Duration,
     /// Maximum lag, in entries, at which a learner may be promoted [default: 1,000]. With larger
     /// values the quorum may have to wait for the new voter; with smaller values a learner may
-    /// never get close enough under load.
+    /// never get close enough under load. It must also lack at most 8 MiB of committed entries.
     pub promote_lag_max: u64,
     /// Maximum command size in bytes [default: 8 MiB + 8 KiB].
     pub command_bytes_max: usize,

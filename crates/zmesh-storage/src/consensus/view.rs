@@ -130,4 +130,16 @@ impl<L: Log> Consensus<L> {
         let active = |raft_id| self.last_heard.get(&raft_id).is_some_and(|tick| *tick >= oldest);
         progress::followers(self.raft_id, self.node.raft.prs(), self.last_index(), active)
     }
+
+    /// How many of the committed entries after `index` fit into `bytes_max`, if not all do. One
+    /// always fits, unless it cannot be read. This reads the entries.
+    #[doc(hidden)]
+    pub fn fitting_after(&self, index: u64, bytes_max: u64) -> Option<u64> {
+        let missing = self.commit().checked_sub(index).filter(|missing| *missing > 0)?;
+        if index + 1 < self.node.store().log_first_index() {
+            return Some(0);
+        }
+        let entries = self.entries(index + 1, self.commit() + 1, bytes_max);
+        Some(entries.map_or(0, |entries| entries.len() as u64)).filter(|count| *count < missing)
+    }
 }

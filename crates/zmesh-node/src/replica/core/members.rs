@@ -14,6 +14,9 @@ use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
 use crate::time::Time;
 
+/// The most committed data that a learner may lack when it is promoted, however few entries that is.
+const PROMOTE_LAG_BYTES_MAX: u64 = 8 << 20;
+
 /// A requested membership change.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum MemberChange {
@@ -103,9 +106,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if member.voter {
             return Ok(None);
         }
-        match self.lag(member.raft_id).is_some_and(|lag| lag <= self.options.promote_lag_max) {
-            true => Ok(Some(Change::Add(Member { voter: true, ..member }))),
-            false => Err(self.lags(member)),
+        let lag = self.lag(member.raft_id).filter(|lag| *lag <= self.options.promote_lag_max);
+        let Some(lag) = lag else { return Err(self.lags(member)) };
+        let matched = self.consensus.last_index().saturating_sub(lag);
+        match self.consensus.fitting_after(matched, PROMOTE_LAG_BYTES_MAX) {
+            None => Ok(Some(Change::Add(Member { voter: true, ..member }))),
+            Some(lag_max) => Err(ReplicaError::MemberLags { node: member.node, lag, lag_max }),
         }
     }
 
