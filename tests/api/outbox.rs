@@ -194,6 +194,27 @@ async fn record_is_processed_once_whoever_holds_it() {
     assert!(site.process(&current).await.unwrap().was_processed);
 }
 
+#[tokio::test(start_paused = true)]
+async fn skipped_transaction_tells_which_of_its_jobs_was_processed() {
+    let site = Site::start().await;
+    let group = site.jobs(&["a", "b"]).await;
+    let mut member = group.member("ada").prefetch(2).join().await.unwrap();
+    let jobs = [member.next().await.unwrap(), member.next().await.unwrap()];
+    let paths = jobs.each_ref().map(Delivery::path);
+    let run = async |paths: &[String]| {
+        let acks = Vec::from_iter(paths.iter().map(|path| serde_json::json!({ "ack": path })));
+        let json = serde_json::json!({ "then": acks }).to_string();
+        let script = zmesh::kv::script::Script::parse(json.as_bytes()).unwrap();
+        let outcome = script.run(&site.kv, &site.log).await.unwrap();
+        script.condense(&outcome, serde_json::json!({}))
+    };
+    run(&paths[1..]).await;
+    assert_eq!(run(&paths).await["processed"], serde_json::json!([paths[1]]));
+    assert!(site.process(&jobs[0]).then_ack(&jobs[1]).await.unwrap().was_processed);
+    assert_eq!(jobs.each_ref().map(Delivery::is_processed), [false, true]);
+    assert!(!site.process(&jobs[0]).await.unwrap().was_processed && jobs[0].is_processed());
+}
+
 /// Other acknowledgements leave gaps between the processed offsets, and a dead letter stays one.
 #[tokio::test(start_paused = true)]
 async fn memory_of_processed_records_is_bounded_and_spares_dead_letters() {

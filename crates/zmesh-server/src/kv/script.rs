@@ -143,6 +143,7 @@ impl Script {
         }
         if outcome.was_processed {
             report["succeeded"] = false.into();
+            report["processed"] = outcome.processed.clone().into();
             return report;
         }
         let mut offsets = outcome.offsets.clone();
@@ -429,7 +430,8 @@ mod tests {
         let report = json!({ "succeeded": true, "results": [set, found, absent, found, found] });
         let results = json!([set, { "found": false }, { "found": true }, found]);
         let settled = crate::kv::Settled { revision: 1, unmet: None, results: Vec::new() };
-        let outcome = Outcome { settled, was_processed: false, offsets: Vec::new() };
+        let outcome =
+            Outcome { settled, was_processed: false, processed: Vec::new(), offsets: Vec::new() };
         assert_eq!(script.condense(&outcome, report)["results"], results);
         let report = json!({ "succeeded": false, "results": [found] });
         assert_eq!(script.condense(&outcome, report)["results"], json!([{ "found": true }]));

@@ -25,6 +25,8 @@ pub struct Outcome {
     pub settled: Settled,
     /// Whether nothing ran, because a delivery had already been processed.
     pub was_processed: bool,
+    /// Those deliveries, as the script names them. Any others are still to be processed.
+    pub processed: Vec<String>,
     /// The offsets of each topic's records, if the script asks to `wait` for them.
     pub offsets: Vec<(String, Range<u64>)>,
 }
@@ -42,19 +44,27 @@ impl Script {
     pub async fn run(&self, kv: &Kv, log: &Log) -> Result<Outcome, Error> {
         let txn = Txn::of_edit(kv, self.edit());
         if !self.has_outputs() {
-            return Ok(Outcome { settled: txn.await?, was_processed: false, offsets: Vec::new() });
+            let (settled, processed, offsets) = (txn.await?, Vec::new(), Vec::new());
+            return Ok(Outcome { settled, was_processed: false, processed, offsets });
         }
-        let mut txn = OutboxTxn::from(txn);
+        let (mut txn, mut deliveries) = (OutboxTxn::from(txn), Vec::new());
         for (is_then, actions) in [(true, &self.then), (false, &self.otherwise)] {
             for output in actions.iter().filter_map(|action| action.output.as_ref()) {
                 txn = output.add_to(txn, is_then, log);
+                if let Output::Ack { topic, group, receipt } = output {
+                    deliveries.push((topic, group, receipt));
+                }
             }
         }
         let committed = txn.await?;
         let offsets = if self.waits { committed.offsets().await? } else { Vec::new() };
+        let processed = committed.processed.iter().filter_map(|at| deliveries.get(*at as usize));
+        let processed = processed
+            .map(|&(topic, group, receipt)| receipt.path(&log.topic(topic).group(group)))
+            .collect();
         let (revision, unmet, results) = (committed.revision, committed.unmet, committed.results);
         let settled = Settled { revision, unmet, results };
-        Ok(Outcome { settled, was_processed: committed.was_processed, offsets })
+        Ok(Outcome { settled, was_processed: committed.was_processed, processed, offsets })
     }
 
     pub(super) fn has_outputs(&self) -> bool {

@@ -69,8 +69,12 @@ pub struct Committed {
     /// this is the revision of the transaction.
     pub revision: u64,
     /// Whether one of the deliveries had already been processed. Then neither branch ran. That
-    /// delivery counts as acknowledged, and any others remain to be settled.
+    /// delivery counts as acknowledged, and any others remain to be settled:
+    /// [`Delivery::is_processed`] tells them apart.
     pub was_processed: bool,
+    /// The positions of those deliveries, counting `then` before `otherwise`.
+    #[doc(hidden)]
+    pub processed: Vec<u32>,
     /// The first condition that failed, if any. In that case the `otherwise` branch ran.
     pub unmet: Option<Unmet>,
     /// The result of each operation on keys, in order.
@@ -200,6 +204,7 @@ impl OutboxTxn {
                 Ok(Committed {
                     revision: settled.revision,
                     was_processed: false,
+                    processed: Vec::new(),
                     unmet: settled.unmet,
                     results: settled.results,
                     source,
@@ -214,6 +219,7 @@ impl OutboxTxn {
                 Ok(Committed {
                     revision,
                     was_processed: true,
+                    processed: positions,
                     unmet: None,
                     results,
                     source: 0,

@@ -165,6 +165,13 @@ impl Delivery {
         self.ticket.extend().await
     }
 
+    /// Whether a [transaction](crate::kv::Txn::then_ack) with this delivery has acknowledged it, or
+    /// has found that its record [was processed](crate::kv::Committed::was_processed) before. It
+    /// then needs no settling. This asks no other node.
+    pub fn is_processed(&self) -> bool {
+        self.ticket.is_processed()
+    }
+
     /// The delivery, for a store transaction that acknowledges it.
     #[doc(hidden)]
     pub fn claim(&self) -> Claim {
