@@ -36,13 +36,13 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub(super) struct Args {
     /// Output file, which must not exist; omit it or use `-` for standard output.
     file: Option<PathBuf>,
-    /// Dump only keys, not topics.
+    /// Dump only keys: no topics, feeds or records that wait in the outbox.
     #[arg(long)]
     keys_only: bool,
-    /// Dump only keys with this prefix, and no topics.
+    /// Dump only keys with this prefix. Implies --keys-only.
     #[arg(long)]
     prefix: Option<String>,
-    /// Dump the keys as of this revision, and no topics. Restoring the dump with
+    /// Dump the keys as of this revision. Implies --keys-only. Restoring the dump with
     /// `zmesh restore --merge` reverts later changes to those keys.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     revision: Option<u64>,

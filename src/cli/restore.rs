@@ -77,7 +77,7 @@ async fn restore(
     counts: Counts,
     context: &Context,
 ) -> Result<u64, Failure> {
-    if counts.topics > 0 && !has_log(client).await {
+    if counts.topics + counts.records > 0 && !has_log(client).await {
         let message =
             "the dump has topics, but no node in this mesh runs the log; nothing was written";
         return Err(Failure::new(Exit::Refused, message).next("start nodes with the log enabled"));

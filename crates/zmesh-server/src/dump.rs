@@ -121,7 +121,7 @@ pub struct Counts {
     pub leased: u64,
     /// Topics.
     pub topics: u64,
-    /// Records of all topics, including scheduled ones.
+    /// Records of all topics, including those that are scheduled or wait in the outbox.
     pub records: u64,
 }
 

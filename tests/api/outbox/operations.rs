@@ -1,6 +1,7 @@
 //! The outbox through failovers, restarts, repeated relays and dumps.
 
-use zmesh::dump::{Export, Import, Reader};
+use zmesh::dump::{Counts, Export, Import, Reader};
+use zmesh::kv::Operation;
 use zmesh::log::{Append, Record, TopicOptions};
 use zmesh::testing::TestCluster;
 use zmesh_node::log::relayed::{RelayCommand, RelayedAppend};
@@ -93,4 +94,67 @@ async fn dump_has_each_record_once_and_restores_feeds_last() {
     target.drained().await;
     assert_eq!(target.values("late").await, ["one", "two"]);
     assert_eq!(target.values("changes").await, ["value"]);
+}
+
+async fn dump(site: &Site) -> (Vec<u8>, Counts) {
+    let (mut text, export) = (Vec::new(), Export::new(&site.node, "zmesh"));
+    let counts = export.write(&mut text, &mut |_, _, _| {}).await.unwrap();
+    (text, counts)
+}
+
+async fn merge(site: &Site, (text, counts): &(Vec<u8>, Counts)) {
+    let mut import = Import::new(&site.node).merge();
+    import.run(Reader::new(&text[..]).unwrap(), *counts, &mut |_, _, _| {}).await.unwrap();
+    assert_eq!(import.written(), *counts);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dump_under_load_has_each_transaction_whole_or_not_at_all() {
+    let source = Site::start().await;
+    source.kv.create_feed("feed", "count", &source.log.topic("changes")).await.unwrap();
+    let count = async || {
+        let txn = source.kv.txn().then(Operation::add("count", 1));
+        txn.then_append(&source.log.topic("events"), Record::new("added")).await.unwrap();
+    };
+    count().await;
+    let load = async {
+        loop {
+            count().await;
+        }
+    };
+    let dumps = tokio::select! {
+        () = load => unreachable!("the load never ends"),
+        dumps = async { [dump(&source).await, dump(&source).await, dump(&source).await] } => dumps,
+    };
+    for dump in &dumps {
+        let target = Site::start().await;
+        merge(&target, dump).await;
+        target.drained().await;
+        let (changes, events) = (target.values("changes").await, target.values("events").await);
+        let expected = Vec::from_iter((1..=target.count().await).map(|it| it.to_string()));
+        assert_eq!((events.len(), changes), (expected.len(), expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn merge_into_the_dumped_cluster_adds_a_pending_record_only_if_it_is_lost() {
+    let site = Site::start().await;
+    let late = site.log.topic("late");
+    site.kv.txn().then_append(&late.clone().existing(), Record::new("once")).await.unwrap();
+    let dump = dump(&site).await;
+    assert_eq!(dump.1.records, 1);
+    let merge_and_check = async || {
+        merge(&site, &dump).await;
+        if site.log.topic("late").view().await.is_err() {
+            site.log.topic("late").create(TopicOptions::default()).await.unwrap();
+        }
+        site.drained().await;
+        assert_eq!(site.values("late").await, ["once"]);
+    };
+    // The record waits, then it is in its topic, and then it was deleted with the topic.
+    merge_and_check().await;
+    merge_and_check().await;
+    late.delete().await.unwrap();
+    merge_and_check().await;
+    merge_and_check().await;
 }

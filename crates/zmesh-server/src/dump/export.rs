@@ -1,12 +1,13 @@
 //! Shell: Exports everything that a cluster stores to a dump.
 //!
 //! All keys are read from a snapshot, however long the export takes. Each topic is written from its
-//! oldest record to the end offset that it has when its export starts. If retention removes records
-//! before they are read, they are counted, and the export continues once to the topic's new end.
+//! oldest record to the end offset that it has when its export starts, as far as the [`cut`] allows.
+//! If retention removes records before they are read, they are counted, and the export continues
+//! once to the topic's new end, likewise.
 
-mod scheduled;
-
+mod cut;
 mod outbox;
+mod scheduled;
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -22,10 +23,11 @@ use crate::kv::whole::{Key, Pin, Value, View};
 use crate::kv::{self, KeyRange, Kind, Kv};
 use crate::log::copy::MARK;
 use crate::log::groups::GroupError;
-use crate::log::{self, Log, PAGE_ROWS_MAX, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
+use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
 use crate::node::Node;
 use crate::protocol::headers::Headers;
 use crate::service::Service;
+use cut::Cut;
 use outbox::Outbox;
 
 /// The timeout for one operation.
@@ -157,9 +159,9 @@ impl Export {
     /// # Errors
     ///
     /// Returns an [`ExportError`], with [`Failure::Compacted`](kv::Failure::Compacted) if the
-    /// revision given to [`at`](Self::at) was compacted. In a cluster with members of an earlier
-    /// release, that can also happen during the export. The partial output has no last line, so it
-    /// is not a valid dump.
+    /// revision given to [`at`](Self::at) was compacted. That can also happen during the export,
+    /// in a cluster with members of an earlier release, or with a busy outbox and almost no history.
+    /// The partial output has no last line, so it is not a valid dump.
     ///
     /// # Cancel safety
     ///
@@ -169,9 +171,18 @@ impl Export {
         out: W,
         progress: Progress<'_>,
     ) -> Result<Report, ExportError> {
-        let (view, pin) = View::pinned(&self.kv).await?;
+        // A record that is scheduled now may fall due beyond the cut.
+        let has_scheduled = match &self.log {
+            Some(log) => !log.scheduled_counts().await?.is_empty(),
+            None => false,
+        };
+        let (cut, view, pin) = match &self.log {
+            Some(log) => Cut::take(&self.kv, log).await.map(|it| (Some(it.0), it.1, it.2))?,
+            None => View::pinned(&self.kv).await.map(|(view, pin)| (None, view, pin))?,
+        };
         let mut pin = Some(pin);
-        let report = self.write_view(view, &mut pin, out, progress).await;
+        let report =
+            self.write_view(view, cut.as_ref(), has_scheduled, &mut pin, out, progress).await;
         if let Some(pin) = pin {
             pin.release().await;
         }
@@ -182,16 +193,14 @@ impl Export {
     async fn write_view<W: Write>(
         &self,
         view: View,
+        cut: Option<&Cut>,
+        has_scheduled: bool,
         pin: &mut Option<Pin>,
         out: W,
         progress: Progress<'_>,
     ) -> Result<Report, ExportError> {
-        let has_scheduled = match &self.log {
-            Some(log) => !log.scheduled_counts().await?.is_empty(),
-            None => false,
-        };
-        let mut outbox = match &self.log {
-            Some(log) => Outbox::read(&view, log).await?,
+        let outbox = match cut {
+            Some(cut) => Outbox::read(&view, cut).await?,
             None => None,
         };
         let mut writer = self.keys(view, outbox.is_some() || has_scheduled, out, progress).await?;
@@ -202,10 +211,9 @@ impl Export {
         let mut report = Report::default();
         // One pass exports the topics of all Raft groups, so list the log service only once.
         for service in Service::all(1) {
-            match (service, &self.log) {
-                (Service::Log(_), Some(log)) => {
-                    let outbox = outbox.as_mut();
-                    topics(log, outbox, has_scheduled, &mut writer, &mut report, progress).await?;
+            match (service, self.log.as_ref().zip(cut)) {
+                (Service::Log(_), Some((log, cut))) => {
+                    topics(log, cut, has_scheduled, &mut writer, &mut report, progress).await?;
                 }
                 (Service::Log(_), None) | (Service::Store, _) => {}
             }
@@ -317,45 +325,40 @@ async fn write_rows<W: Write>(
 /// any that exist were scheduled after the export began.
 async fn topics<W: Write>(
     log: &Log,
-    mut outbox: Option<&mut Outbox>,
+    cut: &Cut,
     has_scheduled: bool,
     writer: &mut Writer<W>,
     report: &mut Report,
     progress: Progress<'_>,
 ) -> Result<(), ExportError> {
-    let mut after = String::new();
-    loop {
-        let topics = log.topics("", &after, PAGE_ROWS_MAX).await?;
-        let Some((last, _)) = topics.last() else { return Ok(()) };
-        after.clone_from(last);
-        for (name, mut view) in topics {
-            if let Some(outbox) = &mut outbox {
-                view = outbox.end_of(log, &name, view).await?;
-            }
-            writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
-            let (topic, before) = (log.topic(name), writer.counts().records);
-            let (mut removed, mut end) = records(&topic, &view, writer, progress).await?;
-            let pending = match has_scheduled {
-                true => scheduled::page(&topic, view.id, 0).await?,
-                false => None,
-            };
-            // Catching up leaves fewer due records to hold in memory, but the outbox fixes the end.
-            if let Some(pending) = pending.as_ref().filter(|_| outbox.is_none()) {
-                removed += records_in(&topic, end..pending.end, writer, progress).await?;
-                end = pending.end;
-            }
-            let is_whole = removed == 0 && writer.counts().records - before == end;
-            if let Some(pending) = pending {
-                removed += scheduled::write(&topic, end, pending, writer).await?;
-            }
-            report.removed_records += removed;
-            report.renumbered_topics += u64::from(!is_whole);
-            match count_positions(&topic, &view, report).await {
-                Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
-                Err(error) => return Err(error.into()),
-            }
+    for (name, (noted, _)) in &cut.topics {
+        let (topic, before) = (log.topic(name.clone()), writer.counts().records);
+        let view = cut.latest(&topic).await?.unwrap_or(*noted);
+        writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
+        let (mut removed, mut end) = records(&topic, &view, cut, writer, progress).await?;
+        let pending = match has_scheduled {
+            true => scheduled::page(&topic, view.id, 0).await?,
+            false => None,
+        };
+        // Catching up leaves fewer due records to hold in memory, if the cut allows it.
+        if let Some(pending) = &pending
+            && cut.latest(&topic).await?.is_some()
+        {
+            removed += records_in(&topic, end..pending.end, writer, progress).await?;
+            end = pending.end;
+        }
+        let is_whole = removed == 0 && writer.counts().records - before == end;
+        if let Some(pending) = pending {
+            removed += scheduled::write(&topic, end, pending, writer).await?;
+        }
+        report.removed_records += removed;
+        report.renumbered_topics += u64::from(!is_whole);
+        match count_positions(&topic, &view, report).await {
+            Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
+            Err(error) => return Err(error.into()),
         }
     }
+    Ok(())
 }
 
 /// Adds a topic's cursors and consumer groups to the report.
@@ -382,6 +385,7 @@ async fn count_positions(
 async fn records<W: Write>(
     topic: &Topic,
     seen: &TopicView,
+    cut: &Cut,
     writer: &mut Writer<W>,
     progress: Progress<'_>,
 ) -> Result<(u64, u64), ExportError> {
@@ -390,6 +394,7 @@ async fn records<W: Write>(
     // pass ends however fast producers append.
     if let Some(end) = current_end(topic, seen).await?
         && removed > 0
+        && cut.latest(topic).await?.is_some()
     {
         removed += records_in(topic, seen.next..end, writer, progress).await?;
         current_end(topic, seen).await?;

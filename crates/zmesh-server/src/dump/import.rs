@@ -226,8 +226,7 @@ impl Import {
                 Piece::Outbox(part) => {
                     self.keys.flush().await?;
                     self.end(topic.take()).await?;
-                    let reader = pieces.reader();
-                    part.restore(&self.kv, reader.header(), reader.lines()).await?;
+                    self.written.records += part.restore(&self.kv, &self.log).await?;
                 }
                 Piece::Record(record) => {
                     let topic = topic.as_mut().expect("the reader rejects records before a topic");

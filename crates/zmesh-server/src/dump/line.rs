@@ -82,6 +82,13 @@ pub(super) struct PendingLine {
     pub(super) topic: String,
     /// Whether they wait for a missing topic instead of creating it.
     pub(super) existing: bool,
+    /// The id of the topic, if the dump has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) topic_id: Option<u64>,
+    /// The id of the store in hexadecimal. With the next two fields, it identifies the entry.
+    pub(super) store: String,
+    pub(super) revision: u64,
+    pub(super) ordinal: u64,
     pub(super) records: Vec<RecordLine>,
 }
 

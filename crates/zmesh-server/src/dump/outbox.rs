@@ -2,18 +2,27 @@
 
 use bytes::Bytes;
 
-use super::Header;
+use super::ImportError;
 use super::line::{Blob, FeedLine, PendingLine, RecordLine};
-use crate::kv::command::outbox::{Feed, OutboxCommand};
-use crate::kv::{self, Kv};
-use crate::log::relayed::Parcel;
-use crate::log::{Record, is_name};
+use crate::kv::command::outbox::{Feed, Lane, OutboxCommand};
+use crate::kv::outbox::{SOURCE, entry_row, number};
+use crate::kv::{self, KeyRange, Kv};
+use crate::log::relayed::{Parcel, sequence};
+use crate::log::{Log, Record, is_name};
 
 /// A part of the outbox, as it is restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Part {
     Feed(Feed),
-    Pending(Parcel),
+    Pending(Parcel, Origin),
+}
+
+/// The entry that pending records were dumped from.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Origin {
+    store: u64,
+    sequence: u128,
+    topic_id: Option<u64>,
 }
 
 impl Part {
@@ -29,32 +38,68 @@ impl Part {
         if !is_name(line.topic.as_bytes()) {
             return Err("the topic name is invalid".to_owned());
         }
+        let store = u64::from_str_radix(&line.store, 16).map_err(|_| "the store id is invalid")?;
+        let sequence = sequence(line.revision, line.ordinal);
+        let origin = Origin { store, sequence, topic_id: line.topic_id };
         let record = |RecordLine { key, value, headers }| -> Result<_, String> {
             let key = key.map(Blob::bytes).transpose()?;
             Ok(Record { key, value: value.bytes()? }.with_headers(headers))
         };
         let records = line.records.into_iter().map(record).collect::<Result<Vec<_>, _>>()?;
         let parcel = Parcel::new(Bytes::from(line.topic), line.existing, &records);
-        parcel.map(Self::Pending).map_err(|error| error.to_string())
+        parcel.map(|parcel| Self::Pending(parcel, origin)).map_err(|error| error.to_string())
     }
 
     /// About how many bytes it takes in the store.
     pub(super) fn cost(&self) -> u64 {
         let bytes = match self {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
-            Self::Pending(parcel) => parcel.records.len() + 2 * parcel.topic.len(),
+            Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),
         };
         bytes as u64 + 150
     }
 
-    /// Restores the part from this line of a dump. Repeating that changes nothing.
-    pub(super) async fn restore(self, kv: &Kv, dump: &Header, line: u64) -> Result<(), kv::Error> {
+    /// Restores the part, and returns the number of its records. Repeating that changes nothing.
+    pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<u64, ImportError> {
         let source = kv.client().node().unique_id();
-        let dump = dump.revision ^ u64::from(crc32c::crc32c(dump.cluster.as_bytes())) << 32;
-        let command = match self {
-            Self::Feed(feed) => OutboxCommand::CreateFeed { source, feed },
-            Self::Pending(parcel) => OutboxCommand::Restore { source, dump, number: line, parcel },
+        let (count, command) = match self {
+            Self::Feed(feed) => (0, OutboxCommand::CreateFeed { source, feed }),
+            Self::Pending(parcel, origin) => {
+                if origin.is_present(kv, log, &parcel.topic).await? {
+                    return Ok(parcel.count.into());
+                }
+                let Origin { store: origin, sequence, .. } = origin;
+                (parcel.count, OutboxCommand::Restore { source, origin, sequence, parcel })
+            }
         };
-        kv.change_outbox(&command).await.map(drop)
+        kv.change_outbox(&command).await?;
+        Ok(count.into())
     }
+}
+
+impl Origin {
+    /// Whether the cluster is the one that was dumped, and has the entry in its outbox or its topic.
+    async fn is_present(self, kv: &Kv, log: &Log, topic: &Bytes) -> Result<bool, ImportError> {
+        if source_of(kv).await? != Some(self.store) {
+            return Ok(false);
+        }
+        // The outbox comes first, because an entry leaves it only after the log has received it.
+        if row_value(kv, entry_row(&Lane::records(topic.clone()), self.sequence)).await?.is_some() {
+            return Ok(true);
+        }
+        let topic = log.topic(String::from_utf8_lossy(topic).into_owned());
+        let intake = topic.intake(self.store).await?;
+        // The log's mark outlives the deletion of the topic, but the records do not.
+        let is_same = intake.view.is_some_and(|view| self.topic_id.is_none_or(|id| id == view.id));
+        Ok(is_same && intake.through >= self.sequence)
+    }
+}
+
+/// The store's id in the log, if it has ever used its outbox.
+pub(super) async fn source_of(kv: &Kv) -> Result<Option<u64>, kv::Error> {
+    Ok(row_value(kv, SOURCE.into()).await?.map(|value| number(Some(&value[..]))))
+}
+
+async fn row_value(kv: &Kv, row: Bytes) -> Result<Option<Bytes>, kv::Error> {
+    Ok(kv.rows().list(KeyRange::key(row)).await?.entries.pop().map(|row| row.value))
 }

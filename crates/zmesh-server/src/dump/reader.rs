@@ -207,7 +207,10 @@ impl<R: BufRead> Reader<R> {
                 return Err(format!("feeds and pending records need version {VERSION_MAX}"));
             }
             Line::Feed(feed) => Piece::Outbox(outbox::Part::of_feed(feed)?),
-            Line::Outbox(pending) => Piece::Outbox(outbox::Part::of_pending(pending)?),
+            Line::Outbox(pending) => {
+                self.tally.counts.records += pending.records.len() as u64;
+                Piece::Outbox(outbox::Part::of_pending(pending)?)
+            }
             Line::Key(Pair { key, value, expires_at }) => {
                 let (key, value) = (key.bytes()?, value.bytes()?);
                 Item::Key { key: key.clone(), value: value.clone() }.check()?;

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! b | lane                  why the log refuses the lane's first entry, as text
-//! d | dump u64              the number of the last parcel that was restored from this dump
+//! d | store u64 | topic     the last sequence number that was restored from that store's dumps
 //! f | name                  a feed
 //! p | group | start u64     processed offsets: end u64 | the highest timestamp among them u64
 //! q | lane | sequence u128  an entry

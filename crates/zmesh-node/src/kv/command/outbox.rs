@@ -9,7 +9,7 @@
 //!          19 | 0 | lane | through u128 | count u32 | (group | settled offsets)...  CONFIRM
 //!          19 | 1 | lane | reason                                                 BLOCK
 //!          20 | 0 | topic | revision u64                                          DISCARD
-//!          20 | 1 | source u64 | dump u64 | number u64 | parcel                   RESTORE
+//!          20 | 1 | source u64 | origin u64 | sequence u128 | parcel              RESTORE
 //! output   count u32 | parcel... | count u32 | job...
 //! parcel   topic | must exist u8 | records u32 | bytes u32 | record...
 //! job      group | offset u64 | timestamp u64
@@ -80,11 +80,12 @@ pub enum OutboxCommand {
         topic: Bytes,
         revision: u64,
     },
-    /// Adds the parcel with this number in a dump, unless it was added before.
+    /// Adds the parcel that had this sequence number in the store `origin`, unless it or a later
+    /// one for its topic was added before.
     Restore {
         source: u64,
-        dump: u64,
-        number: u64,
+        origin: u64,
+        sequence: u128,
         parcel: Parcel,
     },
 }
@@ -177,9 +178,11 @@ impl OutboxCommand {
                 out.put_name(topic);
                 out.put_u64_le(*revision);
             }
-            Self::Restore { source, dump, number, parcel } => {
+            Self::Restore { source, origin, sequence, parcel } => {
                 out.put_slice(&[REPAIR, 1]);
-                [source, dump, number].into_iter().for_each(|number| out.put_u64_le(*number));
+                out.put_u64_le(*source);
+                out.put_u64_le(*origin);
+                out.put_u128_le(*sequence);
                 parcel.write(&mut out);
             }
         }
@@ -209,8 +212,8 @@ impl OutboxCommand {
             (REPAIR, 0) => Self::Discard { topic: name(input)?, revision: input.u64()? },
             (REPAIR, 1) => Self::Restore {
                 source: input.u64()?,
-                dump: input.u64()?,
-                number: input.u64()?,
+                origin: input.u64()?,
+                sequence: input.try_get_u128_le().map_err(Malformed::from)?,
                 parcel: Parcel::read(input)?,
             },
             _ => return Err(InvalidCommand::Unknown),

@@ -153,8 +153,8 @@ impl KvMachine {
             OutboxCommand::Discard { topic, revision } => {
                 Ok(draft.dequeue(&Lane::records(topic), sequence(revision, u64::MAX)))
             }
-            OutboxCommand::Restore { source, dump, number, parcel } => {
-                restore(&mut draft, stamp, source, (dump, number), parcel);
+            OutboxCommand::Restore { source, origin, sequence, parcel } => {
+                restore(&mut draft, stamp, source, (origin, sequence), parcel);
                 Ok(0)
             }
         };
@@ -236,11 +236,13 @@ impl KvMachine {
     }
 }
 
-/// Adds the parcel with this number in a dump, unless an earlier attempt has added it.
-fn restore(draft: &mut Draft<'_>, stamp: Stamp, source: u64, at: (u64, u64), parcel: Parcel) {
-    let (row, position) = (Bytes::from([RESTORED, &at.0.to_be_bytes()].concat()), at.1);
-    if position > number(draft.get(&row)) {
-        draft.put(row, Bytes::copy_from_slice(&position.to_le_bytes()));
+/// Adds a parcel of a dump, unless an earlier restore has added it. `at` is the store that it comes
+/// from, and its sequence number there.
+fn restore(draft: &mut Draft<'_>, stamp: Stamp, source: u64, at: (u64, u128), parcel: Parcel) {
+    let row = Bytes::from([RESTORED, &at.0.to_be_bytes(), &parcel.topic[..]].concat());
+    let last = draft.get(&row).and_then(|value| value.try_into().ok()).map(u128::from_le_bytes);
+    if last.is_none_or(|last| at.1 > last) {
+        draft.put(row, Bytes::copy_from_slice(&at.1.to_le_bytes()));
         draft.adopt_source(source);
         draft.enqueue(stamp, 0, Item::Records(parcel));
     }
