@@ -1,4 +1,4 @@
-//! The order in which blocked clients are served.
+//! Shell: The order in which blocked clients are woken and served.
 //!
 //! Clients that compete for the same elements stand in one *line*, in the order of the log entries
 //! at which they blocked. Only the first of a line reacts to a change of its key, so a change costs
@@ -11,7 +11,7 @@
 //! announcement    key: value | class: value | log index u64, 0 none | asks for a reply u8
 //! ```
 //!
-//! Pure. Invariant: whenever a client becomes the first of a line, the line counts as changed.
+//! Invariant: whenever a client becomes the first of a line, the line counts as changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

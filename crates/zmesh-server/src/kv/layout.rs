@@ -208,3 +208,9 @@ pub(crate) fn mixed(number: u64) -> u64 {
     let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ number >> 31
 }
+
+/// Whether a row does not count as a key. A collection counts once, through its header.
+pub(super) fn is_inner(name: &[u8], value: &[u8]) -> bool {
+    is_internal(name)
+        && (!name.starts_with(HEADERS) || value.first() == Some(&(Kind::String as u8)))
+}

@@ -22,7 +22,7 @@ use super::command::outbox::{OutboxCommand, OutboxQuery};
 use super::command::{
     Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response, Settled,
 };
-use super::layout::{Row, header_row};
+use super::layout::{Row, header_row, is_inner};
 use crate::codec::Malformed;
 #[cfg(feature = "lua")]
 use crate::replica::Preparer;
@@ -71,7 +71,7 @@ pub use scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::Gauge;
 use draft::{Access, Changes, Draft, Drafted};
-use index::{Index, is_inner};
+use index::Index;
 use keyspace::Keyspace;
 use leases::{Leases, Timing};
 use moment::Moment;

@@ -13,9 +13,9 @@ use super::store::Store;
 use super::timers::{Timer, Timers};
 use super::version::Version;
 use crate::cow::Set;
-use crate::kv::command::{Eviction, KeyRange, Kind, RESERVED, is_internal};
+use crate::kv::command::{Eviction, KeyRange, RESERVED, is_internal};
 use crate::kv::layout::{
-    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, split_key,
+    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, is_inner, split_key,
 };
 use crate::kv::outbox::OUTBOX;
 
@@ -134,12 +134,6 @@ impl Index {
 fn expiry(row: &Version) -> Option<(u64, Key)> {
     let key = row.key().strip_prefix(HEADERS)?;
     Some((Header::decode(row.value()).ok()?.expiry?, Key::new(key)))
-}
-
-/// Whether a row does not count as a key. A collection counts once, through its header.
-pub(super) fn is_inner(name: &[u8], value: &[u8]) -> bool {
-    is_internal(name)
-        && (!name.starts_with(HEADERS) || value.first() == Some(&(Kind::String as u8)))
 }
 
 /// Whether a tick deletes this row, together with what it refers to.

@@ -10,13 +10,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::index::is_inner;
 use super::key::Key;
 use super::store::Store;
 use super::version::Version;
 use crate::cow::Map;
 use crate::kv::command::KeyRange;
-use crate::kv::layout::{ELEMENTS, Row, around, mixed, split_key};
+use crate::kv::layout::{ELEMENTS, Row, around, is_inner, mixed, split_key};
 
 /// The size of the names after which a page ends.
 const PAGE_BYTES: usize = 1 << 20;

@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use super::super::capacity::Priority;
 use super::super::draft::{Limit, STEP};
-use super::super::index::is_inner;
 pub(super) use super::super::keyspace::Object;
 use super::super::keyspace::{Keyspace, REMOVED_MAX, is_reserved};
 use super::super::merge::merged;
@@ -19,7 +18,8 @@ use super::reply::{Answer, Error, require};
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED};
 use crate::kv::layout::{
-    EXPIRIES, HEADERS, Header, LIST_HEAD, Row, around, header_row, mixed, split_key, stored_key,
+    EXPIRIES, HEADERS, Header, LIST_HEAD, Row, around, header_row, is_inner, mixed, split_key,
+    stored_key,
 };
 use crate::kv::mirror::is_of_system;
 

@@ -343,7 +343,7 @@ fn check(
     let cleaned = world.machine.topics[topic.as_bytes()].cleaned;
     let clean: Vec<_> =
         found.iter().filter(|(at, ..)| *at < cleaned).map(|(_, key, _)| key).collect();
-    let keys: std::collections::BTreeSet<_> = clean.iter().collect();
+    let keys: BTreeSet<_> = clean.iter().collect();
     prop_assert_eq!(keys.len(), clean.len(), "duplicate key below {}: {:?}", cleaned, found);
     for (offset, key, value) in &found {
         let (of, is) = &written[usize::try_from(*offset).unwrap()];
