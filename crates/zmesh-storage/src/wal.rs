@@ -15,7 +15,8 @@
 //! - The records of a segment are written once, sequentially. An entry replaces the entries at its
 //!   index and above by being written after them. Zeros are written only over zeros.
 //! - Everything before the tail position in the metadata is synced.
-//! - After a failed write or sync nothing more is written, unless the cause was a full disk.
+//! - After a failed write or sync nothing more is written, unless the cause was a full disk or
+//!   the file holds only derived data.
 
 mod checkpoint;
 mod chunks;

@@ -67,7 +67,7 @@ pub(super) fn write(disk: &dyn Disk, segment: &Segment, outline: &Outline) -> bo
     if let Err(error) = &written
         && error.kind() != ErrorKind::ReadOnlyFilesystem
     {
-        tracing::warn!(file = %path.display(), %error, "cannot write an index; keeping it in memory");
+        tracing::warn!(file = %path.display(), %error, "cannot write an index file");
         remove(disk, &path);
     }
     written.is_ok()

@@ -59,8 +59,8 @@ impl Wal {
         Ok(reading.entries)
     }
 
-    /// Verifies the entries after `index` that [`Self::open`] may not have read, because they are in
-    /// sealed segments.
+    /// Verifies the entries after `index` that [`Self::open`] may not have read, because they are
+    /// in sealed segments.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! The marker file `rescan`, which keeps a restart from forgetting damage in a sealed segment.
 //!
-//! A read or a scrub that finds damage creates it. A start then ignores the checkpoint and all index
-//! files, reads every record, and so refuses the directory. If the damaged segment was compacted in
-//! the meantime, the start succeeds and deletes the marker.
+//! A read or a scrub that finds damage creates it. A start then ignores the checkpoint and all
+//! index files, reads every record, and so refuses the directory. If the damaged segment was
+//! compacted since, the start succeeds and deletes the marker.
 //!
 //! Pure except for disk access.
 
@@ -17,8 +17,8 @@ pub(super) fn path(dir: &Path) -> PathBuf {
     dir.join(FILE)
 }
 
-/// Durably marks a directory that has a damaged segment. If that fails, the first scrub after a restart
-/// finds the damage again.
+/// Durably marks a directory that has a damaged segment. If that fails, the first scrub after a
+/// restart finds the damage again.
 pub(super) fn require(disk: &dyn Disk, dir: &Path) {
     let marked = disk.open(&path(dir), OpenMode::CreateEmpty).and_then(|_| disk.sync_dir(dir));
     if let Err(error) = marked {
