@@ -229,3 +229,82 @@ async fn info_counts_the_reads_of_its_port() {
         assert!(lines.iter().any(|line| line == field), "{field} in {lines:?}");
     }
 }
+
+#[tokio::test]
+async fn statistics_start_again_after_resetstat() {
+    let mesh = Mesh::start().await;
+    let mut client = mesh.client(0).await;
+    assert_eq!(client.call("SET k v; INCR k; GET k; CONFIG RESETSTAT").await, "OK");
+    client.call("LLEN k; LLEN").await;
+    let commands = client.info("commandstats").await.join(" ");
+    assert!(commands.contains("rejected_calls=1,failed_calls=1"), "{commands}");
+    assert!(!commands.contains("cmdstat_incr"), "{commands}");
+    let errors = client.info("errorstats").await;
+    assert_eq!(errors[2..4], ["errorstat_ERR:count=1", "errorstat_WRONGTYPE:count=1"]);
+}
+
+#[tokio::test]
+async fn client_unblock_ends_a_wait_as_a_timeout_or_with_an_error() {
+    let mesh = Mesh::start().await;
+    let (mut worker, mut operator) = (mesh.client(0).await, mesh.client(0).await);
+    let id = worker.call("CLIENT ID").await;
+    assert_eq!(operator.call(&format!("CLIENT UNBLOCK {id}")).await, "0");
+    for (reason, reply) in [("TIMEOUT", "nil"), ("ERROR", "UNBLOCKED")] {
+        worker.send("BLPOP jobs 0").await;
+        let command = format!("CLIENT UNBLOCK {id} {reason}");
+        until("the worker is unblocked", async || {
+            (operator.call(&command).await == "1").then_some(())
+        })
+        .await;
+        assert!(worker.read().await.starts_with(reply));
+    }
+}
+
+#[tokio::test]
+async fn blocked_client_outlasts_a_key_of_another_type() {
+    let mesh = Mesh::start().await;
+    let mut producer = mesh.client(0).await;
+    let mut worker = mesh.blocked(0, "BLPOP jobs 0").await;
+    producer.call("XGROUP CREATE jobs g $ MKSTREAM").await;
+    let mut consumer = mesh.blocked(0, "XREADGROUP GROUP g c BLOCK 0 STREAMS jobs >").await;
+    producer.call("SET jobs text").await;
+    assert!(consumer.read().await.starts_with("WRONGTYPE"));
+    producer.call("DEL jobs; RPUSH jobs a").await;
+    assert_eq!(worker.read().await, "jobs a");
+}
+
+#[tokio::test]
+async fn getkeys_finds_the_keys_among_the_arguments() {
+    let mesh = Mesh::start().await;
+    let mut client = mesh.client(0).await;
+    for (command, keys) in [
+        ("SET a 1", "a"),
+        ("MSET a 1 b 2", "a b"),
+        ("BLPOP a b 0", "a b"),
+        ("EVAL text 1 a 2", "a"),
+        ("ZUNIONSTORE a 1 b WEIGHTS 2", "a b"),
+        ("SORT a BY store STORE c STORE b", "a b"),
+        ("XREAD COUNT 1 STREAMS a b 0 0", "a b"),
+        ("PING", "ERR The command has no key arguments"),
+        ("LMPOP 9 a LEFT", "ERR Invalid arguments specified for command"),
+    ] {
+        assert_eq!(client.call(&format!("COMMAND GETKEYS {command}")).await, keys);
+    }
+}
+
+#[tokio::test]
+async fn group_counts_the_entries_read_and_has_no_lag_before_a_deleted_entry() {
+    let mesh = Mesh::start().await;
+    let mut client = mesh.client(0).await;
+    client.call("XADD s 1 f v; XADD s 2 f v; XADD s 3 f v; XADD s 4 f v").await;
+    for (command, progress) in [
+        ("XGROUP CREATE s g 0", "entries-read nil lag 4"),
+        ("XREADGROUP GROUP g c COUNT 2 STREAMS s >", "entries-read 2 lag 2"),
+        ("XDEL s 3", "entries-read 2 lag nil"),
+        ("XREADGROUP GROUP g c STREAMS s >", "entries-read 4 lag 0"),
+        ("XGROUP SETID s g $ ENTRIESREAD 3", "entries-read 3 lag 1"),
+    ] {
+        let groups = client.call(&format!("{command}; XINFO GROUPS s")).await;
+        assert!(groups.ends_with(progress), "{groups} after {command}");
+    }
+}

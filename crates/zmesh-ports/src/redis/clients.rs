@@ -1,15 +1,15 @@
-//! The registry of connected clients, and the `CLIENT` command.
-//!
-//! Pure.
+//! Shell: The registry of connected clients, and the `CLIENT` command.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use crate::kv::redis::args::Args;
 use crate::kv::redis::reply::{Answer, Error, OK, require};
 
 const NAME_BYTES_MAX: usize = 256;
+const UNBLOCKED: Error = Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
 /// The clients of a port, by id.
 #[derive(Debug, Default)]
@@ -27,7 +27,8 @@ pub(super) struct Client {
     library: String,
     version: String,
     pub(super) database: u8,
-    pub(super) is_blocked: bool,
+    /// Ends the wait of a blocked client, with an error or as a timeout does.
+    pub(super) unblock: Option<oneshot::Sender<Option<Error>>>,
     pub(super) is_subscribed: bool,
 }
 
@@ -63,6 +64,9 @@ impl Clients {
 
     /// Runs `CLIENT` for the client `id`.
     pub(super) fn answer(&mut self, id: u64, args: &mut Args<'_>) -> Answer {
+        if args.flag("UNBLOCK") {
+            return self.unblock(args);
+        }
         let known = ["ID", "INFO", "LIST", "GETNAME", "SETNAME", "SETINFO", "NO-EVICT", "NO-TOUCH"];
         let own = self.get(id);
         match args.option(&known).ok_or_else(|| args.unknown_subcommand())? {
@@ -86,6 +90,14 @@ impl Clients {
         }
         Ok(OK)
     }
+
+    fn unblock(&mut self, args: &mut Args<'_>) -> Answer {
+        let (id, reason) = (args.integer()?, args.option(&["TIMEOUT", "ERROR"]));
+        require(args.is_empty(), "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")?;
+        let unblock = u64::try_from(id).ok().and_then(|id| self.all.get_mut(&id)?.unblock.take());
+        let error = (reason == Some("ERROR")).then_some(UNBLOCKED);
+        Ok(unblock.is_some_and(|it| it.send(error).is_ok()).into())
+    }
 }
 
 impl Client {
@@ -95,8 +107,8 @@ impl Client {
     }
 
     fn line(&self, id: u64) -> String {
-        let Self { address, name, library, version, database, is_blocked, is_subscribed } = self;
-        let flags = if *is_blocked {
+        let Self { address, name, library, version, database, unblock, is_subscribed } = self;
+        let flags = if unblock.is_some() {
             'b'
         } else if *is_subscribed {
             'P'

@@ -1,6 +1,5 @@
 //! Shell: `INFO`. A field of Redis that has no true value here is left out.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,6 +11,7 @@ use super::channels::Census;
 use super::introspection::{REDIS_VERSION, policy};
 use super::replicas;
 use super::shared::{CONNECTIONS_MAX, Shared};
+use super::statistics::{Calls, INVALID};
 use crate::kv::Usage;
 use crate::kv::redis::reply::Reply;
 use crate::port::traffic::Traffic;
@@ -21,7 +21,7 @@ use crate::port::traffic::Traffic;
 const STORE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The one section that is not shown by default.
 const COMMANDS: &str = "Commandstats";
-const SECTIONS: [&str; 9] = [
+const SECTIONS: [&str; 10] = [
     "Server",
     "Clients",
     "Memory",
@@ -29,20 +29,10 @@ const SECTIONS: [&str; 9] = [
     "Stats",
     "Replication",
     COMMANDS,
+    "Errorstats",
     "Cluster",
     "Keyspace",
 ];
-
-/// The name under which commands are counted that were rejected before they ran.
-pub(super) const INVALID: &str = "invalid";
-
-/// The totals of one command on this port.
-#[derive(Default)]
-struct Calls {
-    all: u64,
-    failed: u64,
-    seconds: f64,
-}
 
 pub(super) async fn info(port: &Shared, traffic: &Traffic, requested: &[Bytes]) -> Reply {
     let names = |name: &str| requested.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
@@ -74,7 +64,8 @@ pub(super) async fn info(port: &Shared, traffic: &Traffic, requested: &[Bytes]) 
                 ("role", &"master"),
                 ("connected_slaves", &replicas::connected(&port.store)),
             ]),
-            COMMANDS => commands(traffic),
+            COMMANDS => commands(port, traffic),
+            "Errorstats" => errors(port),
             "Cluster" => lines(&[("cluster_enabled", &0)]),
             _ => keyspace.clone().unwrap_or_default(),
         };
@@ -107,14 +98,15 @@ fn server(port: &Shared) -> String {
 }
 
 fn clients(port: &Shared, traffic: &Traffic) -> String {
-    let (keys, clients) = (port.waiters.keys(), port.clients.lock());
+    let ([keys, keys_of_groups], clients) = (port.waiters.keys(), port.clients.lock());
     lines(&[
         ("connected_clients", &traffic.connections()),
         ("maxclients", &CONNECTIONS_MAX),
-        ("blocked_clients", &clients.count(|client| client.is_blocked)),
+        ("blocked_clients", &clients.count(|client| client.unblock.is_some())),
         ("tracking_clients", &0),
         ("pubsub_clients", &clients.count(|client| client.is_subscribed)),
         ("total_blocking_keys", &keys),
+        ("total_blocking_keys_on_nokey", &keys_of_groups),
     ])
 }
 
@@ -151,49 +143,59 @@ fn human(bytes: u64) -> String {
     }
 }
 
-fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {
-    let (calls, census) = (calls(traffic), Census::of(&port.node));
-    let run = calls.iter().filter(|(name, _)| **name != INVALID);
-    let of_store =
-        usage.map(|it| lines(&[("expired_keys", &it.expired), ("evicted_keys", &it.evicted)]));
-    let [hits, misses] = port.store.lookups.each_ref().map(|it| it.load(Ordering::Relaxed));
-    let of_reads = port.store.has_level_4();
-    let of_reads =
-        of_reads.then(|| lines(&[("keyspace_hits", &hits), ("keyspace_misses", &misses)]));
-    let connections = port.clients.lock().total;
-    lines(&[
-        ("total_connections_received", &connections),
-        ("total_commands_processed", &run.map(|(_, it)| it.all).sum::<u64>()),
-        ("rejected_connections", &traffic.refused()),
-        ("pubsub_channels", &census.channels.len()),
-        ("pubsub_patterns", &census.patterns.len()),
-        ("pubsubshard_channels", &census.shards.len()),
-        ("total_error_replies", &calls.values().map(|it| it.failed).sum::<u64>()),
-    ]) + &of_store.unwrap_or_default()
-        + &of_reads.unwrap_or_default()
+/// The counters of the section `Stats`, since startup.
+fn counters(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> Vec<(&'static str, u64)> {
+    let mut all = vec![
+        ("total_connections_received", port.clients.lock().total),
+        ("rejected_connections", traffic.refused()),
+    ];
+    if let Some(usage) = usage {
+        all.extend([("expired_keys", usage.expired), ("evicted_keys", usage.evicted)]);
+    }
+    if port.store.has_level_4() {
+        let [hits, misses] = port.store.lookups.each_ref().map(|it| it.load(Ordering::Relaxed));
+        all.extend([("keyspace_hits", hits), ("keyspace_misses", misses)]);
+    }
+    all
 }
 
-fn commands(traffic: &Traffic) -> String {
-    let line = |(name, Calls { all, failed, seconds }): (&str, Calls)| {
+/// Runs `CONFIG RESETSTAT`.
+pub(super) fn reset(port: &Shared, traffic: &Traffic, usage: &Usage) {
+    let counters = counters(port, traffic, Some(usage));
+    port.statistics.lock().reset(traffic, counters);
+}
+
+fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {
+    let (counters, census) = (counters(port, traffic, usage), Census::of(&port.node));
+    let statistics = port.statistics.lock();
+    let calls = statistics.calls(traffic);
+    let run = calls.iter().filter(|(name, _)| **name != INVALID);
+    let line = |(name, total): (&str, u64)| lines(&[(name, &statistics.growth(name, total))]);
+    counters.into_iter().map(line).collect::<String>()
+        + &lines(&[
+            ("total_commands_processed", &run.map(|(_, it)| it.all).sum::<u64>()),
+            ("total_error_replies", &calls.values().map(|it| it.failed).sum::<u64>()),
+            ("pubsub_channels", &census.channels.len()),
+            ("pubsub_patterns", &census.patterns.len()),
+            ("pubsubshard_channels", &census.shards.len()),
+        ])
+}
+
+fn commands(port: &Shared, traffic: &Traffic) -> String {
+    let line = |(name, Calls { all, failed, rejected, seconds }): (&str, Calls)| {
         let (micros, mean) = (seconds * 1e6, seconds * 1e6 / all.max(1) as f64);
         format!(
             "cmdstat_{name}:calls={all},usec={micros:.0},usec_per_call={mean:.2},\
-             failed_calls={failed}\n"
+             rejected_calls={rejected},failed_calls={failed}\n"
         )
     };
-    calls(traffic).into_iter().filter(|(name, _)| *name != INVALID).map(line).collect()
+    let calls = port.statistics.lock().calls(traffic);
+    calls.into_iter().filter(|(name, _)| *name != INVALID).map(line).collect()
 }
 
-fn calls(traffic: &Traffic) -> BTreeMap<&'static str, Calls> {
-    let mut by_name = BTreeMap::<_, Calls>::new();
-    for ((name, outcome), durations) in traffic.requests() {
-        let (calls, count) =
-            (by_name.entry(name).or_default(), durations.counts.iter().sum::<u64>());
-        calls.all += count;
-        calls.failed += if outcome == "ok" { 0 } else { count };
-        calls.seconds += durations.sum;
-    }
-    by_name
+fn errors(port: &Shared) -> String {
+    let line = |(code, count): (&String, &u64)| format!("errorstat_{code}:count={count}\n");
+    port.statistics.lock().errors.iter().map(line).collect()
 }
 
 async fn keyspace(port: &Shared) -> Option<String> {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::request::PORT_COMMANDS;
 use super::shared::{CONNECTIONS_MAX, Shared};
+use super::{info, key_arguments};
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::layout::DATABASE_COUNT;
 use crate::kv::notifications::Flags;
@@ -15,6 +16,7 @@ use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
 use crate::kv::{Eviction, Usage};
 use crate::port::problem::Problem;
+use crate::port::traffic::Traffic;
 
 /// The Redis version that the port reports. Client libraries use it to decide which commands to
 /// send.
@@ -43,7 +45,12 @@ pub(super) fn policy(usage: &Usage) -> &'static str {
     if usage.eviction == Eviction::Off { "noeviction" } else { "volatile-lru" }
 }
 
-pub(super) async fn config(port: &Shared, args: &mut Args<'_>) -> Answer {
+pub(super) async fn config(port: &Shared, traffic: &Traffic, args: &mut Args<'_>) -> Answer {
+    if args.flag("RESETSTAT") {
+        args.end()?;
+        info::reset(port, traffic, &usage(port).await?);
+        return Ok(OK);
+    }
     if args.option(&["GET", "SET"]).ok_or_else(|| args.unknown_subcommand())? == "SET" {
         return configure(port, args.pairs()?).await.map(|()| OK);
     }
@@ -54,6 +61,10 @@ pub(super) async fn config(port: &Shared, args: &mut Args<'_>) -> Answer {
     Ok(Reply::map(found.into_iter().map(|(name, value)| (name, value.into()))))
 }
 
+async fn usage(port: &Shared) -> Answer<Usage> {
+    Ok(port.store.kv.usage().await.map_err(|error| Problem::from(error).of_read())?)
+}
+
 /// The named settings. Clients ask for some when they connect, so only those of the store wait for
 /// it.
 async fn settings(
@@ -61,7 +72,7 @@ async fn settings(
     is_named: impl Fn(&str) -> bool,
 ) -> Answer<Vec<(&'static str, String)>> {
     let usage = match is_named("maxmemory") || is_named("maxmemory-policy") {
-        true => port.store.kv.usage().await.map_err(|error| Problem::from(error).of_read())?,
+        true => usage(port).await?,
         false => Usage::default(),
     };
     let notified = match is_named(NOTIFY) && port.store.has_level_4() {
@@ -94,7 +105,10 @@ async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
             require(Flags::parse(value).is_some(), INVALID_FLAGS)?;
             notified = Some(value.clone());
         } else {
-            let error = "ERR CONFIG SET is not supported: `zmesh config print` shows the settings";
+            let error = format!(
+                "ERR CONFIG SET failed (possibly related to argument '{name}') - it cannot be set \
+                 here: `zmesh config print` shows the settings"
+            );
             require(is_same || LAYOUT.iter().any(|part| name.contains(part)), error)?;
         }
     }
@@ -105,6 +119,9 @@ async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
 }
 
 pub(super) fn command(args: &mut Args<'_>) -> Answer {
+    if args.flag("GETKEYS") {
+        return key_arguments::answer(args.rest());
+    }
     let of_store = commands::all()
         .map(|it| (it.name, (it.arity, Some(if it.is_write { "write" } else { "readonly" }))));
     let all = of_store.chain(PORT_COMMANDS.iter().map(|&(name, arity)| (name, (arity, None))));

@@ -27,6 +27,8 @@ use crate::kv::redis::commands::stream_id::Reading;
 
 /// The class of a client that takes nothing, and so has a line of its own.
 const READER: &[u8] = b"r";
+/// The start of the class of a consumer group's client.
+const GROUP: &[u8] = b"g";
 
 /// A key, and what the clients in the line take from it.
 pub(super) type Name = (Bytes, Bytes);
@@ -56,7 +58,7 @@ pub(super) fn names(blocked: &Blocked, (_, number): Ticket) -> Vec<Name> {
     let class = match &command[..] {
         [b'x', ..] => {
             match Reading::read(&mut Args::new(&blocked.words)).ok().and_then(|it| it.group) {
-                Some((group, _)) => [b"g", &group[..]].concat(),
+                Some((group, _)) => [GROUP, &group[..]].concat(),
                 None => [READER, &number.to_be_bytes()].concat(),
             }
         }
@@ -144,10 +146,13 @@ impl Lines {
         Ok(())
     }
 
-    /// The number of keys on which clients are blocked.
-    pub(super) fn keys(&self) -> usize {
-        let mut last = None;
-        self.all.keys().filter(|(key, _)| last.replace(key) != Some(key)).count()
+    /// The number of keys on which clients are blocked, and of those with a consumer group's client.
+    pub(super) fn keys(&self) -> [usize; 2] {
+        [&b""[..], GROUP].map(|prefix| {
+            let mut last = None;
+            let names = self.all.keys().filter(|(_, class)| class.starts_with(prefix));
+            names.filter(|(key, _)| last.replace(key) != Some(key)).count()
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -64,16 +64,24 @@ pub(super) enum Executor {
     Store,
 }
 
+/// The name and arity of the command that `words` invoke, if clients may call it.
+pub(super) fn signature(words: &[Bytes]) -> Option<(&'static str, i8)> {
+    let word = words.first().filter(|word| !word.starts_with(b"_"))?;
+    let own = PORT_COMMANDS.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+    own.copied().or_else(|| commands::named(word).map(|it| (it.name, it.arity)))
+}
+
 impl Request {
-    pub(super) fn new(mut words: Vec<Bytes>, store: &Store) -> Answer<Self> {
+    /// Takes the words, unless it fails.
+    pub(super) fn new(words: &mut Vec<Bytes>, store: &Store) -> Answer<Self> {
         // Clients may not call internal commands, because the port trusts and stores their results.
         if words[0].starts_with(b"_") {
-            return Err(commands::unknown(&words));
+            return Err(commands::unknown(words));
         }
         let own =
             PORT_COMMANDS.iter().find(|(name, _)| words[0].eq_ignore_ascii_case(name.as_bytes()));
         if let Some(&(name, arity)) = own {
-            Args::new(&words).check_arity(arity)?;
+            Args::new(words).check_arity(arity)?;
             match name {
                 "scan" => {
                     if let Some(key) = store.cursors.key_of(&words[1], store.has_level_4()) {
@@ -82,11 +90,14 @@ impl Request {
                 }
                 // Only `SCRIPT KILL` is the port's, so that it does not wait behind the script.
                 "script" if words.len() > 2 || !words[1].eq_ignore_ascii_case(b"kill") => {}
-                _ => return Ok(Self { name, executor: Executor::Port, is_write: false, words }),
+                _ => {
+                    let words = std::mem::take(words);
+                    return Ok(Self { name, executor: Executor::Port, is_write: false, words });
+                }
             }
         }
-        let command = commands::find(&words)?;
-        let executor = if topics::targets_topic(command.name, &words) {
+        let command = commands::find(words)?;
+        let executor = if topics::targets_topic(command.name, words) {
             Executor::Log
         } else {
             Executor::Store
@@ -95,7 +106,7 @@ impl Request {
             name: own.map_or(command.name, |own| own.0),
             executor,
             is_write: command.is_write,
-            words,
+            words: std::mem::take(words),
         })
     }
 

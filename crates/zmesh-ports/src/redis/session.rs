@@ -15,11 +15,11 @@ use uuid::Uuid;
 
 use super::channels::{self, Channels, Kind};
 use super::clients::Registered;
-use super::request::{Executor, Request};
+use super::request::{self, Executor, Request};
 use super::shared::Shared;
 use super::socket::{Closed, Socket};
 use super::transaction::Transaction;
-use super::{clients, decoder, info, introspection, replicas, scripts};
+use super::{clients, decoder, info, introspection, replicas, scripts, statistics};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, End, Outcome};
 use crate::kv::redis::commands;
@@ -193,16 +193,16 @@ impl Session<'_> {
             reply = Error::from(if is_write { problem.in_part() } else { problem }).into();
             self.write(&reply);
         }
-        self.caller.traffic().count(name, outcome_of(&reply), took);
+        let error = error_of(&reply).inspect(|text| self.port.statistics.lock().count_error(text));
+        self.caller.traffic().count(name, error.map_or("ok", outcome_of), took);
     }
 
     async fn flush_if_full(&mut self) -> Result<(), Closed> {
         if self.socket.is_full() { self.socket.flush().await } else { Ok(()) }
     }
 
-    /// Resolves a command, and checks that it is allowed in the current state.
-    fn admit(&self, words: Vec<Bytes>) -> Answer<Request> {
-        let request = Request::new(words, &self.port.store)?;
+    /// Checks that a command is allowed in the current state.
+    fn admit(&self, request: Request) -> Answer<Request> {
         let name = request.name;
         require(
             self.is_authenticated() || matches!(name, "auth" | "hello" | "quit" | "reset"),
@@ -221,9 +221,11 @@ impl Session<'_> {
         Ok(request)
     }
 
-    async fn dispatch(&mut self, words: Vec<Bytes>) -> Result<(), Closed> {
+    async fn dispatch(&mut self, mut words: Vec<Bytes>) -> Result<(), Closed> {
         let (bytes, is_queued) = (batch::size(&words), self.state.transaction.queued.is_some());
-        let request = self.admit(words);
+        let request = Request::new(&mut words, &self.port.store);
+        let name = request.as_ref().ok().map(|it| it.name);
+        let request = request.and_then(|request| self.admit(request));
         let is_batched =
             !is_queued && request.as_ref().is_ok_and(|it| it.executor == Executor::Store);
         if !is_batched || self.batch_bytes + bytes > BATCH_BYTES {
@@ -251,7 +253,10 @@ impl Session<'_> {
                 Ok(()) => {}
                 Err(error) => {
                     self.state.transaction.has_failed |= is_queued;
-                    self.reply(info::INVALID, false, Err(error), Duration::ZERO);
+                    if let Some(name) = name.or_else(|| Some(request::signature(&words)?.0)) {
+                        self.port.statistics.lock().count_rejected(name);
+                    }
+                    self.reply(statistics::INVALID, false, Err(error), Duration::ZERO);
                 }
             },
         }
@@ -302,7 +307,7 @@ impl Session<'_> {
                 let mut answer = Ok(Reply::Encoded(reply));
                 if let (End::Blocked(blocked), true) = (&end, number == done) {
                     answer = Box::pin(self.wait(&request, blocked)).await?.unwrap_or(answer);
-                    port.clients.lock().get(self.id).is_blocked = false;
+                    port.clients.lock().get(self.id).unblock = None;
                 }
                 self.reply(request.name, request.is_write, answer, took);
             }
@@ -361,7 +366,7 @@ impl Session<'_> {
             }
             "client" => port.clients.lock().answer(self.id, args),
             "command" => introspection::command(args),
-            "config" => introspection::config(port, args).await,
+            "config" => introspection::config(port, self.caller.traffic(), args).await,
             "hello" => self.hello(args),
             "info" => Ok(info::info(port, self.caller.traffic(), args.rest()).await),
             "ping" if args.len() > 1 => Err(args.wrong_number()),
@@ -542,16 +547,20 @@ impl Session<'_> {
     }
 }
 
-/// Returns the outcome label of a reply in metrics.
-fn outcome_of(reply: &Reply) -> &'static str {
-    let error = if let Reply::Error(error) = reply {
+/// The text of a reply that is an error.
+fn error_of(reply: &Reply) -> Option<&[u8]> {
+    if let Reply::Error(error) = reply {
         Some(error.text().as_bytes())
     } else if let Reply::Encoded(bytes) = reply {
         bytes.strip_prefix(b"-")
     } else {
         None
-    };
-    error.map_or("ok", |text| if text.starts_with(b"UNCERTAIN") { "unknown" } else { "refused" })
+    }
+}
+
+/// The outcome label of an error in metrics.
+fn outcome_of(error: &[u8]) -> &'static str {
+    if error.starts_with(b"UNCERTAIN") { "unknown" } else { "refused" }
 }
 
 fn only_reply(mut outcome: Outcome) -> Reply {

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 
 use super::clients::Clients;
 use super::sources::Sources;
+use super::statistics::Statistics;
 use super::store::Store;
 use super::topics::Topics;
 use super::waiters::Waiters;
@@ -24,13 +25,23 @@ pub(super) struct Shared {
     pub(super) topics: Topics,
     pub(super) waiters: Waiters,
     pub(super) clients: Mutex<Clients>,
+    pub(super) statistics: Mutex<Statistics>,
     pub(super) tcp_port: OnceLock<u16>,
 }
 
 impl Shared {
     pub(super) fn new(node: &Node, (kv, log): (Kv, Log)) -> Self {
         let (node, store, topics) = (node.clone(), Store::new(kv), Topics::new(log));
-        let (waiters, clients, tcp_port) = Default::default();
-        Self { node, store, sources: Sources::default(), topics, waiters, clients, tcp_port }
+        let (waiters, clients, statistics, tcp_port) = Default::default();
+        Self {
+            node,
+            store,
+            sources: Sources::default(),
+            topics,
+            waiters,
+            clients,
+            statistics,
+            tcp_port,
+        }
     }
 }

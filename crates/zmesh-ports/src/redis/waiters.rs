@@ -61,8 +61,8 @@ impl Waiters {
         Waiter { all: self, names, ticket, changed: BTreeSet::new(), woken }
     }
 
-    /// The number of keys on which clients are blocked.
-    pub(super) fn keys(&self) -> usize {
+    /// See [`Lines::keys`].
+    pub(super) fn keys(&self) -> [usize; 2] {
         self.lines.lock().keys()
     }
 

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::super::request::Request;
@@ -22,8 +23,8 @@ use crate::replica::until_caller_leaves;
 const TURN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Session<'_> {
-    /// Retries a blocked command when it is its turn. Returns `None` on timeout. A timeout never
-    /// cancels an attempt that is already in flight.
+    /// Retries a blocked command when it is its turn. Returns `None` on timeout. Neither a timeout
+    /// nor `CLIENT UNBLOCK` cancels an attempt that is already in flight.
     pub(super) async fn wait(
         &mut self,
         request: &Request,
@@ -38,7 +39,8 @@ impl Session<'_> {
         };
         let mut waiter = port.waiters.join(blocked);
         let woken = Arc::clone(&waiter.woken);
-        port.clients.lock().get(self.id).is_blocked = true;
+        let (unblock, mut unblocked) = oneshot::channel();
+        port.clients.lock().get(self.id).unblock = Some(unblock);
         let mut expired = pin!(sleep(Duration::from_millis(blocked.millis)));
         let (mut ahead, mut turn) = (None, pin!(sleep(TURN_TIMEOUT)));
         loop {
@@ -47,6 +49,7 @@ impl Session<'_> {
                 closed = self.socket.closed() => return Err(closed),
                 _ = self.stop.changed() => return Err(Closed(None)),
                 () = &mut expired, if blocked.millis > 0 => return Ok(None),
+                error = &mut unblocked => return Ok(error.ok().flatten().map(Err)),
                 () = &mut turn, if ahead.is_some() => {
                     ahead.take().into_iter().for_each(|index| waiter.overtake(index));
                 }
@@ -72,6 +75,9 @@ impl Session<'_> {
             }
             match outcome {
                 Ok(Outcome { end: End::Blocked(_), .. }) => waiter.found_nothing(),
+                Ok(outcome) if awaits_other_type(request, blocked, &outcome) => {
+                    waiter.found_nothing()
+                }
                 outcome => return Ok(Some(outcome.map(only_reply))),
             }
             ahead = None;
@@ -106,4 +112,12 @@ impl Session<'_> {
             () = std::future::ready(()) => Ok(()),
         }
     }
+}
+
+/// Whether a client keeps waiting although its key now has another type. It does not if it could
+/// miss an element of another key, if the type may be that of a target, or if its group is gone.
+fn awaits_other_type(request: &Request, blocked: &Blocked, outcome: &Outcome) -> bool {
+    blocked.keys.len() == 1
+        && !matches!(request.name, "blmove" | "brpoplpush" | "xreadgroup")
+        && outcome.replies.last().is_some_and(|reply| reply.starts_with(b"-WRONGTYPE"))
 }

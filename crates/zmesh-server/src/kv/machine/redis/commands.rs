@@ -25,6 +25,7 @@ mod sort;
 mod sorted_sets;
 pub mod stream_id;
 mod stream_info;
+mod stream_progress;
 mod streams;
 mod strings;
 mod subsequence;

@@ -53,6 +53,7 @@ fn export_group(db: &mut Db<'_>, key: &Bytes, name: Bytes) -> Answer<rdb::Group>
     Ok(rdb::Group {
         name,
         last: group.last(db).unwrap_or_default(),
+        read: group.read(db),
         consumers: consumers.collect(),
         pending: pending.map(|it| Pending { time: clock.to_wall(it.time), ..it }).collect(),
     })
@@ -117,7 +118,7 @@ fn import(db: &mut Db<'_>, key: &Bytes, value: Value) -> Answer<Object> {
 
 fn import_group(db: &mut Db<'_>, key: &Bytes, saved: rdb::Group) -> Answer<()> {
     let (group, clock) = (Group::named(db, key, &saved.name)?, db.moment.time);
-    group.set_last(db, saved.last);
+    group.set_last(db, saved.last, saved.read);
     for rdb::Consumer { name, seen, active } in saved.consumers {
         let active = active.map_or(0, |time| clock.to_log(time));
         group.put_consumer(db, &name, [clock.to_log(seen), active]);

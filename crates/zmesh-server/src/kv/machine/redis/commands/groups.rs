@@ -2,7 +2,7 @@
 //! where `group` is the consumer group's name prefixed by its length (8 bytes):
 //!
 //! ```text
-//! g | name                   last delivered id
+//! g | name                   last delivered id | entries read, if known (from feature level 4)
 //! c | group | consumer       seen time | active time
 //! p | group | id             pending: delivery time | delivery count | consumer
 //! ```
@@ -38,6 +38,10 @@ const USAGE: &[&str] = &[
     "XGROUP DESTROY <key> <group>",
     "XGROUP SETID <key> <group> <id|$>",
 ];
+
+/// The highest `COUNT` that Redis accepts for `XAUTOCLAIM`.
+const COUNT_MAX: u64 = u64::MAX >> 5;
+const BAD_COUNT: &str = "ERR COUNT must be > 0";
 
 pub(super) struct Group {
     pub(super) stream: Stream,
@@ -85,8 +89,29 @@ impl Group {
         db.draft.get(&self.key()).map(Id::decode)
     }
 
-    pub(super) fn set_last(&self, db: &mut Db<'_>, last: Id) {
-        db.draft.put(self.key(), last.encode().to_vec().into());
+    /// The number of entries read, if it is known.
+    pub(super) fn read(&self, db: &Db<'_>) -> Option<u64> {
+        db.draft.get(&self.key())?.get(16..)?.try_into().ok().map(u64::from_be_bytes)
+    }
+
+    pub(super) fn set_last(&self, db: &mut Db<'_>, last: Id, read: Option<u64>) {
+        let read = read.filter(|_| db.draft.has_clock).map(u64::to_be_bytes);
+        db.draft
+            .put(self.key(), packed(&[last.time, last.sequence], read.as_slice().as_flattened()));
+    }
+
+    /// Moves the group from `last` past the entries `ids`.
+    fn advance(&self, db: &mut Db<'_>, mut last: Id, ids: &[Id]) {
+        let Some(&end) = ids.last() else { return };
+        let mut read = None;
+        if db.draft.has_clock {
+            let extent = self.stream.extent(db);
+            read = self.read(db);
+            for &id in ids {
+                (last, read) = (id, extent.advance(last, read, id));
+            }
+        }
+        self.set_last(db, end, read);
     }
 
     /// Updates a consumer's seen time, and its active time if it received entries.
@@ -192,13 +217,14 @@ fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (action, key, name) =
         (action.ok_or_else(|| args.unknown_subcommand())?, args.word()?, args.word()?);
     let argument = if action == "DESTROY" { name } else { args.word()? };
-    let mut creates = false;
+    let (mut creates, mut read) = (false, None);
     while let Some(option) = args.option(&["MKSTREAM", "ENTRIESREAD"]) {
         creates |= option == "MKSTREAM" && action == "CREATE";
-        require(
-            option == "MKSTREAM" || args.integer()? >= -1,
-            "ERR value for ENTRIESREAD must be positive or -1",
-        )?;
+        if option == "ENTRIESREAD" {
+            let count = args.integer()?;
+            require(count >= -1, "ERR value for ENTRIESREAD must be positive or -1")?;
+            read = count.try_into().ok();
+        }
     }
     args.end()?;
     require(
@@ -219,6 +245,7 @@ fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             group.set_last(
                 db,
                 if argument == "$" { group.stream.last } else { Id::bound(argument, false)? },
+                read,
             );
             OK
         }
@@ -245,8 +272,9 @@ fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     for (key, id) in reading.keys.iter().zip(reading.ids) {
         let (group, wants_new) = (Group::existing(db, key, name)?, id == ">");
         let given: Vec<Pending> = if wants_new {
-            let ids = group.stream.after(db, group.last(db).unwrap_or_default(), reading.count);
-            ids.last().inspect(|last| group.set_last(db, **last));
+            let last = group.last(db).unwrap_or_default();
+            let ids = group.stream.after(db, last, reading.count);
+            group.advance(db, last, &ids);
             ids.into_iter().map(|id| Pending::new(id, consumer, db.now)).collect()
         } else {
             let own =
@@ -288,7 +316,9 @@ fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             "FORCE" => forces = true,
             "JUSTID" => only_ids = true,
             _ => {
-                group.set_last(db, Id::parse(args.word()?)?.max(group.last(db).unwrap_or_default()))
+                let last = Id::parse(args.word()?)?.max(group.last(db).unwrap_or_default());
+                let read = db.draft.has_clock.then(|| group.read(db)).flatten();
+                group.set_last(db, last, read);
             }
         }
     }
@@ -316,7 +346,11 @@ fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (from, mut count, mut only_ids) = (Id::bound(args.word()?, false)?, 100, false);
     while let Some(name) = args.option(&["COUNT", "JUSTID"]) {
         match name {
-            "COUNT" => count = args.at_least(1, "ERR COUNT must be > 0")?.min(10_000),
+            "COUNT" => {
+                let wanted = args.at_least(1, BAD_COUNT)?;
+                require(!db.draft.has_clock || wanted as u64 <= COUNT_MAX, BAD_COUNT)?;
+                count = wanted.min(10_000);
+            }
             _ => only_ids = true,
         }
     }

@@ -13,7 +13,7 @@ use crate::kv::command::KeyRange;
 
 pub(super) const COMMANDS: &[Command] = &[read("xinfo", -2, info)];
 
-/// Lag is counted up to this limit, and reported as unknown beyond it.
+/// Below feature level 4, lag is counted up to this limit, and reported as unknown beyond it.
 const LAG_MAX: usize = 50_000;
 /// The default length of each list in the reply of `XINFO STREAM FULL`.
 const LISTED: usize = 10;
@@ -69,10 +69,14 @@ fn summary(stream: &Stream, first: Option<Id>) -> impl Iterator<Item = Field> + 
 
 fn progress(db: &Db<'_>, group: &Group) -> [Field; 3] {
     let last = group.last(db).unwrap_or_default();
-    let lag = Some(group.stream.ids(db, &last.later(), false).take(LAG_MAX).count())
-        .filter(|lag| *lag < LAG_MAX);
-    let read =
-        lag.filter(|_| last > Id::MIN).map(|lag| group.stream.added.saturating_sub(lag as u64));
+    let (read, lag) = if db.draft.has_clock {
+        let read = group.read(db);
+        (read, group.stream.extent(db).lag(last, read))
+    } else {
+        let lag = group.stream.ids(db, &last.later(), false).take(LAG_MAX).count();
+        let lag = (lag < LAG_MAX).then_some(lag as u64);
+        (lag.filter(|_| last > Id::MIN).map(|lag| group.stream.added.saturating_sub(lag)), lag)
+    };
     [("last-delivered-id", last.into()), ("entries-read", read.into()), ("lag", lag.into())]
 }
 

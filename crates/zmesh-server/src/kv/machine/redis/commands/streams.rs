@@ -11,6 +11,7 @@ use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::stream_id::{Id, Reading, interval, numbers, packed};
+use super::stream_progress::Extent;
 use crate::kv::command::KeyRange;
 use crate::kv::machine::draft::{Access, STEP};
 
@@ -59,6 +60,12 @@ impl Stream {
             packed(&[last.time, last.sequence, deleted.time, deleted.sequence, *added], &[]),
         );
         db.save(object);
+    }
+
+    pub(super) fn extent(&self, db: &Db<'_>) -> Extent {
+        let Self { last, last_deleted, added, .. } = *self;
+        let first = self.ids(db, &KeyRange::all(), false).next().unwrap_or_default();
+        Extent { first, last, last_deleted, length: self.object.length as u64, added }
     }
 
     fn key(&self, id: Id) -> Bytes {

@@ -17,6 +17,7 @@ use super::super::super::args::Args;
 use super::super::super::reply::{Answer, require};
 use super::super::groups::Pending;
 use super::super::stream_id::Id;
+use super::super::stream_progress::Extent;
 use super::packed::{Listpack, listpack};
 use super::scalars::{BAD, Input, Output};
 
@@ -42,6 +43,8 @@ pub(in super::super) struct Stream {
 pub(in super::super) struct Group {
     pub(in super::super) name: Bytes,
     pub(in super::super) last: Id,
+    /// The number of entries read, if it is known.
+    pub(in super::super) read: Option<u64>,
     pub(in super::super) consumers: Vec<Consumer>,
     pub(in super::super) pending: Vec<Pending>,
 }
@@ -63,7 +66,12 @@ impl Stream {
             1 => (Id::MIN, Id::MIN, length),
             _ => (read_id(input)?, read_id(input)?, input.number()?),
         };
-        let groups = input.list(|input| Group::read(input, revision))?;
+        let mut groups = input.list(|input| Group::read(input, revision))?;
+        if revision == 1 {
+            let first = entries.first().map_or(Id::MIN, |(id, _)| *id);
+            let extent = Extent { first, last, last_deleted, length, added };
+            groups.iter_mut().for_each(|group| group.read = extent.position(group.last));
+        }
         if revision >= 4 {
             skip_producers(input)?;
         }
@@ -92,9 +100,8 @@ impl Group {
         let time = |input: &mut Input<'_>| input.array().map(u64::from_le_bytes);
         let raw_id = |input: &mut Input<'_>| input.take(16).map(|id| Id::decode(&id));
         let (name, last) = (input.string()?, read_id(input)?);
-        if revision >= 2 {
-            let _entries_read = input.number()?;
-        }
+        let read = (revision >= 2).then(|| input.number()).transpose()?;
+        let read = read.filter(|read| i64::try_from(*read).is_ok());
         let unowned = input.list(|input| Ok((raw_id(input)?, (time(input)?, input.number()?))))?;
         let (mut unowned, mut pending) = (BTreeMap::from_iter(unowned), Vec::new());
         let mut assign = |input: &mut Input<'_>, consumer: &Bytes| -> Answer<()> {
@@ -120,14 +127,13 @@ impl Group {
         {
             consumers.push(Consumer { name: Bytes::new(), seen: 0, active: None });
         }
-        require(unowned.is_empty(), BAD).map(|()| Self { name, last, consumers, pending })
+        require(unowned.is_empty(), BAD).map(|()| Self { name, last, read, consumers, pending })
     }
 
     fn write(&self, out: &mut Vec<u8>) {
         out.put_string(&self.name);
         write_id(out, self.last);
-        // Redis derives the number of entries read again.
-        out.put_number(UNKNOWN);
+        out.put_number(self.read.unwrap_or(UNKNOWN));
         let mut owned = BTreeMap::<_, Vec<_>>::new();
         out.put_counted(&self.pending, |out, pending| {
             out.put_slice(&pending.id.encode());
