@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::ImportError;
 use super::line::{Blob, FeedLine, PendingLine, RecordLine};
 use crate::kv::command::outbox::{Feed, Lane, OutboxCommand};
 use crate::kv::outbox::{SOURCE, entry_row, number};
@@ -60,7 +59,7 @@ impl Part {
     }
 
     /// Restores the part, and returns the number of its records. Repeating that changes nothing.
-    pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<u64, ImportError> {
+    pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<u64, kv::Error> {
         let source = kv.client().node().unique_id();
         let (count, command) = match self {
             Self::Feed(feed) => (0, OutboxCommand::CreateFeed { source, feed }),
@@ -79,7 +78,7 @@ impl Part {
 
 impl Origin {
     /// Whether the cluster is the one that was dumped, and has the entry in its outbox or its topic.
-    async fn is_present(self, kv: &Kv, log: &Log, topic: &Bytes) -> Result<bool, ImportError> {
+    async fn is_present(self, kv: &Kv, log: &Log, topic: &Bytes) -> Result<bool, kv::Error> {
         if source_of(kv).await? != Some(self.store) {
             return Ok(false);
         }
