@@ -69,7 +69,7 @@ fn expired_key_does_not_come_back_for_a_slower_clock() {
 
 #[test]
 fn alphabetic_sort_keeps_the_order_of_equal_weights() {
-    let mut world = World::default();
+    let mut world = World { now: 1, ..World::default() };
     world.tick();
     world.run("rpush l 3 1 2");
     for order in ["asc", "desc"] {

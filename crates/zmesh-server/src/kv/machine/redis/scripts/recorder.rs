@@ -116,7 +116,8 @@ impl Recorder {
     }
 
     fn trial_end(&self) -> Option<Instant> {
-        self.is_trial.then(|| (Instant::now() + TRIAL_TIME).min(self.started + TRIAL_ROUND_TIME))
+        let since_start = || (self.started.elapsed() + TRIAL_TIME).min(TRIAL_ROUND_TIME);
+        self.is_trial.then(|| self.started + since_start())
     }
 
     /// Replaces the scripts by their records. Those that did not run lose their arguments.
