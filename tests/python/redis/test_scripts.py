@@ -34,7 +34,8 @@ redis.call('hset', KEYS[1], 'f', 1) return redis.call('hgetall', KEYS[1])
 redis.setresp(3) redis.call('hset', KEYS[1], 'f', 1) return redis.call('hgetall', KEYS[1])
 redis.setresp(3) redis.call('sadd', KEYS[1], 'm') return redis.call('smembers', KEYS[1])
 redis.setresp(3) redis.call('zadd', KEYS[1], 1.5, 'm') return redis.call('zscore', KEYS[1], 'm')
-redis.call('rpush', KEYS[1], 0.1, 2^53, -7, 1/3, 1798316400000 * 4096) return redis.call('lrange', KEYS[1], 0, -1)
+redis.call('rpush', KEYS[1], 0.1, 2^53, -7, 1/3) return redis.call('lrange', KEYS[1], 0, -1)
+redis.call('rpush', KEYS[1], 1798316400000 * 4096) return redis.call('lrange', KEYS[1], 0, -1)
 redis.call('set', KEYS[1], 'a') return redis.call('incr', KEYS[1])
 redis.call('set', KEYS[1], 'a') return redis.pcall('lpush', KEYS[1], 1)
 redis.call('set', KEYS[1], 'a') return {pcall(redis.call, 'incr', KEYS[1])}
@@ -139,12 +140,12 @@ def test_patterns_match_as_in_valkey(both: list[Wire]) -> None:
         end
         return results
     """
-    items = "a b . %a %d %W [ab] [^a] [a-c1] []] [%d-] * + - ? ( ) () (a*) (.) %1 %b() %f[%w] ^ $ % [".split()
+    items = "a b . %a %d %W [ab] [^a] [a-c1] []] [%d-] * + - ? ( ) () (a*) (.) %1 %b() %f[%w] ^ $ % ["
     rng = random.Random(1)
     for _ in range(100):
         words = []
         for _ in range(30):
             words += ["".join(rng.choices("aab1 ()]-^", k=rng.randrange(9)))]
-            words += ["".join(rng.choices(items, k=rng.randrange(5)))]
+            words += ["".join(rng.choices(items.split(), k=rng.randrange(5)))]
         ours, theirs = (wire("EVAL", script, "0", *words) for wire in both)
         assert ours == theirs, words
