@@ -8,12 +8,12 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::channels::Census;
-use super::introspection::{REDIS_VERSION, policy};
+use super::introspection::{self, REDIS_VERSION, policy};
 use super::replicas;
 use super::shared::{CONNECTIONS_MAX, Shared};
 use super::statistics::{Calls, INVALID};
 use crate::kv::Usage;
-use crate::kv::redis::reply::Reply;
+use crate::kv::redis::reply::{Answer, OK, Reply};
 use crate::port::traffic::Traffic;
 
 /// How long `INFO` waits for the store. Clients send `INFO` when they connect, and connecting must
@@ -160,9 +160,11 @@ fn counters(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> Vec<(&'s
 }
 
 /// Runs `CONFIG RESETSTAT`.
-pub(super) fn reset(port: &Shared, traffic: &Traffic, usage: &Usage) {
-    let counters = counters(port, traffic, Some(usage));
+pub(super) async fn reset(port: &Shared, traffic: &Traffic) -> Answer {
+    let usage = introspection::usage(port).await?;
+    let counters = counters(port, traffic, Some(&usage));
     port.statistics.lock().reset(traffic, counters);
+    Ok(OK)
 }
 
 fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {

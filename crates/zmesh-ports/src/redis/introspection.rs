@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::key_arguments;
 use super::request::PORT_COMMANDS;
 use super::shared::{CONNECTIONS_MAX, Shared};
-use super::{info, key_arguments};
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::layout::DATABASE_COUNT;
 use crate::kv::notifications::Flags;
@@ -16,7 +16,6 @@ use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
 use crate::kv::{Eviction, Usage};
 use crate::port::problem::Problem;
-use crate::port::traffic::Traffic;
 
 /// The Redis version that the port reports. Client libraries use it to decide which commands to
 /// send.
@@ -45,12 +44,7 @@ pub(super) fn policy(usage: &Usage) -> &'static str {
     if usage.eviction == Eviction::Off { "noeviction" } else { "volatile-lru" }
 }
 
-pub(super) async fn config(port: &Shared, traffic: &Traffic, args: &mut Args<'_>) -> Answer {
-    if args.flag("RESETSTAT") {
-        args.end()?;
-        info::reset(port, traffic, &usage(port).await?);
-        return Ok(OK);
-    }
+pub(super) async fn config(port: &Shared, args: &mut Args<'_>) -> Answer {
     if args.option(&["GET", "SET"]).ok_or_else(|| args.unknown_subcommand())? == "SET" {
         return configure(port, args.pairs()?).await.map(|()| OK);
     }
@@ -61,7 +55,7 @@ pub(super) async fn config(port: &Shared, traffic: &Traffic, args: &mut Args<'_>
     Ok(Reply::map(found.into_iter().map(|(name, value)| (name, value.into()))))
 }
 
-async fn usage(port: &Shared) -> Answer<Usage> {
+pub(super) async fn usage(port: &Shared) -> Answer<Usage> {
     Ok(port.store.kv.usage().await.map_err(|error| Problem::from(error).of_read())?)
 }
 

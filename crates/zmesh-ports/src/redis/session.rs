@@ -366,7 +366,10 @@ impl Session<'_> {
             }
             "client" => port.clients.lock().answer(self.id, args),
             "command" => introspection::command(args),
-            "config" => introspection::config(port, self.caller.traffic(), args).await,
+            "config" if args.len() == 1 && args.flag("RESETSTAT") => {
+                info::reset(port, self.caller.traffic()).await
+            }
+            "config" => introspection::config(port, args).await,
             "hello" => self.hello(args),
             "info" => Ok(info::info(port, self.caller.traffic(), args.rest()).await),
             "ping" if args.len() > 1 => Err(args.wrong_number()),
