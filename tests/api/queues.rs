@@ -1,5 +1,4 @@
 //! Retry delays and ordering by key, on real nodes.
-#![expect(clippy::disallowed_methods, reason = "measures delays, and polls with a deadline")]
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

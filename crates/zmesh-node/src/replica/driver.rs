@@ -402,10 +402,7 @@ impl<M: Machine> Driver<M> {
         }
         self.flush_outputs();
         self.begin_job();
-        if let Some(preparation) = self.core.take_preparation() {
-            let blocks = self.store.files().blocks();
-            self.preparation = Some(spawn_background(blocks, move || preparation.run()));
-        }
+        self.begin_preparation();
         if self.core.may_leave() {
             for resigned in self.resigning.drain(..) {
                 // The caller may have stopped waiting.
@@ -502,6 +499,14 @@ impl<M: Machine> Driver<M> {
         let applied = self.core.applied();
         self.shared.applied.store(applied, Ordering::Relaxed);
         announce::announce_applied(&self.node, self.name, Some(applied));
+    }
+
+    /// Starts preparing the commands of a new round, if there is one.
+    fn begin_preparation(&mut self) {
+        if let Some(preparation) = self.core.take_preparation() {
+            let blocks = self.store.files().blocks();
+            self.preparation = Some(spawn_background(blocks, move || preparation.run()));
+        }
     }
 
     /// Starts background work that must not block a turn.

@@ -155,7 +155,7 @@ impl Action {
             3 => {
                 let (name, options) = (group_name(input)?, read_options(input)?);
                 let policy = GroupPolicy::read(input)?;
-                options.check().and(policy.check()).map_err(|_| Malformed)?;
+                options.check().and_then(|()| policy.check()).map_err(|_| Malformed)?;
                 let (floor, finished) = (offset(input)?, input.u64()?);
                 let dead = input
                     .list(|input| Ok(DeadLetter { offset: input.u64()?, tries: input.u32()? }))?;

@@ -67,7 +67,8 @@ impl Wal {
     /// As for [`Self::entries`].
     #[doc(hidden)]
     pub fn check_after(&self, index: u64) -> Result<(), WalError> {
-        let end = self.outline.blocks.first().map_or(self.last_index() + 1, |block| block.index);
+        let end =
+            self.outline.blocks.first().map_or_else(|| self.last_index() + 1, |block| block.index);
         let mut next = self.first_index().max(index + 1);
         while next < end {
             next += self.entries(next, end, CHECK_BYTES)?.len() as u64;

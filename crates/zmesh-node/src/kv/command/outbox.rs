@@ -237,7 +237,7 @@ impl OutboxCommand {
                 if keys.any(|key| key.len() > KEY_BYTES_MAX) {
                     return Err(InvalidCommand::Key);
                 }
-                named(feed.name.as_bytes()).and(named(feed.topic.as_bytes()))
+                named(feed.name.as_bytes()).and_then(|_| named(feed.topic.as_bytes()))
             }
             Self::Block { reason, .. } if reason.len() > REASON_BYTES_MAX => {
                 Err(InvalidCommand::Value)

@@ -104,7 +104,7 @@ impl<F: Future> Future for Appending<'_, F> {
             if let Some(running) = this.running.as_mut().as_pin_mut() {
                 return running.poll(context);
             }
-            this.running.set(Some((*this.start)(*this.topic, mem::take(this.records))));
+            this.running.set(Some((*this.start)(this.topic, mem::take(this.records))));
         }
     }
 }

@@ -108,7 +108,9 @@ impl ExtendedCommand {
     fn checked(self) -> Result<Self, Refusal> {
         match &self {
             Self::Create { group, options, policy, .. } => {
-                check_name(group).and(options.check()).and(policy.check())?;
+                check_name(group)?;
+                options.check()?;
+                policy.check()?;
             }
             Self::Retry { group, .. } | Self::Skip { group, .. } => check_name(group)?,
         }

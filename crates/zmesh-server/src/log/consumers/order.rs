@@ -322,7 +322,8 @@ impl Order {
             }
             let head = queue.pop_front();
             require(!queue.iter().any(|it| is_delivered(it) || order.ready.contains(it)))?;
-            require(head.map_or(overflow.is_some(), |it| {
+            require(head.is_some() || overflow.is_some())?;
+            require(head.is_none_or(|it| {
                 !order.heads.contains_key(&it) && (is_delivered(&it) || order.ready.contains(&it))
             }))?;
             order.change(key, |lane| *lane = Lane { head, queue, overflow });

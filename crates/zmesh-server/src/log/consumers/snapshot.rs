@@ -253,7 +253,8 @@ fn is_consistent(group: &State) -> bool {
         && members.values().all(|member| member.in_flight <= options.member_pending_max);
     let turns = (!in_flight.is_empty() || !delayed.is_empty(), !members.is_empty());
     let turns = if group.clock.is_some() { (false, false) } else { turns };
-    options.check().and(group.policy.check()).is_ok()
+    options.check().is_ok()
+        && group.policy.check().is_ok()
         && are_known
         && are_numbered
         && are_tried

@@ -19,6 +19,10 @@ pub struct Rehearsal {
 
 /// Runs a transaction on an empty store, and returns what its last command, a script, did. This
 /// blocks for up to the script's time limit.
+///
+/// # Errors
+///
+/// The error reply, if the keys are too large.
 #[cfg(feature = "lua")]
 pub fn rehearse(batch: Batch) -> Answer<Rehearsal> {
     let mut machine = super::KvMachine::new();
@@ -31,6 +35,10 @@ pub fn rehearse(batch: Batch) -> Answer<Rehearsal> {
 }
 
 /// Fails, because this build has no Lua.
+///
+/// # Errors
+///
+/// Always.
 #[cfg(not(feature = "lua"))]
 pub fn rehearse(_: Batch) -> Answer<Rehearsal> {
     Err("ERR this node was built without the feature `lua` (nothing was done)".into())

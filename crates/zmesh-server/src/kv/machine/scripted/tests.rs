@@ -1,4 +1,5 @@
 //! Tests of preparing and applying scripts. tests/python/redis compares their replies with Valkey's.
+#![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
 use super::super::redis::batch::{Batch, Outcome};
 use super::*;

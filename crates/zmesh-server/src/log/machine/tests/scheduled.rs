@@ -27,11 +27,16 @@ impl World {
         self.machine.apply(index, command, &mut Effects::at_level(LEVEL))
     }
 
-    fn try_schedule(&mut self, topic: &str, due: Due, values: &[&str]) -> Result<u64, Answer> {
+    fn try_schedule(&mut self, topic: &str, due: Due, values: &[&str]) -> Result<u64, Refusal> {
         let Append { topic, count, records, .. } = append(topic, 0, values);
         let add = ScheduleCommand::Add { topic, must_exist: false, due, count, records };
         let response = self.submit_bytes(&add.encode().unwrap());
-        Added::peek(&response).map(|it| it.id).ok_or_else(|| Answer::decode(&response).unwrap())
+        Added::peek(&response).map(|it| it.id).ok_or_else(|| {
+            let Ok(Answer::Refused(refusal)) = Answer::decode(&response) else {
+                panic!("{response:?}")
+            };
+            refusal
+        })
     }
 
     fn schedule(&mut self, topic: &str, delay: u64, values: &[&str]) -> u64 {
@@ -184,8 +189,8 @@ fn accepted_records_survive_trim_and_new_options_but_not_deletion() {
     let compaction = Some(Compaction::default());
     let options = TopicOptions { compaction, record_bytes_max: 1, ..TopicOptions::default() };
     world.apply(&Command::Configure { topic: name("t"), options });
-    let refused = |refusal| Err(Answer::Refused(refusal));
-    assert_eq!(world.try_schedule("t", Due::After(1), &["x"]), refused(Refusal::KeyMissing));
+
+    assert_eq!(world.try_schedule("t", Due::After(1), &["x"]), Err(Refusal::KeyMissing));
     world.apply(&Command::Delete { topic: name("gone") });
     world.schedule("gone", 1, &["new"]);
     assert!(!world.cancel("gone", old), "an id was used again");
@@ -200,7 +205,7 @@ fn past_time_means_now_and_an_absurd_one_changes_nothing() {
     let mut world = World::with_clock();
     for due in [Due::At(START * 1_000), Due::At(u64::MAX), Due::After(u64::MAX)] {
         let refused = world.try_schedule("t", due, &["x"]);
-        assert_eq!(refused, Err(Answer::Refused(Refusal::ScheduleTooFar)));
+        assert_eq!(refused, Err(Refusal::ScheduleTooFar));
     }
     assert!(world.machine.is_empty());
     world.try_schedule("t", Due::At(1), &["x"]).unwrap();
@@ -210,7 +215,7 @@ fn past_time_means_now_and_an_absurd_one_changes_nothing() {
 #[test]
 fn commands_are_unknown_without_the_clock() {
     let refused = World::new().try_schedule("t", Due::After(1), &["x"]);
-    assert_eq!(refused, Err(Answer::Refused(Refusal::Invalid)));
+    assert_eq!(refused, Err(Refusal::Invalid));
 }
 
 /// The source has appended one of two overdue records when the mirror is promoted.

@@ -4,14 +4,17 @@
 
 use mlua::{Lua, Table, Variadic};
 
+type Unary = fn(i32) -> i32;
+type Binary<T> = fn(i32, T) -> i32;
+
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let unary: [(_, fn(i32) -> i32); 3] =
+    let unary: [(_, Unary); 3] =
         [("bnot", |it| !it), ("bswap", i32::swap_bytes), ("tobit", |it| it)];
     for (name, apply) in unary {
         library.set(name, lua.create_function(move |_, number: f64| Ok(apply(bits(number))))?)?;
     }
-    let folds: [(_, fn(i32, i32) -> i32); 3] =
+    let folds: [(_, Binary<i32>); 3] =
         [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, apply) in folds {
         let fold = move |_: &Lua, (first, rest): (f64, Variadic<f64>)| {
@@ -19,7 +22,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         };
         library.set(name, lua.create_function(fold)?)?;
     }
-    let shifts: [(_, fn(i32, u32) -> i32); 5] = [
+    let shifts: [(_, Binary<u32>); 5] = [
         ("arshift", i32::wrapping_shr),
         ("lshift", i32::wrapping_shl),
         ("rol", i32::rotate_left),

@@ -43,7 +43,8 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     library.set("null", Value::NULL)?;
     library.set("decode", lua.create_function(decode)?)?;
     library.set("encode", lua.create_function(encode)?)?;
-    let numbers: [(_, usize, fn(&mut Settings) -> &mut usize); 3] = [
+    type Field = fn(&mut Settings) -> &mut usize;
+    let numbers: [(_, usize, Field); 3] = [
         ("decode_max_depth", DEPTH_MAX, |it| &mut it.decode_depth),
         ("encode_max_depth", DEPTH_MAX, |it| &mut it.encode_depth),
         ("encode_number_precision", 14, |it| &mut it.precision),

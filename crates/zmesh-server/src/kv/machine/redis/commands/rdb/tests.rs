@@ -99,7 +99,7 @@ proptest! {
             payload.truncate(payload.len() - 8);
             for _ in 0..rng.usize(1..4) {
                 let at = rng.usize(..payload.len());
-                payload[at] = *[0, 0x7f, 0x81, 0xff].get(rng.usize(..8)).unwrap_or(&rng.u8(..));
+                payload[at] = [0, 0x7f, 0x81, 0xff].get(rng.usize(..8)).copied().unwrap_or_else(|| rng.u8(..));
             }
             if let Ok(value) = decode(sealed(payload)) {
                 prop_assert_eq!(decode(value.encode()), Ok(value));
