@@ -1,22 +1,26 @@
 //! A job queue. One operation enqueues a job, and ends when a worker's acknowledgement of it is
 //! confirmed.
 //!
-//! Both systems get the same client: producers pipeline their jobs over one connection, 16 workers
-//! take jobs that were fetched in batches of about 128, and acknowledgements are pipelined. A job
-//! takes no time.
+//! Both systems get the same client: producers pipeline their jobs, 16 workers take jobs of which
+//! up to 256 are requested ahead, and up to 1,000 acknowledgements are pipelined. A job takes no
+//! time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use zmesh::Node;
 use zmesh::log::groups::{GroupOptions, GroupPolicy, Worker};
 use zmesh::log::{Log, Record, Start, Topic};
+use zmesh_testkit::processes::DEADLINE;
 
 use super::{VALUE, nats};
 
 const WORKERS: usize = 16;
 const BATCH: usize = 128;
+/// JetStream's default limit on unacknowledged jobs.
+const PENDING: u32 = 1_000;
 
 /// A producer of a queue whose workers are running.
 #[derive(Clone)]
@@ -36,22 +40,25 @@ enum Queue {
 struct Pending(Mutex<(u64, HashMap<u64, oneshot::Sender<()>>)>);
 
 impl Slot {
-    pub(crate) async fn zmesh(log: &Log, is_ordered: bool) -> Self {
-        let topic = log.topic(if is_ordered { "ordered-jobs" } else { "jobs" });
-        let (group, pending) = (topic.group("workers"), Arc::<Pending>::default());
+    pub(crate) async fn zmesh(node: &Node, is_ordered: bool) -> Self {
+        let name = if is_ordered { "ordered-jobs" } else { "jobs" };
+        let [topic, consumed] = [(); 2].map(|()| Log::new(node).with_timeout(DEADLINE).topic(name));
+        let (group, pending) = (consumed.group("workers"), Arc::<Pending>::default());
         let policy = GroupPolicy::default().ordered_by_key(is_ordered);
-        group.create_with(Start::End, GroupOptions::default(), policy).await.unwrap();
+        let options = GroupOptions { member_pending_max: PENDING, ..GroupOptions::default() };
+        group.create_with(Start::End, options, policy).await.unwrap();
         let shared = Arc::clone(&pending);
-        let worker = group.worker("w").concurrency(WORKERS).prefetch_max(BATCH).start(move |job| {
-            let (delivery, pending) = (job.into_delivery(), Arc::clone(&shared));
-            // The worker would do the same, but does not report the confirmation.
-            tokio::spawn(async move {
-                let value = delivery.record.value.clone();
-                delivery.ack().await.unwrap();
-                pending.complete(&value);
+        let worker =
+            group.worker("w").concurrency(WORKERS).prefetch_max(2 * BATCH).start(move |job| {
+                let (delivery, pending) = (job.into_delivery(), Arc::clone(&shared));
+                // The worker would do the same, but does not report the confirmation.
+                tokio::spawn(async move {
+                    let value = delivery.record.value.clone();
+                    delivery.ack().await.unwrap();
+                    pending.complete(&value);
+                });
+                async { Ok(()) }
             });
-            async { Ok(()) }
-        });
         let _worker = Arc::new(worker.await.unwrap());
         Self { queue: Queue::Zmesh { topic, _worker }, pending }
     }

@@ -42,6 +42,7 @@ mod servers;
 mod tcp;
 mod zmesh_peer;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -240,7 +241,7 @@ async fn run(options: &Options) {
         CASES.iter().any(|(name, _, _, peers)| is_wanted(name) && peers.contains(&peer))
     };
     let servers = Servers::start(options, is_needed).await;
-    let mut rows = Vec::new();
+    let (mut rows, mut queues) = (Vec::new(), BTreeMap::new());
     for (name, operation, concurrency, peers) in CASES {
         if !is_wanted(name) {
             continue;
@@ -255,8 +256,12 @@ async fn run(options: &Options) {
                 .connections
                 .filter(|_| !needs_own_connection)
                 .map_or(concurrency, usize::from);
+            // The cases share a queue, because its workers keep running.
+            if operation == Operation::Job && !queues.contains_key(peer) {
+                queues.insert(*peer, servers.queue(*peer).await);
+            }
             let slots = match operation == Operation::Job {
-                true => servers.producers(*peer, concurrency).await,
+                true => (0..concurrency).map(|_| Slot::Jobs(queues[peer].clone())).collect(),
                 false => servers.slots(*peer, concurrency, connections).await,
             };
             systems.push((*peer, slots));
@@ -290,14 +295,15 @@ async fn measure(slots: &mut Vec<Slot>, operation: Operation, period: Duration) 
     let end = began + period;
     let work = std::mem::take(slots).into_iter().map(|mut slot| {
         tokio::spawn(async move {
-            let mut latencies = Histogram::<u64>::new(3).unwrap();
+            // A histogram per slot would cost more than the operations of a short round.
+            let mut latencies = Vec::new();
             let mut rng = fastrand::Rng::new();
             while Instant::now() < end {
                 let began = Instant::now();
                 let done = slot.run(operation, rng.u64(0..slot.keys()));
                 let done = tokio::time::timeout(OPERATION_MAX, done).await;
                 done.unwrap_or_else(|_| panic!("{operation:?} took more than {OPERATION_MAX:?}"));
-                latencies.record(u64::try_from(began.elapsed().as_nanos()).unwrap()).unwrap();
+                latencies.push(u64::try_from(began.elapsed().as_nanos()).unwrap());
             }
             (slot, latencies)
         })
@@ -307,7 +313,7 @@ async fn measure(slots: &mut Vec<Slot>, operation: Operation, period: Duration) 
     for slot in work {
         let (slot, latencies) = slot.await.unwrap();
         slots.push(slot);
-        all.add(latencies).unwrap();
+        latencies.into_iter().for_each(|nanos| all.record(nanos).unwrap());
     }
     let us = |quantile| all.value_at_quantile(quantile) as f64 / 1e3;
     let each = if let Operation::Pipeline { .. } = operation { PIPELINE } else { 1 };

@@ -146,16 +146,15 @@ impl Servers {
         slots
     }
 
-    /// Starts the workers of a job queue, and creates `count` slots that enqueue its jobs.
-    pub(crate) async fn producers(&self, peer: Peer, count: usize) -> Vec<Slot> {
-        let producer = match self.cluster(peer) {
+    /// Starts the workers of a job queue, and returns its producer.
+    pub(crate) async fn queue(&self, peer: Peer) -> jobs::Slot {
+        match self.cluster(peer) {
             Some(cluster) => jobs::Slot::jetstream(cluster.port).await,
             None => {
-                let log = &self.zmesh.as_ref().unwrap().log;
-                jobs::Slot::zmesh(log, peer == Peer::ZmeshOrdered).await
+                let node = self.zmesh.as_ref().unwrap().slot().node;
+                jobs::Slot::zmesh(&node, peer == Peer::ZmeshOrdered).await
             }
-        };
-        std::iter::repeat_n(producer, count).map(Slot::Jobs).collect()
+        }
     }
 
     async fn slot(&self, peer: Peer) -> Slot {

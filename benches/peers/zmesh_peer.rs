@@ -15,7 +15,6 @@ const ECHO: &str = "zmesh.echo";
 
 pub(crate) struct Cluster {
     slot: Slot,
-    pub(crate) log: Log,
     /// The leader's Redis port.
     pub(crate) redis_port: u16,
     /// Killed on drop.
@@ -24,7 +23,7 @@ pub(crate) struct Cluster {
 
 #[derive(Clone)]
 pub(crate) struct Slot {
-    node: Node,
+    pub(crate) node: Node,
     kv: Kv,
     topic: Topic,
     leader: String,
@@ -53,7 +52,6 @@ impl Cluster {
         let topic = log.topic("peers");
         Self {
             slot: Slot { node, kv, topic, leader, keys: KEYS },
-            log,
             redis_port,
             _processes: processes,
         }
