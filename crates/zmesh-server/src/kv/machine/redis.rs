@@ -163,7 +163,7 @@ fn call(
             return Err(commands::unknown(words));
         }
         db.draft.spend(words.len() * draft::STEP);
-        db.lookups.start(command);
+        db.lookups.start(command.name, command.is_write);
         if let Some(scripting) = scripting.filter(|_| command.is_script) {
             return scripting.run(db, command, words);
         }

@@ -4,8 +4,6 @@
 
 use bytes::Bytes;
 
-use super::commands::Command;
-
 /// The lookups of one batch.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
@@ -17,9 +15,8 @@ pub(super) struct Lookups {
 }
 
 impl Lookups {
-    pub(super) fn start(&mut self, command: &Command) {
-        self.is_counting =
-            !command.is_write && command.name != "scan" && !command.name.starts_with('_');
+    pub(super) fn start(&mut self, name: &str, is_write: bool) {
+        self.is_counting = !is_write && name != "scan" && !name.starts_with('_');
         self.last = None;
     }
 
