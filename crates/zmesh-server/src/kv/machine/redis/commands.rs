@@ -38,7 +38,7 @@ use bytes::Bytes;
 use super::args::Args;
 use super::reply::{Answer, Error, shown};
 pub use command::Command;
-pub use databases::database;
+pub use keys::database;
 pub(super) use scripts::RECORD;
 pub use streams::TOPIC_PREFIX;
 

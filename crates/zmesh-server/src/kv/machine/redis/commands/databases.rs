@@ -7,9 +7,9 @@ use bytes::Bytes;
 use super::super::args::Args;
 use super::super::batch::End;
 use super::super::db::Db;
-use super::super::reply::{Answer, Error, OK, Reply, require};
+use super::super::reply::{Answer, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
-use super::keys::{relocate, visible};
+use super::keys::{SAME_KEY, database, relocate, visible};
 use crate::kv::layout::{DATABASE_COUNT, split_key};
 use crate::kv::machine::purge;
 
@@ -23,15 +23,8 @@ pub(super) const COMMANDS: &[Command] = &[
     read("_keyspace", 1, describe).since_level_4(),
 ];
 
-pub(super) const OUT_OF_RANGE: Error = Error::new("ERR DB index is out of range");
-pub(super) const SAME_KEY: Error = Error::new("ERR source and destination objects are the same");
 /// Maximum keys that one step of a flush deletes at feature level 3.
 const FLUSHED_MAX: usize = 4_096;
-
-/// Parses the number of a database.
-pub fn database(args: &mut Args<'_>) -> Answer<u8> {
-    u8::try_from(args.integer()?).ok().filter(|it| *it < DATABASE_COUNT).ok_or(OUT_OF_RANGE)
-}
 
 /// Selects a database for the rest of the batch.
 fn select(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {

@@ -9,9 +9,9 @@ use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
-use super::databases::{OUT_OF_RANGE, SAME_KEY, database};
 use super::streams::admit_name;
 use crate::kv::command::KeyRange;
+use crate::kv::layout::DATABASE_COUNT;
 use crate::kv::machine::version::cost;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -30,6 +30,14 @@ pub(super) const COMMANDS: &[Command] = &[
     read("randomkey", 1, random),
     read("_watch", -2, watch),
 ];
+
+const OUT_OF_RANGE: Error = Error::new("ERR DB index is out of range");
+pub(super) const SAME_KEY: Error = Error::new("ERR source and destination objects are the same");
+
+/// Parses the number of a database.
+pub fn database(args: &mut Args<'_>) -> Answer<u8> {
+    u8::try_from(args.integer()?).ok().filter(|it| *it < DATABASE_COUNT).ok_or(OUT_OF_RANGE)
+}
 
 /// Maximum keys that `RANDOMKEY` chooses from.
 const KEYS_MAX: usize = 4_096;
