@@ -165,7 +165,9 @@ async fn hundred_concurrent_clients_each_read_what_they_wrote() {
         client.await.unwrap();
     }
     let leader = cluster.leader().await.unwrap();
-    assert_eq!(status(cluster.replica(leader)).await.waiting, Default::default());
+    let waiting = status(cluster.replica(leader)).await.waiting;
+    // The one read is the long poll of the outbox's relay.
+    assert_eq!((waiting.proposals, waiting.bytes, waiting.reads), (0, 0, 1));
 }
 
 /// A single-member cluster is its own quorum and persists its writes.

@@ -9,7 +9,7 @@
 //! list     l | number (8)                value
 //! stream   x | id (16)                   count u32 | (length u32 | field or value)...
 //!          i                             last id | highest deleted id | entries added (8)
-//!          g | name                      last delivered id
+//!          g | name                      last delivered id | entries read (8), if known
 //!          c | group | consumer          seen time (8) | active time (8)
 //!          p | group | id (16)           delivery time (8) | deliveries (8) | consumer
 //! group    length (8) | name
@@ -117,8 +117,12 @@ impl Builder {
                 self.last = self.last.max(id);
                 ([&b"x"[..], &id.0.to_be_bytes()].concat(), value.freeze())
             }
-            (Kind::Stream, Line::Group { name, last_delivered }) => {
-                ([&b"g"[..], &name.bytes()?].concat(), joined(&[&last_delivered.0.to_be_bytes()]))
+            (Kind::Stream, Line::Group { name, last_delivered, entries_read }) => {
+                let read = Vec::from_iter(entries_read.into_iter().flat_map(u64::to_be_bytes));
+                (
+                    [&b"g"[..], &name.bytes()?].concat(),
+                    joined(&[&last_delivered.0.to_be_bytes(), &read]),
+                )
             }
             (Kind::Stream, Line::Pending { group, id, consumer, delivered_at, deliveries }) => (
                 of_group(b"p", group.bytes()?, &id.0.to_be_bytes()),
@@ -169,7 +173,11 @@ fn stream_line(tag: u8, part: &[u8], value: &Bytes) -> Option<Line> {
             let ((group, name), seen_at) = (of_group()?, number(value, 0)?);
             Line::Consumer { group, name: Blob::of(name), seen_at, active_at: number(value, 1)? }
         }
-        b'g' => Line::Group { name: Blob::of(part), last_delivered: id(value)? },
+        b'g' => Line::Group {
+            name: Blob::of(part),
+            last_delivered: id(value)?,
+            entries_read: number(value, 2),
+        },
         b'i' => {
             let (last, max_deleted) = (id(value)?, id(value.get(16..)?)?);
             Line::Ids { last, max_deleted, added: number(value, 4)? }

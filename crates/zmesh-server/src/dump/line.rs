@@ -49,6 +49,8 @@ pub(super) enum Line {
     Group {
         name: Blob,
         last_delivered: StreamId,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        entries_read: Option<u64>,
     },
     Consumer {
         group: Blob,

@@ -71,7 +71,11 @@ fn progress(db: &Db<'_>, group: &Group) -> [Field; 3] {
     let last = group.last(db).unwrap_or_default();
     let (read, lag) = if db.draft.has_clock {
         let read = group.read(db);
-        (read, group.stream.extent(db).lag(last, read))
+        let lag = group.stream.extent(db).lag(last, read);
+        // A group from an earlier release has no count.
+        let derived =
+            lag.filter(|_| last > Id::MIN).map(|lag| group.stream.added.saturating_sub(lag));
+        (read.or(derived), lag)
     } else {
         let lag = group.stream.ids(db, &last.later(), false).take(LAG_MAX).count();
         let lag = (lag < LAG_MAX).then_some(lag as u64);
