@@ -33,7 +33,7 @@ fn commands_have_the_events_of_redis() {
         ("setex s 9 1; decr s; persist s", "0:set s, 0:expire s, 0:incrby s, 0:persist s"),
         ("rename s t; move t 3", "0:rename_from s, 0:rename_to t, 0:move_from t, 3:move_to t"),
         ("select 3; get t; setnx t 1; lpush t x; pexpire t -1", "3:del t"),
-        ("rpush a 1; lmove a b left right", "0:rpush a, 0:lpop a, 0:del a, 0:rpush b"),
+        ("rpush a 1; lmove a b left right", "0:rpush a, 0:rpush b, 0:lpop a, 0:del a"),
         ("lmpop 1 b left count 5", "0:lpop b, 0:del b"),
         ("zadd z incr 1 m; bzpopmax z 0", "0:zincr z, 0:zpopmax z, 0:del z"),
         ("sadd p 1; sinterstore p none", "0:sadd p, 0:del p"),
