@@ -138,12 +138,17 @@ async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Resul
         next_offset,
         expiring_keys,
         redelivered,
+        waiting_records,
+        unmatched,
+        may_repeat_jobs,
         ..
     } = promotion;
     context.out.json(&json!({
         "ended": what.to_string(), "kind": kind(&what), "name": what.name(), "position": position,
         "not_copied": not_copied.end - not_copied.start, "next_offset": next_offset,
         "expiring_keys": expiring_keys, "incomplete": is_incomplete, "redelivered": redelivered,
+        "waiting_records": waiting_records, "unmatched": unmatched,
+        "may_repeat_jobs": may_repeat_jobs,
     }))
 }
 
@@ -178,6 +183,19 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
             "consumer group {group} receives up to {count} acknowledged or dropped records again"
         )
     }));
+    if let count @ 1.. = promotion.waiting_records {
+        lines.push(format!("not copied: {count} records that waited in the source's outbox"));
+    }
+    lines.extend(promotion.unmatched.iter().map(|(topic, revisions)| {
+        let (first, last) = (revisions.start, revisions.end - 1);
+        format!(
+            "topic {topic} may lack the records of the source's revisions {first} to {last}, whose \
+             keys were copied"
+        )
+    }));
+    if promotion.may_repeat_jobs {
+        lines.push("not all processed jobs are known: the latest may be applied again".to_owned());
+    }
     if *expiring_keys > 0 {
         lines.push(format!("keys that had a lease and now expire after its TTL: {expiring_keys}"));
     }

@@ -19,6 +19,7 @@ use crate::log::{self, RECORD_BYTES_MAX, TopicOptions};
 
 mod elements;
 mod export;
+mod group;
 mod import;
 mod leased;
 mod line;
@@ -35,9 +36,9 @@ pub use writer::Writer;
 
 /// The format version of a dump that consists of [`Item`]s. Every release reads it.
 pub const VERSION: u32 = 1;
-/// The newest format version that can be read. It adds lines for collections, expiry times and
-/// scheduled records, and [`Export`] writes it only if it needs them and the cluster has feature
-/// level 4.
+/// The newest format version that can be read. It adds lines for collections, expiry times,
+/// consumer groups and scheduled records, and [`Export`] writes it only if it needs them and the
+/// cluster has feature level 4.
 pub const VERSION_MAX: u32 = 2;
 
 /// The first line of a dump.

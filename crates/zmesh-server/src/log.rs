@@ -7,6 +7,7 @@ pub(crate) mod control;
 pub(crate) mod copy;
 mod index;
 mod machine;
+pub(crate) mod position;
 #[doc(hidden)]
 pub mod schedule;
 mod upkeep;

@@ -26,6 +26,7 @@ mod checkpoint;
 mod checks;
 mod compare;
 mod keys;
+mod outbox;
 mod positions;
 mod promotion;
 mod replaced;

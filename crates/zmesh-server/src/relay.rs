@@ -7,6 +7,7 @@
 //! Invariant: an entry is confirmed only after the log has committed it.
 
 mod lane;
+mod sweep;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::consensus::Role;
 use crate::kv::command::outbox::{Backlog, Lane, OutboxQuery, OutboxResponse};
-use crate::log::service;
+use crate::log::{group_of, service};
 use crate::node::Node;
 use crate::replica::{Client, Replica};
 
@@ -58,6 +59,14 @@ impl Relay {
     }
 }
 
+impl Ends {
+    /// The client of a topic's Raft group, if the cluster has a log.
+    fn log_of(&self, topic: &[u8]) -> Option<&Client> {
+        let groups = u16::try_from(self.log.len()).ok().filter(|groups| *groups > 0)?;
+        self.log.get(usize::from(group_of(&String::from_utf8_lossy(topic), groups)))
+    }
+}
+
 impl Drop for Relay {
     fn drop(&mut self) {
         self.0.abort();
@@ -74,6 +83,7 @@ async fn while_leading(ends: &Ends) {
             biased;
             _ = leadership.wait_for(|now| now.role != Some(Role::Leader)) => {}
             () = dispatch(ends) => {}
+            () = sweep::run(ends) => {}
         }
     }
 }

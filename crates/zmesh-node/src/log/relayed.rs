@@ -3,21 +3,25 @@
 //! ```text
 //! command   20 | source u64 | first u128 | last u128 | count u32 | (revision u64 | skip u64)...
 //!              | append command                                          APPEND
-//!           21 | topic | group | group id u64 | count u32 | offset u64... ACK
+//!           21 | topic | group | id u64 | count u32 | (epoch u64 | offset u64)...  ACK
+//!           21                                                           RECOVERED
 //! query     20 | topic | source u64                                      INSPECT a topic
 //!           21 | 0 | topic | source u64 | revision u64                   OFFSET of a transaction
-//!           21 | 1 | topic | group                                       ID of a consumer group
+//!           21 | 1 | topic | group                                       LINEAGE of a consumer group
+//!           21 | 2 | topic | source u64 | revision u64                   CUT
+//!           21 | 3 | topic | group | id u64                              whether it EXISTS
 //! reply     20 | through u128 | is mirror u8 | topic answer, or nothing   intake
 //!           21 | 0 | number u64                                          number
 //!           21 | 1                                                       pending
 //!           21 | 2                                                       unknown
-//!           21 | 3 | timestamp u64 | count u32 | (start u64 | end u64)... settled
+//!           21 | 3 | count u32 | run...                                  settled
+//!           21 | 4 | lineage                                             lineage
 //! ```
 //!
 //! A source is a store, and a [sequence number](sequence) orders the entries of its outbox. Numbers
 //! are little endian. Pure; decoding never panics.
 
-use std::ops::Range;
+mod lineage;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -28,6 +32,7 @@ use super::name::take_name;
 use super::options::TopicOptions;
 use super::record::{self, HEADERS_LEVEL, InvalidRecord, WithHeaders};
 use crate::codec::{Malformed, Reader, Writer};
+pub use lineage::{Lineage, Run};
 
 /// The first [feature level](crate::replica::FEATURE_LEVEL) that has the outbox.
 pub const LEVEL: u32 = 4;
@@ -59,13 +64,16 @@ pub struct RelayedAppend {
     pub append: Append,
 }
 
-/// A command of the relay. All are idempotent.
+/// A command on behalf of the outbox. Those of the relay are idempotent.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RelayCommand {
     /// Appends the records, unless the first was appended before. Yields [`Reply::Intake`].
     Append(RelayedAppend),
-    /// Acknowledges records, whoever holds them. Yields [`Reply::Settled`].
-    Ack { topic: Bytes, group: String, id: u64, offsets: Vec<u64> },
+    /// Acknowledges records, each given as its epoch and offset, whoever holds them. Yields
+    /// [`Reply::Settled`].
+    Ack { topic: Bytes, group: String, id: u64, records: Vec<(u64, u64)> },
+    /// Begins an [epoch](Lineage). Only a recovery applies this.
+    Recovered,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -75,8 +83,13 @@ pub enum RelayQuery {
     /// The offset of a transaction's first record. As a waiting query, it waits while that is
     /// [pending](Reply::Pending).
     Offset { topic: Bytes, source: u64, revision: u64 },
-    /// The id of a consumer group.
+    /// Yields the [`Reply::Lineage`] of a consumer group.
     GroupId { topic: Bytes, group: String },
+    /// Like `Inspect`, as of before the first append that has an entry after `revision`. Yields
+    /// [`Reply::Unknown`] if that is too long ago.
+    Cut { topic: Bytes, source: u64, revision: u64 },
+    /// Yields the id if the consumer group exists, even in a topic that a mirror has set aside.
+    Exists { topic: Bytes, group: String, id: u64 },
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -85,7 +98,9 @@ pub enum Reply {
     Number(u64),
     Pending,
     Unknown,
-    Settled(SettledOffsets),
+    /// Offsets that a consumer group will never deliver again.
+    Settled(Vec<Run>),
+    Lineage(Lineage),
 }
 
 /// What a topic accepts, and what it has received from a source.
@@ -96,14 +111,6 @@ pub struct Intake {
     pub is_mirror: bool,
     /// `None` if the topic does not exist.
     pub view: Option<TopicView>,
-}
-
-/// Offsets that a consumer group will never deliver again.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct SettledOffsets {
-    /// No record at these offsets has a later timestamp.
-    pub timestamp: u64,
-    pub ranges: Vec<Range<u64>>,
 }
 
 /// The sequence number of an outbox entry. Revisions increase even across a recovery or a restore,
@@ -210,12 +217,16 @@ impl RelayCommand {
                 });
                 out.put_slice(&Command::Append(append).encode()?);
             }
-            Self::Ack { topic, group, id, offsets } => {
+            Self::Ack { topic, group, id, records } => {
                 out.put_u8(ACK);
                 put_names(&mut out, &[&topic, group.as_bytes()])?;
                 out.put_u64_le(id);
-                out.put_list(&offsets, |out, offset| out.put_u64_le(*offset));
+                out.put_list(&records, |out, (epoch, offset)| {
+                    out.put_u64_le(*epoch);
+                    out.put_u64_le(*offset);
+                });
             }
+            Self::Recovered => out.put_u8(ACK),
         }
         Ok(out.freeze())
     }
@@ -224,10 +235,11 @@ impl RelayCommand {
     pub fn peek(command: &Bytes) -> Option<Self> {
         let ack = |mut input: Bytes| -> Result<Self, Malformed> {
             let (topic, group, id) = (name(&mut input)?, input.text()?, input.u64()?);
-            let offsets = input.list(Bytes::u64)?;
-            input.end().map(|()| Self::Ack { topic, group, id, offsets })
+            let records = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
+            input.end().map(|()| Self::Ack { topic, group, id, records })
         };
         match command.first() {
+            Some(&ACK) if command.len() == 1 => Some(Self::Recovered),
             Some(&ACK) => ack(command.slice(1..)).ok(),
             _ => RelayedAppend::peek(command).map(Self::Append),
         }
@@ -243,11 +255,16 @@ impl RelayQuery {
                 put_names(&mut out, &[topic])?;
                 out.put_u64_le(*source);
             }
-            Self::Offset { topic, source, revision } => {
-                out.put_slice(&[LOOKUP, 0]);
+            Self::Cut { topic, source, revision } | Self::Offset { topic, source, revision } => {
+                out.put_slice(&[LOOKUP, if matches!(self, Self::Cut { .. }) { 2 } else { 0 }]);
                 put_names(&mut out, &[topic])?;
                 out.put_u64_le(*source);
                 out.put_u64_le(*revision);
+            }
+            Self::Exists { topic, group, id } => {
+                out.put_slice(&[LOOKUP, 3]);
+                put_names(&mut out, &[topic, group.as_bytes()])?;
+                out.put_u64_le(*id);
             }
             Self::GroupId { topic, group } => {
                 out.put_slice(&[LOOKUP, 1]);
@@ -265,10 +282,15 @@ impl RelayQuery {
 
     fn read(mut input: Bytes) -> Result<Self, Malformed> {
         let input = &mut input;
-        let query = match input.u8()? {
-            INSPECT => Self::Inspect { topic: name(input)?, source: input.u64()? },
-            _ if input.flag()? => Self::GroupId { topic: name(input)?, group: input.text()? },
-            _ => Self::Offset { topic: name(input)?, source: input.u64()?, revision: input.u64()? },
+        let lookup = if input.u8()? == INSPECT { None } else { Some(input.u8()?) };
+        let topic = name(input)?;
+        let query = match lookup {
+            None => Self::Inspect { topic, source: input.u64()? },
+            Some(0) => Self::Offset { topic, source: input.u64()?, revision: input.u64()? },
+            Some(1) => Self::GroupId { topic, group: input.text()? },
+            Some(2) => Self::Cut { topic, source: input.u64()?, revision: input.u64()? },
+            Some(3) => Self::Exists { topic, group: input.text()?, id: input.u64()? },
+            Some(_) => return Err(Malformed),
         };
         input.end().map(|()| query)
     }
@@ -292,7 +314,11 @@ impl Reply {
             Self::Unknown => out.put_slice(&[LOOKUP, 2]),
             Self::Settled(settled) => {
                 out.put_slice(&[LOOKUP, 3]);
-                settled.write(&mut out);
+                Run::write_all(&mut out, settled);
+            }
+            Self::Lineage(lineage) => {
+                out.put_slice(&[LOOKUP, 4]);
+                lineage.write(&mut out);
             }
         }
         out.freeze()
@@ -315,26 +341,13 @@ impl Reply {
                 0 => Self::Number(input.u64()?),
                 1 => Self::Pending,
                 2 => Self::Unknown,
-                3 => Self::Settled(SettledOffsets::read(&mut input)?),
+                3 => Self::Settled(Run::read_all(&mut input)?),
+                4 => Self::Lineage(Lineage::read(&mut input)?),
                 _ => return Err(Malformed),
             },
             _ => return Err(Malformed),
         };
         input.end().map(|()| reply)
-    }
-}
-
-impl SettledOffsets {
-    pub fn write(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.timestamp);
-        out.put_list(&self.ranges, |out, range| {
-            out.put_u64_le(range.start);
-            out.put_u64_le(range.end);
-        });
-    }
-
-    pub fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self { timestamp: input.u64()?, ranges: input.list(|it| Ok(it.u64()?..it.u64()?))? })
     }
 }
 

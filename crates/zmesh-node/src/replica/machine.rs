@@ -139,6 +139,12 @@ pub trait Machine {
         None
     }
 
+    /// A command that tells the state machine of a forced recovery, which may have lost its latest
+    /// commands.
+    fn recovered(&self) -> Option<Bytes> {
+        None
+    }
+
     /// Whether the applied index announced to clients, `index`, should be refreshed. This is true
     /// when the state machine will soon evict its deduplication records for commands after that
     /// index.

@@ -464,6 +464,10 @@ impl<M: Machine> Machine for Sessions<M> {
         Some(Submission::Above { number }.encode())
     }
 
+    fn recovered(&self) -> Option<Bytes> {
+        self.inner.recovered().map(|command| Submission::Once { command }.encode())
+    }
+
     fn is_long_ago(&self, index: u64) -> bool {
         self.names.is_long_ago(index, &self.limits)
     }

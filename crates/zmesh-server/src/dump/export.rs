@@ -6,6 +6,7 @@
 //! once to the topic's new end, likewise.
 
 mod cut;
+mod groups;
 mod outbox;
 mod scheduled;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use super::elements::{Builder, line_of};
 use super::leased::Leased;
+use super::line::Line;
 use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
 use crate::kv::command::extension::LEVEL;
@@ -28,6 +30,7 @@ use crate::node::Node;
 use crate::protocol::headers::Headers;
 use crate::service::Service;
 use cut::Cut;
+use groups::Numbering;
 use outbox::Outbox;
 
 /// The timeout for one operation.
@@ -69,7 +72,8 @@ pub struct Report {
     pub counts: Counts,
     /// The omitted cursors of the dumped topics.
     pub cursors: u64,
-    /// The omitted consumer groups of the dumped topics.
+    /// The omitted consumer groups of the dumped topics: all of them below feature level 4, and
+    /// otherwise those that were created during the export.
     pub consumer_groups: u64,
     /// The topics whose records get other offsets when they are restored, because retention or
     /// compaction has removed some.
@@ -98,6 +102,10 @@ pub enum ExportError {
         /// Its name.
         topic: String,
     },
+    /// The keys and the topics did not agree in several attempts, because the outbox appended too
+    /// much, or new consumer groups processed jobs, while the topics were listed.
+    #[error("the cluster changed too fast to begin a consistent dump: try again")]
+    Overtaken,
 }
 
 impl Export {
@@ -148,7 +156,7 @@ impl Export {
                 cursors,
                 consumer_groups,
                 renumbered_topics,
-                "the dump has no cursors, consumer groups or offsets"
+                "the dump omits cursors, consumer groups or offsets"
             );
         }
         Ok(counts)
@@ -160,7 +168,7 @@ impl Export {
     ///
     /// Returns an [`ExportError`], with [`Failure::Compacted`](kv::Failure::Compacted) if the
     /// revision given to [`at`](Self::at) was compacted. That can also happen during the export,
-    /// in a cluster with members of an earlier release, or with a busy outbox and almost no history.
+    /// in a cluster with members of an earlier release.
     /// The partial output has no last line, so it is not a valid dump.
     ///
     /// # Cancel safety
@@ -203,7 +211,9 @@ impl Export {
             Some(cut) => Outbox::read(&view, cut).await?,
             None => None,
         };
-        let mut writer = self.keys(view, outbox.is_some() || has_scheduled, out, progress).await?;
+        let has_groups = cut.is_some_and(|cut| !cut.groups.is_empty());
+        let needs_version_max = outbox.is_some() || has_scheduled || has_groups;
+        let mut writer = self.keys(view, needs_version_max, out, progress).await?;
         // Only the outbox is read after the topics.
         if let Some(pin) = pin.take_if(|_| outbox.is_none()) {
             pin.release().await;
@@ -321,7 +331,9 @@ async fn write_rows<W: Write>(
     Ok(writer.write_rows(builder.finish(), id)?)
 }
 
-/// Writes the topics. Without `has_scheduled`, the dump's version may lack scheduled records, and
+/// Writes the topics, and then their consumer groups.
+///
+/// Without `has_scheduled`, the dump's version may lack scheduled records, and
 /// any that exist were scheduled after the export began.
 async fn topics<W: Write>(
     log: &Log,
@@ -331,11 +343,14 @@ async fn topics<W: Write>(
     report: &mut Report,
     progress: Progress<'_>,
 ) -> Result<(), ExportError> {
+    let mut groups = Vec::new();
     for (name, (noted, _)) in &cut.topics {
         let (topic, before) = (log.topic(name.clone()), writer.counts().records);
         let view = cut.latest(&topic).await?.unwrap_or(*noted);
         writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
-        let (mut removed, mut end) = records(&topic, &view, cut, writer, progress).await?;
+        let mut numbering = cut.groups.numbering(name, view.id);
+        let (mut removed, mut end) =
+            records(&topic, &view, cut, writer, &mut numbering, progress).await?;
         let pending = match has_scheduled {
             true => scheduled::page(&topic, view.id, 0).await?,
             false => None,
@@ -344,7 +359,8 @@ async fn topics<W: Write>(
         if let Some(pending) = &pending
             && cut.latest(&topic).await?.is_some()
         {
-            removed += records_in(&topic, end..pending.end, writer, progress).await?;
+            removed +=
+                records_in(&topic, end..pending.end, writer, &mut numbering, progress).await?;
             end = pending.end;
         }
         let is_whole = removed == 0 && writer.counts().records - before == end;
@@ -353,18 +369,22 @@ async fn topics<W: Write>(
         }
         report.removed_records += removed;
         report.renumbered_topics += u64::from(!is_whole);
-        match count_positions(&topic, &view, report).await {
+        let own = numbering.finish();
+        match count_positions(&topic, &view, own.len(), report).await {
             Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
             Err(error) => return Err(error.into()),
         }
+        groups.extend(own);
     }
-    Ok(())
+    let mut lines = groups.into_iter().map(|group| Line::ConsumerGroup(group.into_line().into()));
+    Ok(lines.try_for_each(|line| writer.line(&line))?)
 }
 
-/// Adds a topic's cursors and consumer groups to the report.
+/// Adds a topic's cursors and omitted consumer groups to the report.
 async fn count_positions(
     topic: &Topic,
     view: &TopicView,
+    dumped_groups: usize,
     report: &mut Report,
 ) -> Result<(), log::Error> {
     if view.cursors > 0 {
@@ -372,7 +392,7 @@ async fn count_positions(
         report.cursors += u64::from(view.cursors) - u64::from(mark.is_some());
     }
     match topic.groups().await {
-        Ok(groups) => report.consumer_groups += groups.len() as u64,
+        Ok(groups) => report.consumer_groups += groups.len().saturating_sub(dumped_groups) as u64,
         Err(GroupError::Log(error)) => return Err(error),
         // The topic was deleted in the meantime.
         Err(_) => {}
@@ -387,16 +407,17 @@ async fn records<W: Write>(
     seen: &TopicView,
     cut: &Cut,
     writer: &mut Writer<W>,
+    numbering: &mut Numbering<'_>,
     progress: Progress<'_>,
 ) -> Result<(u64, u64), ExportError> {
-    let mut removed = records_in(topic, seen.first..seen.next, writer, progress).await?;
+    let mut removed = records_in(topic, seen.first..seen.next, writer, numbering, progress).await?;
     // Retention makes room for newer records, so those are now the content of the topic. One more
     // pass ends however fast producers append.
     if let Some(end) = current_end(topic, seen).await?
         && removed > 0
         && cut.latest(topic).await?.is_some()
     {
-        removed += records_in(topic, seen.next..end, writer, progress).await?;
+        removed += records_in(topic, seen.next..end, writer, numbering, progress).await?;
         current_end(topic, seen).await?;
         return Ok((removed, end));
     }
@@ -419,9 +440,11 @@ async fn records_in<W: Write>(
     topic: &Topic,
     offsets: Range<u64>,
     writer: &mut Writer<W>,
+    numbering: &mut Numbering<'_>,
     progress: Progress<'_>,
 ) -> Result<u64, ExportError> {
     let write = |stored: Stored, headers: &Headers| {
+        numbering.add(stored.offset);
         let Record { key, value } = stored.record;
         writer.write_with(&Item::Record { key, value }, headers)
     };

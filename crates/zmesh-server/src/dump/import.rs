@@ -25,10 +25,12 @@ mod check;
 mod documents;
 mod error;
 mod topic;
+mod unchanged;
 
 use documents::Documents;
 pub use error::ImportError;
 use topic::Restored;
+use unchanged::Present;
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
@@ -158,7 +160,10 @@ impl Import {
             self.kv.require_level().await?;
         }
         self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
-        let written = self.write(WholeKeys::new(reader), counts, progress).await;
+        let mut present =
+            if keys > 0 { Present::read(&self.kv).await? } else { Present::default() };
+        let written = self.write(WholeKeys::new(reader), &mut present, counts, progress).await;
+        present.release().await;
         self.expiries.clear();
         self.abandon().await;
         // Ending the session is best effort, because it would expire anyway.
@@ -201,6 +206,7 @@ impl Import {
     async fn write<R: BufRead>(
         &mut self,
         mut pieces: WholeKeys<R>,
+        present: &mut Present,
         counts: Counts,
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
@@ -212,11 +218,15 @@ impl Import {
                 Piece::Collection { key, shape, expires_at } => {
                     // Only a stream exists without elements.
                     let staged: Option<Staged> = staged.take();
-                    let steps = staged.map(|staged| staged.publish(key, shape, expires_at));
+                    let steps = match present.has_collection(&key, shape, expires_at).await? {
+                        true => staged.map(|staged| self.keys.discard(&staged)),
+                        false => staged.map(|staged| staged.publish(key, shape, expires_at)),
+                    };
                     self.keys.push(steps.unwrap_or_default()).await?;
                 }
                 Piece::Element(element) => {
                     let staged = staged.get_or_insert_with(|| self.keys.new_collection());
+                    present.add_element(&element);
                     self.keys.stage(staged, element).await?;
                 }
                 Piece::Expiry { key, .. } if self.expiries.contains_key(&key) => {}
@@ -240,7 +250,9 @@ impl Import {
                 Piece::String { key, value, expires_at } => {
                     let expires_at = expires_at.or_else(|| self.expiries.get(&key).copied());
                     let mut steps = Vec::from_iter(documents.step_with(&key));
-                    steps.extend(string_steps(key, value, expires_at));
+                    if !present.has_string(&key, &value, expires_at).await? {
+                        steps.extend(string_steps(key, value, expires_at));
+                    }
                     self.keys.push(steps).await?;
                 }
                 Piece::Topic { name, options } => {

@@ -2,6 +2,7 @@
 //!
 //! Pure.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use base64::Engine;
@@ -72,9 +73,48 @@ pub(super) enum Line {
         due: u64,
         record: RecordLine,
     },
+    #[serde(rename = "consumer_group")]
+    ConsumerGroup(Box<GroupLine>),
     Outbox(PendingLine),
     Feed(FeedLine),
     End(End),
+}
+
+/// A consumer group. Its offsets count the dump's records of the topic from 0.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GroupLine {
+    pub(super) topic: String,
+    pub(super) name: String,
+    pub(super) ack_timeout_ms: u64,
+    pub(super) session_timeout_ms: u64,
+    pub(super) tries_max: u32,
+    pub(super) pending_max: u32,
+    pub(super) member_pending_max: u32,
+    pub(super) dead_max: u32,
+    pub(super) backoff_initial_ms: u64,
+    pub(super) backoff_factor: f64,
+    pub(super) backoff_maximum_ms: u64,
+    pub(super) backoff_jitter: f64,
+    pub(super) ordered_by_key: bool,
+    pub(super) next: u64,
+    pub(super) open: Vec<u64>,
+    /// Offsets, each with its number of attempts.
+    pub(super) dead: Vec<(u64, u32)>,
+    pub(super) keys: Vec<BacklogLine>,
+    pub(super) processed: Vec<Range<u64>>,
+}
+
+/// The unfinished records of one key in an ordered consumer group.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BacklogLine {
+    /// In hexadecimal.
+    pub(super) hash: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) dead: Option<u64>,
+    pub(super) offsets: Range<u64>,
+    pub(super) count: u64,
 }
 
 /// The records of one transaction or change that wait for a topic.

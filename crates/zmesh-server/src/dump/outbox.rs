@@ -1,7 +1,8 @@
-//! Shell: The feeds and pending records of a dump, as they are read and restored.
+//! Shell: The consumer groups, feeds and pending records of a dump, as they are read and restored.
 
 use bytes::Bytes;
 
+use super::group::Group;
 use super::line::{Blob, FeedLine, PendingLine, RecordLine};
 use crate::kv::command::outbox::{Feed, Lane, OutboxCommand};
 use crate::kv::outbox::{SOURCE, entry_row, number};
@@ -13,6 +14,7 @@ use crate::log::{Log, Record, is_name};
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Part {
     Feed(Feed),
+    Group(Box<Group>),
     Pending(Parcel, Origin),
 }
 
@@ -53,6 +55,7 @@ impl Part {
     pub(super) fn cost(&self) -> u64 {
         let bytes = match self {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
+            Self::Group(group) => group.processed.len() * (150 + group.topic.len()),
             Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),
         };
         bytes as u64 + 150
@@ -63,6 +66,7 @@ impl Part {
         let source = kv.client().node().unique_id();
         let (count, command) = match self {
             Self::Feed(feed) => (0, OutboxCommand::CreateFeed { source, feed }),
+            Self::Group(group) => return group.restore(kv, log).await.map(|()| 0),
             Self::Pending(parcel, origin) => {
                 if origin.is_present(kv, log, &parcel.topic).await? {
                     return Ok(parcel.count.into());

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::elements::{Builder, kind_named};
+use super::group::Group;
 use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, checksum};
 use super::outbox;
 use super::piece::Piece;
@@ -177,9 +178,9 @@ impl<R: BufRead> Reader<R> {
 
     /// Queues the pieces of a line between the first and the last.
     fn accept(&mut self, line: Line) -> Result<(), String> {
-        let is_of_outbox = matches!(line, Line::Feed(_) | Line::Outbox(_));
+        let is_of_outbox = matches!(line, Line::ConsumerGroup(_) | Line::Feed(_) | Line::Outbox(_));
         if std::mem::replace(&mut self.has_outbox, is_of_outbox) && !is_of_outbox {
-            return Err("feeds and pending records must come last".to_owned());
+            return Err("consumer groups, feeds and pending records must come last".to_owned());
         }
         let piece = match line {
             Line::Collection(CollectionLine { key, r#type, expires_at }) => {
@@ -203,8 +204,15 @@ impl<R: BufRead> Reader<R> {
                 return Ok(());
             }
             Line::End(_) | Line::Zmesh(_) => return Err("a second dump starts here".to_owned()),
-            Line::Feed(_) | Line::Outbox(_) if self.header.version < VERSION_MAX => {
-                return Err(format!("feeds and pending records need version {VERSION_MAX}"));
+            Line::ConsumerGroup(_) | Line::Feed(_) | Line::Outbox(_)
+                if self.header.version < VERSION_MAX =>
+            {
+                return Err(format!(
+                    "consumer groups, feeds and pending records need version {VERSION_MAX}"
+                ));
+            }
+            Line::ConsumerGroup(group) => {
+                Piece::Outbox(outbox::Part::Group(Group::of_line(*group)?.into()))
             }
             Line::Feed(feed) => Piece::Outbox(outbox::Part::of_feed(feed)?),
             Line::Outbox(pending) => {

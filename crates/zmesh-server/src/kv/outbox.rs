@@ -6,7 +6,9 @@
 //! b | lane                  why the log refuses the lane's first entry, as text
 //! d | store u64 | topic     the last sequence number that was restored from that store's dumps
 //! f | name                  a feed
-//! p | group | start u64     processed offsets: end u64 | the highest timestamp among them u64
+//! g                         the revision at which a consumer group was last forgotten, u64
+//! p | group                 nothing: the following rows of the consumer group are complete
+//! p | group | epoch u64 | start u64    the end of a run of processed offsets, u64
 //! q | lane | sequence u128  an entry
 //! s                         the store's id in the log, u64
 //! ```
@@ -16,15 +18,17 @@
 //!
 //! Pure.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::command::KeyRange;
-use super::command::outbox::{Entry, Lane};
+use super::command::outbox::{Entry, GroupId, Lane, read_group};
+use crate::log::relayed::Run;
 
 pub(crate) const OUTBOX: &[u8] = b"\xffredis/o";
 pub(crate) const BLOCKED: &[u8] = b"\xffredis/ob";
 pub(crate) const RESTORED: &[u8] = b"\xffredis/od";
 pub(crate) const FEEDS: &[u8] = b"\xffredis/of";
+pub(crate) const FORGOTTEN: &[u8] = b"\xffredis/og";
 pub(crate) const PROCESSED: &[u8] = b"\xffredis/op";
 pub(crate) const QUEUES: &[u8] = b"\xffredis/oq";
 pub(crate) const SOURCE: &[u8] = b"\xffredis/os";
@@ -53,6 +57,17 @@ pub(crate) fn entry_of(row: &[u8]) -> Option<(Lane, u128)> {
     let mut input = Bytes::copy_from_slice(lane);
     let lane = Lane::read(&mut input).ok().filter(|_| input.is_empty())?;
     Some((lane, u128::from_be_bytes(*sequence)))
+}
+
+/// The consumer group of a row of processed offsets, and the run if the row has one.
+pub(crate) fn processed_of(row: &[u8], value: &[u8]) -> Option<(GroupId, Option<Run>)> {
+    let mut rest = Bytes::copy_from_slice(row.strip_prefix(PROCESSED)?);
+    let group = read_group(&mut rest).ok()?;
+    let mut run = || {
+        let (epoch, start) = (rest.try_get_u64().ok()?, rest.try_get_u64().ok()?);
+        Some(Run { epoch, offsets: start..number(Some(value)) })
+    };
+    Some((group, run()))
 }
 
 pub(crate) fn encode_entry(entry: &Entry) -> Bytes {

@@ -4,6 +4,7 @@
 //! of any release. [`Writer`] replaces them atomically, whatever their size.
 
 mod key;
+mod processed;
 mod read;
 mod write;
 

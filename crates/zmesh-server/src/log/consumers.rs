@@ -17,6 +17,7 @@ mod group;
 pub(super) mod keys;
 mod machine;
 mod order;
+mod position;
 mod relayed;
 mod snapshot;
 mod timing;

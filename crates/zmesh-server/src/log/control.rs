@@ -5,21 +5,20 @@
 //! action    0 | aside | options                         begin; `aside` may be empty
 //!           1 | first u64 | next u64                    advance
 //!           2 | (cursor | offset u64) list | group list cursors
-//!           3 | group | options | policy | floor u64 | finished u64
-//!             | (offset u64 | tries u32) list             consumer group
+//!           3 | position                                consumer group
 //!           4 | next u64                                promote
 //!           5 | from | aside                            restore
+//!           6 | position                                place
 //! ```
 //!
 //! Numbers are little endian, and a list starts with its count (u32). Pure; decoding never panics.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use zmesh_node::log::consumers::fields::{put_options, read_options};
-use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy};
 
 use crate::codec::{Malformed, Reader, Writer};
 use crate::log::name::is_name;
 use crate::log::options::TopicOptions;
+use crate::log::position::GroupPosition;
 
 /// The first [feature level](crate::replica::FEATURE_LEVEL) with these commands.
 pub(crate) const LEVEL: u32 = 4;
@@ -58,19 +57,8 @@ pub(crate) enum Action {
     Promote { next: u64 },
     /// Renames the topic to `aside`, and gives its name to the topic `from`.
     Restore { from: Bytes, aside: Bytes },
-}
-
-/// The part of a consumer group's state that is mirrored.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct GroupPosition {
-    pub(crate) name: String,
-    pub(crate) options: GroupOptions,
-    pub(crate) policy: GroupPolicy,
-    /// The lowest offset that is neither done nor a dead letter.
-    pub(crate) floor: u64,
-    pub(crate) dead: Vec<DeadLetter>,
-    /// The number of records above `floor` that are done, which the copy will deliver again.
-    pub(crate) finished: u64,
+    /// Like `Group`, for a consumer group of a dump, in a topic that is no mirror.
+    Place(GroupPosition),
 }
 
 impl Control {
@@ -113,17 +101,9 @@ impl Action {
                 });
                 out.put_list(groups, |out, group| out.put_name(group.as_bytes()));
             }
-            Self::Group(GroupPosition { name, options, policy, floor, dead, finished }) => {
-                out.put_u8(3);
-                out.put_name(name.as_bytes());
-                put_options(out, options);
-                policy.put(out);
-                out.put_u64_le(*floor);
-                out.put_u64_le(*finished);
-                out.put_list(dead, |out, letter| {
-                    out.put_u64_le(letter.offset);
-                    out.put_u32_le(letter.tries);
-                });
+            Self::Group(position) | Self::Place(position) => {
+                out.put_u8(if matches!(self, Self::Group(_)) { 3 } else { 6 });
+                position.put(out);
             }
             Self::Promote { next } => {
                 out.put_u8(4);
@@ -152,17 +132,10 @@ impl Action {
                 cursors: input.list(|input| Ok((name(input)?, input.u64()?)))?,
                 groups: input.list(group_name)?,
             },
-            3 => {
-                let (name, options) = (group_name(input)?, read_options(input)?);
-                let policy = GroupPolicy::read(input)?;
-                options.check().and_then(|()| policy.check()).map_err(|_| Malformed)?;
-                let (floor, finished) = (offset(input)?, input.u64()?);
-                let dead = input
-                    .list(|input| Ok(DeadLetter { offset: input.u64()?, tries: input.u32()? }))?;
-                Self::Group(GroupPosition { name, options, policy, floor, dead, finished })
-            }
+            3 => Self::Group(GroupPosition::read(input)?),
             4 => Self::Promote { next: offset(input)? },
             5 => Self::Restore { from: name(input)?, aside: name(input)? },
+            6 => Self::Place(GroupPosition::read(input)?),
             _ => return Err(Malformed),
         })
     }
@@ -184,6 +157,8 @@ fn offset(input: &mut &[u8]) -> Result<u64, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::consumers::{DeadLetter, GroupPolicy};
+    use crate::log::position::KeyBacklog;
     use proptest::prelude::*;
 
     #[test]
@@ -193,7 +168,9 @@ mod tests {
             name: "g".into(),
             options: Default::default(),
             policy: GroupPolicy::default().ordered_by_key(true),
-            floor: 3,
+            next: 3,
+            open: vec![0],
+            keys: vec![KeyBacklog { hash: 9, dead: Some(1), offsets: 2..3, count: 1 }],
             finished: 4,
             dead,
         };
@@ -202,7 +179,8 @@ mod tests {
             Action::Begin { aside: Some("old".into()), options: TopicOptions::default() },
             Action::Advance { first: 1, next: 2 },
             Action::Cursors { cursors: vec![("c".into(), 4)], groups: vec!["g".into()] },
-            Action::Group(group),
+            Action::Group(group.clone()),
+            Action::Place(group),
             Action::Promote { next: 9 },
             Action::Restore { from: "old".into(), aside: "new".into() },
         ] {

@@ -542,6 +542,10 @@ impl Machine for LogMachine {
         }
     }
 
+    fn recovered(&self) -> Option<Bytes> {
+        RelayCommand::Recovered.encode().ok()
+    }
+
     fn log_floor(&self) -> Option<u64> {
         self.low_water_marks.first_key_value().map(|((floor, _), _)| *floor)
     }

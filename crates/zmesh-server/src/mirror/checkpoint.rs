@@ -11,12 +11,14 @@
 //!
 //! Pure.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{REPORT_INTERVAL, What};
+use crate::log::relayed::{Lineage, Run};
 
 /// The prefixes of the checkpoint keys.
 pub(super) const PREFIXES: [&str; 2] = ["_mirror/keys/", "_mirror/topics/"];
@@ -52,6 +54,34 @@ pub(super) struct Checkpoint {
     /// The time until the next report is due, in milliseconds.
     #[serde(default = "former_interval_ms")]
     pub(super) interval_ms: u64,
+    #[serde(default, skip_serializing_if = "Outbox::is_empty")]
+    pub(super) outbox: Outbox,
+}
+
+/// What a mirror [notes](super::outbox) about the source's outbox.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub(super) struct Outbox {
+    /// The number of records that waited in it: for the topic, or in a mirror of keys for any.
+    pub(super) waiting: u64,
+    /// In a mirror of keys, the jobs that were processed as of its position, and whether there are
+    /// too many to note all.
+    pub(super) jobs: Vec<Jobs>,
+    pub(super) lacks_jobs: bool,
+    /// In a mirror of a topic, the source's revision up to which the copy has the outbox's records,
+    /// the id of the copy, and the source's consumer groups.
+    pub(super) through: Option<String>,
+    pub(super) copy_id: u64,
+    pub(super) groups: BTreeMap<String, Lineage>,
+}
+
+/// What one consumer group of the source has processed.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Jobs {
+    pub(super) topic: String,
+    pub(super) group: String,
+    pub(super) id: u64,
+    pub(super) runs: Vec<Run>,
 }
 
 /// The stored outcome of a promotion.
@@ -68,6 +98,14 @@ pub(super) struct Promoted {
     /// Whether an undo ended the mirror, and may therefore be repeated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_undo: bool,
+    #[serde(default, skip_serializing_if = "Outbox::is_empty")]
+    pub(super) outbox: Outbox,
+}
+
+impl Outbox {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Checkpoint {
@@ -97,6 +135,7 @@ impl Default for Checkpoint {
             is_rewound: false,
             lacks_scheduled: false,
             interval_ms,
+            outbox: Outbox::default(),
         }
     }
 }
@@ -113,14 +152,22 @@ impl Promoted {
 
     /// The outcome of promoting a mirror at this checkpoint.
     pub(super) fn at(what: &What, checkpoint: Checkpoint) -> Self {
-        let Checkpoint { position, end, told, is_whole, is_catching_up, lacks_scheduled, .. } =
-            checkpoint;
+        let Checkpoint {
+            position,
+            end,
+            told,
+            is_whole,
+            is_catching_up,
+            lacks_scheduled,
+            outbox,
+            ..
+        } = checkpoint;
         let is_partial = match what {
             // Earlier releases copy collections and expiry times only if the prefix is empty.
             What::Keys(prefix) => is_catching_up || !(is_whole || prefix.is_empty()),
             What::Topic(_) => lacks_scheduled,
         };
-        Self { position, end, told, is_partial, is_undo: false }
+        Self { position, end, told, is_partial, is_undo: false, outbox }
     }
 
     /// Whether more may be missing than the changes between `position` and `end`.

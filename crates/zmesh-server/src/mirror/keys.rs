@@ -20,7 +20,7 @@ use super::revisions::{self, Leases};
 use super::steps::{Tracker, Window};
 use super::{
     Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, RETRY_DELAY, is_compacted,
-    is_source_replaced, status,
+    is_source_replaced, outbox, status,
 };
 use crate::kv::command::LogTime;
 use crate::kv::command::edit::Step;
@@ -44,6 +44,8 @@ struct Keys<'a> {
     leases: Leases,
     /// Whether the source mirrors some of the keys from yet another cluster.
     is_chained: bool,
+    /// Whether the source's transactions have processed jobs.
+    has_jobs: bool,
     target: &'a Kv,
     prefix: &'a str,
     range: KeyRange,
@@ -71,6 +73,7 @@ pub(super) async fn copy(
         mirror,
         leases: Leases::new(&source),
         is_chained: false,
+        has_jobs: false,
         source,
         target,
         prefix,
@@ -277,6 +280,8 @@ impl Keys<'_> {
             // Earlier releases copied the rows of collections as if they were keys.
             revisions::forget_rows(self.target).await?;
         }
+        self.check_jobs().await?;
+        self.note_jobs(&source).await?;
         let revision = source.revision;
         (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (true, false);
         self.report(revision, revision.number).await?;
@@ -341,11 +346,26 @@ impl Keys<'_> {
                 false => windows.last().map_or(0, |last| last.up_to),
             };
             self.checkpoint.end = self.checkpoint.end.max(end);
+            if !windows.is_empty() {
+                self.check_jobs().await?;
+            }
             for window in windows {
                 let up_to = Revision { number: window.up_to, ..from };
                 self.apply(window, &View::of_history(&self.source, up_to, time)).await?;
             }
         }
+    }
+
+    async fn check_jobs(&mut self) -> Result<(), kv::Error> {
+        self.has_jobs = self.has_jobs || outbox::has_jobs(&self.source).await?;
+        Ok(())
+    }
+
+    async fn note_jobs(&mut self, view: &View) -> Result<(), kv::Error> {
+        if self.has_jobs {
+            outbox::note_jobs(&mut self.checkpoint.outbox, view).await?;
+        }
+        Ok(())
     }
 
     fn is_report_due(&self) -> bool {
@@ -402,6 +422,7 @@ impl Keys<'_> {
                 self.put(view, &key, None).await?;
             }
         }
+        self.note_jobs(view).await?;
         (self.checkpoint.position, self.checkpoint.is_whole) =
             (Some(view.revision.to_string()), true);
         self.commit().await
@@ -425,6 +446,7 @@ impl Keys<'_> {
 
     /// Records that the target is at `position`, and that the source has just reported `end`.
     async fn report(&mut self, position: Revision, end: u64) -> Result<(), kv::Error> {
+        self.checkpoint.outbox.waiting = outbox::waiting(&self.source, None).await?;
         self.checkpoint.position = Some(position.to_string());
         (self.checkpoint.end, self.checkpoint.told) = (end, self.mirror.now());
         self.commit().await

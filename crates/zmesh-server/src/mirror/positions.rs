@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{MirrorError, What, target};
-use crate::log::control::{Action, GroupPosition};
-use crate::log::groups::{DeadLetter, GroupError, GroupPolicy, GroupStatus, PolicyStatus};
+use crate::log::control::Action;
+use crate::log::groups::{DeadLetter, GroupError, GroupStatus};
+use crate::log::position::GroupPosition;
+use crate::log::position::client::positions;
+use crate::log::relayed::Lineage;
 use crate::log::{Error, Topic};
 
 /// Every this many rounds, positions are sent even if they are unchanged: a local cursor or
@@ -17,7 +20,10 @@ const ROUNDS_PER_REFRESH: u32 = 20;
 #[derive(Default)]
 pub(super) struct Positions {
     cursors: Vec<(String, u64)>,
-    groups: BTreeMap<String, (GroupStatus, Vec<DeadLetter>, PolicyStatus)>,
+    groups: BTreeMap<String, GroupPosition>,
+    pub(super) lineages: BTreeMap<String, Lineage>,
+    /// What a source of an earlier release reported last.
+    statuses: BTreeMap<String, (GroupStatus, Vec<DeadLetter>)>,
 }
 
 /// Sends positions to the target when they change.
@@ -34,32 +40,43 @@ struct Sent {
 }
 
 impl Positions {
-    /// Reads the positions again. Dead letters are read only if they have changed.
+    /// Reads the positions again.
     pub(super) async fn update(&mut self, source: &Topic) -> Result<(), Error> {
         self.cursors = target::cursors(source).await?;
-        let mut before = std::mem::take(&mut self.groups);
-        let groups = target::groups(source).await?;
-        let policies = if groups.is_empty() { None } else { source.policies().await? };
-        for status in groups {
-            let policy = match policies.as_ref().map(|all| all.get(&status.name)) {
-                Some(Some(found)) => *found,
-                // The consumer group was just deleted.
-                Some(None) => continue,
-                // An earlier release does not say which dead letters lie above the floor.
-                None => {
-                    let alive = status.in_flight + status.available + status.delayed;
-                    let finished = (status.next - status.floor).saturating_sub(alive);
-                    PolicyStatus::new(GroupPolicy::default(), (0, 0), (finished, 0))
-                }
-            };
+        (self.groups, self.lineages) = Default::default();
+        let Some(groups) = positions(source).await? else { return self.estimate(source).await };
+        for (lineage, position) in groups {
+            self.lineages.insert(position.name.clone(), lineage);
+            self.groups.insert(position.name.clone(), position);
+        }
+        Ok(())
+    }
+
+    /// Reads the consumer groups of an earlier release, which reports only the lowest unfinished
+    /// offset. Dead letters are read only if they have changed.
+    async fn estimate(&mut self, source: &Topic) -> Result<(), Error> {
+        let mut before = std::mem::take(&mut self.statuses);
+        for status in target::groups(source).await? {
             let of_dead = |it: &GroupStatus| (it.dead, it.counts.buried, it.counts.dropped);
             let known = before.remove(&status.name).filter(|it| of_dead(&it.0) == of_dead(&status));
             let dead = match known {
-                Some((_, dead, _)) => dead,
+                Some((_, dead)) => dead,
                 None if status.dead == 0 => Vec::new(),
                 None => dead_letters(source, &status.name).await?,
             };
-            self.groups.insert(status.name.clone(), (status, dead, policy));
+            let (name, options) = (status.name.clone(), status.options);
+            let alive = status.in_flight + status.available + status.delayed;
+            let limit = options.dead_max as usize + options.pending_max as usize;
+            let position = GroupPosition {
+                name: name.clone(),
+                options,
+                next: status.floor,
+                dead: dead.iter().copied().take(limit).collect(),
+                finished: (status.next - status.floor).saturating_sub(alive),
+                ..GroupPosition::default()
+            };
+            self.groups.insert(name.clone(), position);
+            self.statuses.insert(name, (status, dead));
         }
         Ok(())
     }
@@ -69,14 +86,8 @@ impl Positions {
         let cursor = |(name, offset): &(String, u64)| (Bytes::from(name.clone()), end.min(*offset));
         let cursors = self.cursors.iter().map(cursor).collect();
         let cursors = Action::Cursors { cursors, groups: self.groups.keys().cloned().collect() };
-        let groups = self.groups.iter().map(move |(name, (status, dead, policy))| {
-            let (options, floor, dead) = (status.options, status.floor.min(end), dead.clone());
-            let (policy, finished) =
-                (policy.policy, policy.finished.saturating_add(policy.repeats));
-            let position =
-                GroupPosition { name: name.clone(), options, policy, floor, dead, finished };
-            (name.clone(), Action::Group(position))
-        });
+        let groups = self.groups.iter();
+        let groups = groups.map(move |(name, at)| (name.clone(), Action::Group(at.within(0..end))));
         std::iter::once((String::new(), cursors)).chain(groups)
     }
 }

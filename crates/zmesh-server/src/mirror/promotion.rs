@@ -14,7 +14,7 @@ use std::ops::Range;
 use super::checkpoint::{self, Checkpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact, has_data};
 use super::replaced::Replacement;
-use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, target, topic};
+use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, outbox, target, topic};
 use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::log::control::Action;
 use crate::log::{self, Bookmark, Log, Refusal, Topic, TopicView};
@@ -42,8 +42,18 @@ pub struct Promotion {
     /// The number of keys that had a lease in the source, and now expire after that lease's TTL.
     pub expiring_keys: u64,
     /// For each consumer group that will receive records again which it had acknowledged or dropped
-    /// in the source, their number at most. One that a consumer has joined here is not listed.
+    /// in the source, their number at most. Only a source of an earlier release causes that, and one
+    /// that a consumer has joined here is not listed.
     pub redelivered: BTreeMap<String, u64>,
+    /// The number of records that waited in the source's outbox at the last contact, and so were not
+    /// copied: those for the topic, or after a mirror of keys those for any topic.
+    pub waiting_records: u64,
+    /// By mirrored topic, the source's revisions whose keys were copied, although the records that
+    /// their transactions and feeds appended to that topic may not have been.
+    pub unmatched: BTreeMap<String, Range<u64>>,
+    /// Whether the source remembered too many separate ranges of processed jobs to copy them all.
+    /// The latest jobs may then be applied again.
+    pub may_repeat_jobs: bool,
 }
 
 /// The outcome of [`undo`].
@@ -214,6 +224,7 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
     // An offset names the next record, but a revision the last change.
     let (copied, shift) = (checkpoint::number_of(record.position.as_deref()), topic.is_none());
     let not_copied = copied + u64::from(shift)..record.end.max(copied) + u64::from(shift);
+    let unmatched = outbox::unmatched(store, what, &record).await?;
     let (is_incomplete, position) = (record.is_incomplete(), record.position);
     Ok(Some(Promotion {
         is_new,
@@ -223,6 +234,9 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
         next_offset,
         expiring_keys: 0,
         redelivered: BTreeMap::new(),
+        waiting_records: record.outbox.waiting,
+        unmatched,
+        may_repeat_jobs: record.outbox.lacks_jobs,
     }))
 }
 
@@ -249,6 +263,7 @@ async fn make_writable(
         let copied = release(topic, &view, record.end).await?;
         record.position = at(record.position.as_deref(), copied);
     }
+    outbox::adopt_jobs(store, what, record).await?;
     let is_last = Condition::revision(key.clone(), last.map_or(0, |last| last.revision));
     let txn = store.txn().when(is_last).then(Operation::clear(key));
     let txn = txn.then(Operation::clear(checkpoint::upstream_key(what)));

@@ -79,7 +79,8 @@ impl Report {
     fn of_mirror(what: What, checkpoint: Checkpoint, now: u64) -> Self {
         let silent_max = checkpoint.interval().saturating_mul(INTERVALS_MISSED_MAX);
         let is_copying = checkpoint.is_catching_up || checkpoint.position.is_none();
-        let lacks_scheduled = checkpoint.lacks_scheduled;
+        let is_waiting = matches!(what, What::Topic(_)) && checkpoint.outbox.waiting > 0;
+        let lacks_records = checkpoint.lacks_scheduled || is_waiting;
         let record = Promoted::at(&what, checkpoint);
         let status = progress(what, record, now);
         let state = match status.silent > silent_max {
@@ -88,7 +89,7 @@ impl Report {
             false => State::Following,
         };
         // Scripts and alerts take a lag of 0 as proof that the copy is complete.
-        let lag = status.lag.max(u64::from(state != State::Following || lacks_scheduled));
+        let lag = status.lag.max(u64::from(state != State::Following || lacks_records));
         Self { state, status: Status { lag, ..status }, is_incomplete: false }
     }
 
@@ -171,7 +172,7 @@ pub(super) async fn checkpoints(store: &Kv) -> Result<Vec<Entry>, kv::Error> {
     Ok(entries)
 }
 
-async fn entries_of(store: &Kv, prefix: &'static str) -> Result<Vec<Entry>, kv::Error> {
+pub(super) async fn entries_of(store: &Kv, prefix: &'static str) -> Result<Vec<Entry>, kv::Error> {
     let mut pages = store.list(KeyRange::prefix(prefix)).pages();
     let mut entries = Vec::new();
     while let Some(page) = pages.next().await? {

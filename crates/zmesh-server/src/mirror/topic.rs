@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::checkpoint::{self, Checkpoint};
+use super::outbox::Relayed;
 use super::positions::{Positions, Sender};
 use super::tombstones::Tombstones;
 use super::{Mirror, MirrorError, REPORT_INTERVAL, target};
@@ -234,6 +235,7 @@ impl Records<'_> {
         let (mut positions, mut sender) = (Positions::default(), Sender::default());
         let (initial_end, mut stored) = (self.end.load(Ordering::Relaxed), Checkpoint::default());
         let mut had_controls = None;
+        let mut relayed = Relayed::new(Kv::new(&self.mirror.source), self.source.name());
         loop {
             let has_controls = target::has_controls(&self.target).await?;
             match (had_controls.replace(has_controls), has_controls) {
@@ -246,6 +248,7 @@ impl Records<'_> {
                 (Some(_), _) => {}
             }
             positions.update(&self.source).await?;
+            relayed.read().await;
             let (schedule, copied) = (Version::of(&self.source).await?, self.next());
             // Read last, which proves that the positions belong to the same topic.
             let (view, told) = (self.source_view().await?, self.mirror.now());
@@ -262,8 +265,13 @@ impl Records<'_> {
             }
             let position = Some(self.origin.at(next).to_string());
             let (end, is_catching_up) = (view.next, next < initial_end);
-            let latest =
+            let mut latest =
                 Checkpoint { position, end, is_catching_up, lacks_scheduled, ..stored.clone() };
+            relayed.note(&mut latest.outbox, end, next);
+            if latest.outbox.through.is_some() {
+                (latest.outbox.copy_id, latest.outbox.groups) =
+                    (self.id, positions.lineages.clone());
+            }
             let is_due = Duration::from_millis(told.abs_diff(stored.told)) >= REPORT_INTERVAL;
             if is_due || latest != stored {
                 stored = Checkpoint { told, ..latest };

@@ -12,9 +12,9 @@ use crate::kv::command::outbox::{
     Entry, GroupId, Item, Lane, OutboxCommand, OutboxQuery, OutboxResponse, REASON_BYTES_MAX,
 };
 use crate::log::relayed::{
-    Intake, LEVEL, RelayCommand, RelayQuery, RelayedAppend, Reply, SettledOffsets, revision_of,
+    Intake, LEVEL, RelayCommand, RelayQuery, RelayedAppend, Reply, Run, revision_of,
 };
-use crate::log::{self, Append, decode_reply, group_of, unexpected_answer};
+use crate::log::{self, Append, decode_reply, unexpected_answer};
 use crate::mutant::relay_trims_unconfirmed;
 use crate::replica::{Applied, Client, ClientError, ReplicaError};
 
@@ -22,7 +22,7 @@ use crate::replica::{Applied, Client, ClientError, ReplicaError};
 const DELAY_MIN: Duration = Duration::from_millis(20);
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
-type Settled = Vec<(GroupId, SettledOffsets)>;
+type Settled = Vec<(GroupId, Vec<Run>)>;
 
 /// Why a step failed.
 #[derive(Debug, thiserror::Error)]
@@ -129,22 +129,18 @@ impl Sender {
     /// Acknowledges the jobs, and returns what their consumer groups have settled.
     async fn acknowledge(&self, entries: Vec<(u128, Entry)>) -> Result<Settled, Failure> {
         let (client, mut settled) = (self.client()?, Vec::new());
-        let mut groups = BTreeMap::<GroupId, Vec<u64>>::new();
+        let mut groups = BTreeMap::<GroupId, Vec<(u64, u64)>>::new();
         for (_, entry) in entries {
-            // After a recovery, an offset may belong to another record. If it does not, the record
-            // is redelivered, found to be processed, and acknowledged then.
-            if let Item::Ack(job) = entry.item
-                && client.cluster() == Some(job.group.cluster)
-            {
-                groups.entry(job.group).or_default().push(job.offset);
+            if let Item::Ack(job) = entry.item {
+                groups.entry(job.group).or_default().push((job.epoch, job.offset));
             }
         }
-        for (group, offsets) in groups {
+        for (group, records) in groups {
             let (topic, name) = (group.topic.clone(), group.name.clone());
-            let command = RelayCommand::Ack { topic, group: name, id: group.id, offsets };
+            let command = RelayCommand::Ack { topic, group: name, id: group.id, records };
             let answer = client.command(command.encode().map_err(log::Error::from)?).await;
             match decode_reply(answer.map_err(log::Error::from)?)? {
-                (_, Reply::Settled(offsets)) => settled.push((group, offsets)),
+                (_, Reply::Settled(runs)) => settled.push((group, runs)),
                 (node, _) => return Err(unexpected_answer(node).into()),
             }
         }
@@ -176,10 +172,7 @@ impl Sender {
 
     /// The client of the topic's Raft group, once that is ready for the relay's commands.
     fn client(&self) -> Result<Client, Failure> {
-        let groups = u16::try_from(self.ends.log.len()).ok().filter(|groups| *groups > 0);
-        let group =
-            group_of(&String::from_utf8_lossy(&self.lane.topic), groups.ok_or(Failure::NoLog)?);
-        let client = &self.ends.log[usize::from(group)];
+        let client = self.ends.log_of(&self.lane.topic).ok_or(Failure::NoLog)?;
         let is_ready = client.cluster().is_some() && client.agreed_level() >= LEVEL;
         is_ready.then(|| client.clone()).ok_or(Failure::Outdated)
     }

@@ -8,15 +8,20 @@ use bytes::Bytes;
 
 use super::{Kv, Task, unexpected_answer};
 use crate::id::NodeId;
-use crate::kv::command::outbox::{Backlog, Feed, Lane, OutboxCommand, OutboxQuery, OutboxResponse};
+use crate::kv::command::outbox::{
+    Backlog, Feed, GroupId, Lane, OutboxCommand, OutboxQuery, OutboxResponse,
+};
 use crate::kv::command::{InvalidCommand, Response};
 use crate::kv::error::Error;
-use crate::log::relayed::revision_of;
+use crate::log::relayed::{Run, revision_of};
 use crate::log::{self, Record, Refusal, Topic, TopicOptions, WithHeaders, is_name};
 use crate::protocol::headers::Headers;
 use crate::replica::{Acks, Applied};
 
 pub use transaction::{Committed, OutboxTxn};
+
+/// Maximum runs of processed records per command.
+const RUNS_MAX: usize = 1_024;
 
 /// A record that waits in the outbox.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -166,6 +171,17 @@ impl Kv {
             discarded += count;
         }
         Ok(discarded)
+    }
+
+    /// Records that a consumer group has processed these records in the cluster that it was copied
+    /// from. Repeating that changes nothing.
+    #[doc(hidden)]
+    pub async fn add_processed(&self, group: &GroupId, runs: &[Run]) -> Result<(), Error> {
+        for runs in runs.chunks(RUNS_MAX) {
+            let (group, runs) = (group.clone(), runs.to_vec());
+            self.change_outbox(&OutboxCommand::Processed { group, runs }).await?;
+        }
+        Ok(())
     }
 
     /// Submits a command of the outbox, and waits until it is applied.

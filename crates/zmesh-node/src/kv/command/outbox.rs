@@ -2,18 +2,20 @@
 //! relay's progress.
 //!
 //! ```text
-//! command  17 | source u64 | edit | output of `then` | output of `otherwise`      TRANSACT
+//! command  17 | source u64 | checked u64 | edit | output | other output          TRANSACT
 //!          18 | 0 | source u64 | feed                                             CREATE a feed
 //!          18 | 1 | name                                                          DELETE a feed
 //!          18 | 2 | topic                                                         COPY current keys
-//!          19 | 0 | lane | through u128 | count u32 | (group | settled offsets)...  CONFIRM
+//!          19 | 0 | lane | through u128 | count u32 | (group | runs)...          CONFIRM
 //!          19 | 1 | lane | reason                                                 BLOCK
+//!          19 | 2 | group                                                         FORGET
 //!          20 | 0 | topic | revision u64                                          DISCARD
 //!          20 | 1 | source u64 | origin u64 | sequence u128 | parcel              RESTORE
+//!          20 | 2 | group | runs                                                  PROCESSED
 //! output   count u32 | parcel... | count u32 | job...
 //! parcel   topic | must exist u8 | records u32 | bytes u32 | record...
-//! job      group | offset u64 | timestamp u64
-//! group    topic | name | id u64 | cluster, 16 bytes
+//! job      group | epoch u64 | offset u64
+//! group    topic | name | id u64
 //! lane     topic | 0 records, 1 acknowledgements
 //! feed     name | topic | prefix | record bytes max u32 | is copying u8 | next key if so
 //! ```
@@ -24,13 +26,12 @@
 mod query;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use uuid::Uuid;
 
 use super::edit::Edit;
 use super::{InvalidCommand, KEY_BYTES_MAX};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::log::is_name;
-use crate::log::relayed::{Parcel, SettledOffsets, name};
+use crate::log::relayed::{Parcel, Run, name};
 pub use crate::log::{GroupId, Job};
 pub use query::{Backlog, Entry, Item, OutboxQuery, OutboxResponse};
 
@@ -50,6 +51,8 @@ const REPAIR: u8 = 20;
 pub enum OutboxCommand {
     Transact {
         source: u64,
+        /// A revision after which the consumer groups of the jobs were seen to exist, or 0.
+        checked: u64,
         edit: Edit,
         outputs: [Output; 2],
     },
@@ -68,7 +71,7 @@ pub enum OutboxCommand {
     Confirm {
         lane: Lane,
         through: u128,
-        settled: Vec<(GroupId, SettledOffsets)>,
+        settled: Vec<(GroupId, Vec<Run>)>,
     },
     /// Records why the log does not accept the lane's first entry.
     Block {
@@ -87,6 +90,15 @@ pub enum OutboxCommand {
         origin: u64,
         sequence: u128,
         parcel: Parcel,
+    },
+    /// Removes some of what a deleted consumer group has processed.
+    Forget {
+        group: GroupId,
+    },
+    /// Adds what a consumer group has processed in the cluster that it was copied from.
+    Processed {
+        group: GroupId,
+        runs: Vec<Run>,
     },
 }
 
@@ -137,9 +149,10 @@ impl OutboxCommand {
         self.check()?;
         let mut out = BytesMut::new();
         match self {
-            Self::Transact { source, edit, outputs } => {
+            Self::Transact { source, checked, edit, outputs } => {
                 out.put_u8(TRANSACT);
                 out.put_u64_le(*source);
+                out.put_u64_le(*checked);
                 edit.write(&mut out);
                 for Output { parcels, jobs } in outputs {
                     out.put_list(parcels, |out, parcel| parcel.write(out));
@@ -163,10 +176,7 @@ impl OutboxCommand {
                 out.put_slice(&[PROGRESS, 0]);
                 lane.write(&mut out);
                 out.put_u128_le(*through);
-                out.put_list(settled, |out, (group, offsets)| {
-                    put_group(out, group);
-                    offsets.write(out);
-                });
+                out.put_list(settled, |out, (group, runs)| put_runs(out, group, runs));
             }
             Self::Block { lane, reason } => {
                 out.put_slice(&[PROGRESS, 1]);
@@ -185,6 +195,14 @@ impl OutboxCommand {
                 out.put_u128_le(*sequence);
                 parcel.write(&mut out);
             }
+            Self::Forget { group } => {
+                out.put_slice(&[PROGRESS, 2]);
+                put_group(&mut out, group);
+            }
+            Self::Processed { group, runs } => {
+                out.put_slice(&[REPAIR, 2]);
+                put_runs(&mut out, group, runs);
+            }
         }
         Ok(out.freeze())
     }
@@ -194,11 +212,11 @@ impl OutboxCommand {
         let kind = input.u8()?;
         let command = match (kind, if kind == TRANSACT { 0 } else { input.u8()? }) {
             (TRANSACT, _) => {
-                let (source, edit) = (input.u64()?, Edit::read(input)?);
+                let (source, checked, edit) = (input.u64()?, input.u64()?, Edit::read(input)?);
                 let mut output = || -> Result<Output, Malformed> {
                     Ok(Output { parcels: input.list(Parcel::read)?, jobs: input.list(read_job)? })
                 };
-                Self::Transact { source, edit, outputs: [output()?, output()?] }
+                Self::Transact { source, checked, edit, outputs: [output()?, output()?] }
             }
             (FEED, 0) => Self::CreateFeed { source: input.u64()?, feed: Feed::read(input)? },
             (FEED, 1) => Self::DeleteFeed { name: name(input)? },
@@ -206,9 +224,13 @@ impl OutboxCommand {
             (PROGRESS, 0) => Self::Confirm {
                 lane: Lane::read(input)?,
                 through: input.try_get_u128_le().map_err(Malformed::from)?,
-                settled: input.list(|it| Ok((read_group(it)?, SettledOffsets::read(it)?)))?,
+                settled: input.list(|it| Ok((read_group(it)?, Run::read_all(it)?)))?,
             },
             (PROGRESS, 1) => Self::Block { lane: Lane::read(input)?, reason: read_reason(input)? },
+            (PROGRESS, 2) => Self::Forget { group: read_group(input)? },
+            (REPAIR, 2) => {
+                Self::Processed { group: read_group(input)?, runs: Run::read_all(input)? }
+            }
             (REPAIR, 0) => Self::Discard { topic: name(input)?, revision: input.u64()? },
             (REPAIR, 1) => Self::Restore {
                 source: input.u64()?,
@@ -243,6 +265,9 @@ impl OutboxCommand {
                 Err(InvalidCommand::Value)
             }
             Self::Block { lane, .. } | Self::Confirm { lane, .. } => named(&lane.topic),
+            Self::Forget { group } | Self::Processed { group, .. } => {
+                named(&group.topic).and_then(|()| named(group.name.as_bytes()))
+            }
             Self::CopyKeys { topic: name }
             | Self::DeleteFeed { name }
             | Self::Discard { topic: name, .. }
@@ -292,27 +317,29 @@ impl Feed {
     }
 }
 
-/// Writes a consumer group, with its cluster last.
 pub fn put_group(out: &mut BytesMut, group: &GroupId) {
     out.put_name(&group.topic);
     out.put_name(group.name.as_bytes());
     out.put_u64_le(group.id);
-    out.put_slice(group.cluster.as_bytes());
 }
 
-fn read_group(input: &mut Bytes) -> Result<GroupId, Malformed> {
-    let (topic, name, id) = (name(input)?, input.text()?, input.u64()?);
-    Ok(GroupId { topic, name, id, cluster: Uuid::from_u128(input.try_get_u128()?) })
+pub fn read_group(input: &mut Bytes) -> Result<GroupId, Malformed> {
+    Ok(GroupId { topic: name(input)?, name: input.text()?, id: input.u64()? })
+}
+
+fn put_runs(out: &mut BytesMut, group: &GroupId, runs: &[Run]) {
+    put_group(out, group);
+    Run::write_all(out, runs);
 }
 
 fn put_job(out: &mut BytesMut, job: &Job) {
     put_group(out, &job.group);
+    out.put_u64_le(job.epoch);
     out.put_u64_le(job.offset);
-    out.put_u64_le(job.timestamp);
 }
 
 fn read_job(input: &mut Bytes) -> Result<Job, Malformed> {
-    Ok(Job { group: read_group(input)?, offset: input.u64()?, timestamp: input.u64()? })
+    Ok(Job { group: read_group(input)?, epoch: input.u64()?, offset: input.u64()? })
 }
 
 fn read_reason(input: &mut Bytes) -> Result<String, Malformed> {

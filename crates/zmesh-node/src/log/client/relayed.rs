@@ -12,8 +12,8 @@ use uuid::Uuid;
 use super::{Topic, decode_answer, unexpected_answer};
 use crate::id::NodeId;
 use crate::log::Error;
-use crate::log::relayed::{Intake, Parcel, RelayQuery, Reply};
-use crate::replica::Applied;
+use crate::log::relayed::{Intake, Lineage, Parcel, RelayQuery, Reply};
+use crate::replica::{Applied, Client};
 use crate::time::Time;
 
 /// How long a topic's options are trusted to accept records.
@@ -29,7 +29,7 @@ pub(super) struct Lookups {
     /// By topic, with the time of the query. `None` if the log did not answer.
     intakes: Mutex<BTreeMap<String, (Time, Option<Intake>)>>,
     /// By cluster, topic, consumer group and consumer id.
-    group_ids: Mutex<BTreeMap<(Uuid, String, String, u64), u64>>,
+    lineages: Mutex<BTreeMap<(Uuid, String, String, u64), Lineage>>,
 }
 
 impl Topic {
@@ -75,29 +75,50 @@ impl Topic {
         Ok(decode_reply(self.client().await?.wait(query).await?)?.1)
     }
 
-    /// The cluster and id of the consumer group that the consumer `member` joined, unless it has
-    /// been deleted.
-    pub(super) async fn group_id(
+    /// Like [`intake`](Self::intake), without what the store has committed after `revision`. Returns
+    /// `None` if the log no longer knows where that begins.
+    #[doc(hidden)]
+    pub async fn intake_at(&self, source: u64, revision: u64) -> Result<Option<Intake>, Error> {
+        let query = RelayQuery::Cut { topic: self.name_bytes(), source, revision }.encode()?;
+        match decode_reply(self.client().await?.query(query).await?)? {
+            (_, Reply::Intake(intake)) => Ok(Some(intake)),
+            (_, Reply::Unknown) => Ok(None),
+            (node, _) => Err(unexpected_answer(node)),
+        }
+    }
+
+    /// The lineage of a consumer group, if it exists.
+    #[doc(hidden)]
+    pub async fn lineage(&self, group: &str) -> Result<Option<Lineage>, Error> {
+        self.lineage_in(&self.client().await?.pinned().await?, group).await
+    }
+
+    /// The lineage of the consumer group that the consumer `member` joined, unless it has been
+    /// deleted. With `may_be_cached`, a deletion may go unnoticed.
+    pub(super) async fn joined_lineage(
         &self,
         group: &str,
         member: u64,
-    ) -> Result<Option<(Uuid, u64)>, Error> {
+        may_be_cached: bool,
+    ) -> Result<Option<Lineage>, Error> {
         let client = self.client().await?.pinned().await?;
-        let cluster = client.cluster().unwrap_or_default();
-        let ids = &self.log.lookups.group_ids;
+        let (cluster, lineages) =
+            (client.cluster().unwrap_or_default(), &self.log.lookups.lineages);
         let key = (cluster, self.name().to_owned(), group.to_owned(), member);
-        let cached = ids.lock().get(&key).copied();
-        if let Some(id) = cached {
-            return Ok(Some((cluster, id)));
+        let cached = lineages.lock().get(&key).cloned();
+        if cached.is_some() && may_be_cached {
+            return Ok(cached);
         }
+        // Both ids are log indexes, and a consumer joins after its consumer group is created.
+        let lineage = self.lineage_in(&client, group).await?.filter(|it| it.id <= member);
+        Ok(lineage.inspect(|lineage| remember(lineages, key, lineage.clone())))
+    }
+
+    async fn lineage_in(&self, client: &Client, group: &str) -> Result<Option<Lineage>, Error> {
         let query = RelayQuery::GroupId { topic: self.name_bytes(), group: group.to_owned() };
         match decode_reply(client.query(query.encode()?).await?)? {
-            // Both ids are log indexes, and a consumer joins after its consumer group is created.
-            (_, Reply::Number(id)) if id <= member => {
-                remember(ids, key, id);
-                Ok(Some((cluster, id)))
-            }
-            (_, Reply::Number(_) | Reply::Unknown) => Ok(None),
+            (_, Reply::Lineage(lineage)) => Ok(Some(lineage)),
+            (_, Reply::Unknown) => Ok(None),
             (node, _) => Err(unexpected_answer(node)),
         }
     }

@@ -6,7 +6,7 @@
 //!           18 | group | member u64 | settlements | from u64 | until u64   skip
 //! query     16                                                          policies
 //! response  16 | (group | policy | blocked keys u64 | blocked records u64
-//!                | finished u64 | repeats u64) list
+//!                | repeats u64) list
 //! ```
 //!
 //! The fields are those of [commands](super::command) and [policies](super::policy). Earlier
@@ -127,7 +127,6 @@ pub fn encode_policies(policies: &[(&str, PolicyStatus)]) -> Bytes {
         status.policy.put(out);
         out.put_u64_le(status.blocked_keys);
         out.put_u64_le(status.blocked_records);
-        out.put_u64_le(status.finished);
         out.put_u64_le(status.repeats);
     });
     out.freeze()
@@ -139,7 +138,7 @@ pub fn decode_policies(bytes: &[u8]) -> Option<Policies> {
     let policies = input.list(|input| {
         let (group, policy) = (input.text()?, GroupPolicy::read(input)?);
         let blocked = (input.u64()?, input.u64()?);
-        Ok((group, PolicyStatus::new(policy, blocked, (input.u64()?, input.u64()?))))
+        Ok((group, PolicyStatus::new(policy, blocked, input.u64()?)))
     });
     policies.ok().filter(|_| input.is_empty()).map(Policies::from_iter)
 }

@@ -73,11 +73,8 @@ pub struct PolicyStatus {
     /// The records that wait behind those dead letters, as far as the consumer group has read. They
     /// are part of its lag.
     pub blocked_records: u64,
-    /// The records above the lowest unfinished one that are done.
-    #[doc(hidden)]
-    #[serde(skip)]
-    pub finished: u64,
-    /// In a mirror's copy that no consumer has joined, the source's `finished`.
+    /// In a copy from an earlier release that no consumer has joined, the records that the source
+    /// had finished and that are delivered again.
     #[doc(hidden)]
     #[serde(skip)]
     pub repeats: u64,
@@ -194,9 +191,9 @@ impl PolicyStatus {
     pub const fn new(
         policy: GroupPolicy,
         (blocked_keys, blocked_records): (u64, u64),
-        (finished, repeats): (u64, u64),
+        repeats: u64,
     ) -> Self {
-        Self { policy, blocked_keys, blocked_records, finished, repeats }
+        Self { policy, blocked_keys, blocked_records, repeats }
     }
 }
 

@@ -157,14 +157,18 @@ pub fn recover(
 
 /// Creates the first entries of the new cluster and applies them to the state machine. The first
 /// entry raises the feature level to the newest, and the second raises the assigned numbers far
-/// above those of the old cluster. Returns no entries if the state machine assigns no numbers.
+/// above those of the old cluster. A third may [report the recovery](Machine::recovered). Returns
+/// no entries if the state machine assigns no numbers.
 fn leap(machine: &mut impl Machine, last: Point) -> Vec<Entry> {
     let Some(command) = machine.leap(last.index) else { return Vec::new() };
     let entry =
         |after, kind, data| Entry { term: last.term, index: last.index + after, kind, data };
-    machine.apply(last.index + 2, &command, &mut Effects::at_level(FEATURE_LEVEL));
-    let agreement = entry(1, EntryKind::Membership, encode_level(FEATURE_LEVEL));
-    vec![agreement, entry(2, EntryKind::Normal, command)]
+    let mut entries = vec![entry(1, EntryKind::Membership, encode_level(FEATURE_LEVEL))];
+    for (after, command) in (2..).zip([command].into_iter().chain(machine.recovered())) {
+        machine.apply(last.index + after, &command, &mut Effects::at_level(FEATURE_LEVEL));
+        entries.push(entry(after, EntryKind::Normal, command));
+    }
+    entries
 }
 
 fn point_of(entry: &Entry) -> Point {

@@ -1,27 +1,24 @@
 //! Shell: Chooses a revision of the store and an end of each topic that agree on every transaction.
 //!
-//! The log reports a topic's end together with its *mark*, the last entry of the outbox that it has
-//! received. Both are noted before the store is pinned, so no topic is ahead of the keys. An entry
-//! above its topic's mark is either in the pinned outbox, or was confirmed while the ends were being
-//! noted. The history has those. Nothing waits for a dump, so it may die at any point.
+//! The store is pinned, and the log then reports where each topic ended before it received a later
+//! entry of the outbox, together with its *mark*, the last entry before that. Entries above the mark
+//! were appended after the pin, so the pinned outbox has them and no dumped key depends on their
+//! processing. The positions of consumer groups are read before the pin, so none is ahead of the
+//! keys. Nothing waits for a dump, so it may die at any point.
 //!
 //! Invariant: every entry up to the revision is either below its topic's end or pending, not both,
 //! and no later entry is either.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use super::ExportError;
+use super::groups::Groups;
 use crate::dump::outbox::source_of;
-use crate::kv::outbox::{QUEUES, entry_of};
 use crate::kv::whole::{Pin, View, concurrently};
-use crate::kv::{
-    self, EventQuery, Failure, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position,
-};
+use crate::kv::{self, Kv};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
 
-/// How often a cut is repeated if the history does not cover it.
+/// How often a cut is repeated if the cluster has overtaken it.
 const RETRIES_MAX: u32 = 8;
 
 /// The part of the log that belongs to a revision of the store.
@@ -32,69 +29,40 @@ pub(super) struct Cut {
     pub(super) source: Option<u64>,
     /// Each topic with its mark.
     pub(super) topics: BTreeMap<String, (TopicView, u128)>,
-    /// The rows of the pending entries that have left the outbox by that revision.
-    pub(super) confirmed: BTreeMap<Bytes, Bytes>,
+    pub(super) groups: Groups,
 }
 
 impl Cut {
     /// Returns a cut with the pinned store.
     pub(super) async fn take(kv: &Kv, log: &Log) -> Result<(Self, View, Pin), ExportError> {
-        let mut retries = 0;
-        loop {
-            let (start, source) = (kv.state().await?.revision, source_of(kv).await?);
-            let topics = ends(log, source).await?;
+        for _ in 0..=RETRIES_MAX {
+            let groups = Groups::read(kv, log, list(log).await?).await.map_err(flatten)?;
             let (view, pin) = View::pinned(kv).await?;
-            let mut cut = Self { kv: kv.clone(), source, topics, confirmed: BTreeMap::new() };
-            let outcome = cut.complete(log, start, view.revision.number).await;
-            if let Ok(true) = outcome {
-                return Ok((cut, view, pin));
-            }
-            pin.release().await;
-            match outcome {
-                Ok(_) => {}
-                Err(kv::Error::Failed(Failure::Compacted { .. })) if retries < RETRIES_MAX => {
-                    retries += 1;
+            match Self::at(kv, log, &view, groups).await {
+                Ok(Some(cut)) => return Ok((cut, view, pin)),
+                outcome => {
+                    pin.release().await;
+                    outcome.map_err(flatten)?;
                 }
-                Err(kv::Error::Log(error)) => return Err(error.into()),
-                Err(error) => return Err(error.into()),
             }
         }
+        Err(ExportError::Overtaken)
     }
 
-    /// Adds what happened between the revisions `start` and `end`. Returns false if the store got
-    /// its id meanwhile, so that the marks are unknown.
-    async fn complete(&mut self, log: &Log, start: u64, end: u64) -> Result<bool, kv::Error> {
-        if self.source.is_none() {
-            return Ok(source_of(&self.kv).await?.is_none());
-        }
-        let mut query = EventQuery {
-            range: KeyRange::prefix(QUEUES),
-            from: Position::after(start),
-            limit: PAGE_LIMIT_MAX,
-            bytes_max: PAGE_BYTES_MAX,
-            wants_previous: true,
+    /// Returns `None` if the log cannot be cut at the view's revision.
+    async fn at(
+        kv: &Kv,
+        log: &Log,
+        view: &View,
+        mut groups: Groups,
+    ) -> Result<Option<Self>, kv::Error> {
+        // If the store has no id even after the listing, the topics have nothing from it.
+        let (listed, source) = (list(log).await?, source_of(kv).await?);
+        let Some(topics) = ends(log, listed, source, view.revision.number).await? else {
+            return Ok(None);
         };
-        while query.from.revision <= end {
-            let page = self.kv.rows().changes(query.clone()).await?;
-            if page.revision < end {
-                return Err(kv::Error::Failed(Failure::Behind { revision: page.revision }));
-            }
-            query.from = page.next;
-            for event in page.events.into_iter().filter(|it| it.revision <= end) {
-                if let (None, Some(row)) = (event.entry, event.previous)
-                    && entry_of(&event.key)
-                        .is_some_and(|(lane, it)| !lane.is_acks && it > self.mark(&lane.topic))
-                {
-                    self.confirmed.insert(event.key, row.value);
-                }
-            }
-        }
-        // Pending records may wait for a topic that was created meanwhile.
-        for (name, mut view) in list(log).await? {
-            (view.first, view.next) = (0, 0);
-            self.topics.entry(name).or_insert((view, 0));
-        }
-        Ok(true)
+        let is_complete = source.is_none() || groups.add_processed(log, view).await?;
+        Ok(is_complete.then(|| Self { kv: kv.clone(), source, topics, groups }))
     }
 
     /// The last sequence number that the dump has as a record of the topic, or 0.
@@ -117,25 +85,31 @@ impl Cut {
     }
 }
 
-/// Notes the end and the mark of every topic.
+/// Notes the end and the mark of every topic as of a revision, if the log still knows them.
 async fn ends(
     log: &Log,
+    listed: Vec<(String, TopicView)>,
     source: Option<u64>,
-) -> Result<BTreeMap<String, (TopicView, u128)>, ExportError> {
-    let listed = list(log).await?.into_iter();
+    revision: u64,
+) -> Result<Option<BTreeMap<String, (TopicView, u128)>>, kv::Error> {
+    let listed = listed.into_iter();
     let Some(source) = source else {
-        return Ok(listed.map(|(name, view)| (name, (view, 0))).collect());
+        return Ok(Some(listed.map(|(name, view)| (name, (view, 0))).collect()));
     };
     let inspect = |(name, _): (String, TopicView)| {
         let topic = log.topic(name.clone());
-        async move { Ok::<_, kv::Error>((name, topic.intake(source).await)) }
+        async move { Ok::<_, kv::Error>((name, topic.intake_at(source, revision).await?)) }
     };
     let (inspections, mut ends) = (Vec::from_iter(listed.map(inspect)), BTreeMap::new());
     for (name, intake) in concurrently(inspections).await? {
-        let intake = intake?;
+        let Some(intake) = intake else { return Ok(None) };
         ends.extend(intake.view.map(|view| (name, (view, intake.through))));
     }
-    Ok(ends)
+    Ok(Some(ends))
+}
+
+fn flatten(error: kv::Error) -> ExportError {
+    if let kv::Error::Log(error) = error { error.into() } else { error.into() }
 }
 
 async fn list(log: &Log) -> Result<Vec<(String, TopicView)>, log::Error> {

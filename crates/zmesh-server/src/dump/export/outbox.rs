@@ -47,16 +47,12 @@ impl<'a> Outbox<'a> {
                 lanes.insert(lane);
             }
         }
-        let is_empty = feeds.is_empty() && lanes.is_empty() && cut.confirmed.is_empty();
+        let is_empty = feeds.is_empty() && lanes.is_empty();
         Ok((!is_empty).then(|| Self { view: view.clone(), cut, source, feeds, lanes }))
     }
 
     /// Writes the lines that follow the topics. Feeds come last, so that a restore feeds nothing.
     pub(super) async fn write<W: Write>(self, writer: &mut Writer<W>) -> Result<(), ExportError> {
-        // Entries leave a lane from its front, so these precede the others.
-        for (row, value) in &self.cut.confirmed {
-            self.write_entry(row, value.clone(), writer)?;
-        }
         for lane in &self.lanes {
             let mut rows = self.view.rows([entry_rows(lane, self.cut.mark(&lane.topic))]);
             while let Some(row) = rows.next().await? {

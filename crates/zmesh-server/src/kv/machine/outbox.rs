@@ -22,7 +22,7 @@ use crate::kv::command::{KeyRange, LogTime, Response};
 use crate::kv::outbox::{
     BLOCKED, RESTORED, SOURCE, encode_entry, entry_of, entry_row, entry_rows, lane_row, number,
 };
-use crate::log::relayed::{Parcel, sequence};
+use crate::log::relayed::{Parcel, Run, sequence};
 use crate::mutant::store_forgets_processed;
 use crate::replica::Effects;
 
@@ -49,12 +49,8 @@ impl Outputs<'_> {
             draft.enqueue(stamp, ordinal, Item::Records(parcel.clone()));
         }
         for (ordinal, job) in (0..).zip(jobs) {
-            processed::insert(
-                draft,
-                &job.group,
-                job.offset..job.offset.saturating_add(1),
-                job.timestamp,
-            );
+            let run = Run { epoch: job.epoch, offsets: job.offset..job.offset.saturating_add(1) };
+            processed::insert(draft, &job.group, &run);
             draft.enqueue(stamp, ordinal, Item::Ack(job.clone()));
         }
         if parcels.is_empty() { Priority::Consumer } else { Priority::Ordinary }
@@ -122,9 +118,9 @@ impl KvMachine {
         let (stamp, moment) = (Stamp::new(revision, self.time), Moment::new(self.time, None));
         let mut draft = Draft::new(&self.store, &self.index, true, Access::Upkeep);
         let removed = match command {
-            OutboxCommand::Transact { source, edit, outputs } => {
+            OutboxCommand::Transact { source, checked, edit, outputs } => {
                 let outputs = Outputs { source, branches: &outputs };
-                let response = self.transact_once(revision, &edit, outputs, effects);
+                let response = self.transact_once(revision, checked, &edit, outputs, effects);
                 return response.map_or_else(|failure| failure.encode(), OutboxResponse::encode);
             }
             OutboxCommand::CreateFeed { source, feed } => draft.create_feed(source, &feed),
@@ -134,15 +130,21 @@ impl KvMachine {
                 Ok(0)
             }
             OutboxCommand::Confirm { lane, through, settled } => {
-                for (group, offsets) in &settled {
-                    for range in &offsets.ranges {
-                        processed::insert(&mut draft, group, range.clone(), offsets.timestamp);
+                for (group, runs) in &settled {
+                    // A deposed relay must not bring back a part of what was forgotten.
+                    if processed::is_known(&draft, group) {
+                        runs.iter().for_each(|run| processed::insert(&mut draft, group, run));
                     }
                     if store_forgets_processed::is_planted() {
-                        processed::forget(&mut draft, group);
+                        processed::forget(&mut draft, group, revision);
                     }
                 }
                 Ok(draft.dequeue(&lane, through))
+            }
+            OutboxCommand::Forget { group } => Ok(processed::forget(&mut draft, &group, revision)),
+            OutboxCommand::Processed { group, runs } => {
+                runs.iter().for_each(|run| processed::insert(&mut draft, &group, run));
+                Ok(0)
             }
             OutboxCommand::Block { lane, reason } => {
                 if self.index.backlogs.has(&lane) {
@@ -176,6 +178,7 @@ impl KvMachine {
                 entries: self.entries(lane, *after),
             },
             OutboxQuery::Feeds => OutboxResponse::Feeds(self.index.feeds.list()),
+            OutboxQuery::Groups => OutboxResponse::Groups(processed::groups(&self.store)),
         }
     }
 
@@ -183,11 +186,15 @@ impl KvMachine {
     fn transact_once(
         &mut self,
         revision: u64,
+        checked: u64,
         edit: &Edit,
         outputs: Outputs<'_>,
         effects: &Effects,
     ) -> Result<OutboxResponse, Response> {
         let jobs = (0..).zip(outputs.branches.iter().flat_map(|output| &output.jobs));
+        if !jobs.clone().all(|(_, job)| processed::is_checked(&self.store, &job.group, checked)) {
+            return Ok(OutboxResponse::Unchecked { revision: self.revision() });
+        }
         let repeated =
             Vec::from_iter(jobs.filter(|(_, job)| processed::contains(&self.store, job)));
         if repeated.is_empty() {

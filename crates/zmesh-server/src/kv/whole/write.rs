@@ -155,6 +155,11 @@ impl Writer {
         Ok(())
     }
 
+    /// Returns the steps that free what was sent of a collection that is not needed after all.
+    pub(crate) fn discard(&mut self, staged: &Staged) -> Vec<Step> {
+        Vec::from_iter(self.staged.remove(&staged.id).then_some(Step::Discard { id: staged.id }))
+    }
+
     /// After an error, drops the steps that were not applied and frees what was staged.
     pub(crate) async fn abandon(&mut self) {
         (self.steps, self.bytes, self.pending) = (Vec::new(), 0, 0);

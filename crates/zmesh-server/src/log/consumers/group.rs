@@ -258,12 +258,7 @@ impl State {
 
     pub(super) fn policy_status(&self) -> PolicyStatus {
         let blocked = self.order.as_ref().map(|order| order.blocked(self.dead.keys().copied()));
-        let floor = self.low_water_mark();
-        let alive = self.in_flight.len() + self.available.len() + self.delayed.len();
-        let unfinished = (alive + self.dead.range(floor..).count()) as u64
-            + self.order.as_ref().map_or(0, Order::undelivered);
-        let finished = (self.next - floor).saturating_sub(unfinished);
-        PolicyStatus::new(self.policy, blocked.unwrap_or_default(), (finished, self.repeats))
+        PolicyStatus::new(self.policy, blocked.unwrap_or_default(), self.repeats)
     }
 
     /// Lists consumers, starting at id `from`.

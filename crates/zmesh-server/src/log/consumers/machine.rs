@@ -6,11 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::log::batch::Batch;
-use crate::log::control::GroupPosition;
 use crate::replica::InvalidSnapshot;
 
 use super::extended::{ExtendedCommand, encode_policies};
-use super::group::{GroupMap, State, Tried};
+use super::group::{GroupMap, State};
 use super::keys::Keys;
 use super::order::Order;
 use super::{
@@ -177,28 +176,6 @@ impl Groups {
     /// Whether a consumer group exists, has no consumers, and has never delivered a record.
     pub(in crate::log) fn is_unused(&self, name: &str) -> bool {
         self.groups.get(name).is_some_and(|group| group.deliveries == 0 && group.members.is_empty())
-    }
-
-    /// Creates or replaces a consumer group without consumers, and so without timers, at a position
-    /// from another cluster. Returns false if the topic has too many.
-    pub(in crate::log) fn place(&mut self, index: u64, bounds: Bounds, at: &GroupPosition) -> bool {
-        if self.groups.len() >= GROUPS_MAX && !self.contains(&at.name) {
-            return false;
-        }
-        let GroupPosition { name, options, policy, floor, dead, finished } = at;
-        let mut group = State::new(index, *options, *policy, Start::Offset(*floor).resolve(bounds));
-        group.repeats = bounds.next.saturating_sub(group.next).min(*finished);
-        // The records from the start position on are delivered again, dead letters included.
-        let done = bounds.first..group.next;
-        let limit = options.dead_max as usize + options.pending_max as usize;
-        for letter in dead.iter().filter(|letter| done.contains(&letter.offset)).take(limit) {
-            group.deliveries = 1;
-            let tries = letter.tries.min(options.tries_max);
-            group.dead.insert(letter.offset, Tried { tries, delivery: 1, is_suspect: false });
-        }
-        group.order = policy.ordered_by_key.then(|| Order::with_dead(group.dead.keys().copied()));
-        self.groups.insert(name.clone(), Arc::new(group));
-        true
     }
 
     /// Deletes a consumer group that was [placed](Self::place) and not used since.

@@ -19,6 +19,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::keys::{Keys, NO_KEY, SCAN_RECORDS_MAX};
 use crate::codec::{Malformed, Reader, Writer};
+use crate::log::position::KeyBacklog;
 
 /// The number of ready records at or below which the consumer group reads further.
 const READY_LOW: usize = 2_048;
@@ -68,9 +69,46 @@ struct Overflow {
 }
 
 impl Order {
-    /// Starts with dead letters whose keys are unknown. Nothing is read until they are known.
-    pub(super) fn with_dead(offsets: impl Iterator<Item = u64>) -> Self {
-        Self { unknown: offsets.collect(), ..Self::default() }
+    /// Starts at a copied position. Nothing new is read until a scan has found the dead letters.
+    pub(super) fn placed(
+        dead: impl Iterator<Item = u64>,
+        ready: Vec<u64>,
+        keys: &[KeyBacklog],
+    ) -> Self {
+        let ready = ready.into_iter().collect();
+        let mut order = Self { unknown: dead.collect(), ready, ..Self::default() };
+        for KeyBacklog { hash, dead, offsets, count } in keys {
+            let overflow = |last| Overflow { from: offsets.start, last, count: *count };
+            let overflow = offsets.clone().next_back().map(overflow);
+            order.change(*hash, |lane| (lane.head, lane.overflow) = (*dead, overflow));
+        }
+        order
+    }
+
+    /// The unfinished records without a key, and those of each key. `alive` are the delivered
+    /// records that are not dead letters.
+    pub(super) fn backlogs(
+        &self,
+        alive: impl Iterator<Item = u64>,
+        is_dead: impl Fn(u64) -> bool,
+    ) -> (Vec<u64>, Vec<KeyBacklog>) {
+        let open =
+            alive.chain(self.ready.iter().copied()).filter(|it| !self.heads.contains_key(it));
+        let backlog = |(hash, lane): (&u64, &Lane)| {
+            let dead = lane.head.filter(|head| is_dead(*head));
+            let head = lane.head.filter(|_| dead.is_none());
+            let ends = lane.overflow.into_iter().flat_map(|it| [it.from, it.last]);
+            let mut known = head.into_iter().chain(lane.queue.iter().copied()).chain(ends);
+            let first = known.next();
+            let offsets = first.map_or(0..0, |first| first..known.next_back().unwrap_or(first) + 1);
+            KeyBacklog {
+                hash: *hash,
+                dead,
+                offsets,
+                count: lane.behind() + u64::from(head.is_some()),
+            }
+        };
+        (open.collect(), self.lanes.iter().map(backlog).collect())
     }
 
     /// Takes in the keys of a range, for a consumer group that has read up to `next`, and advances
@@ -307,8 +345,7 @@ impl Order {
         let is_delivered = |offset: &u64| delivered.binary_search(offset).is_ok();
         let (ready, unknown) = (read_offsets(input, next)?, read_offsets(input, next)?);
         require(!ready.iter().any(is_delivered) && unknown.iter().all(is_delivered))?;
-        let mut order = Self::with_dead(unknown.into_iter());
-        order.ready = ready.into_iter().collect();
+        let mut order = Self::placed(unknown.into_iter(), ready, &[]);
         for _ in 0..input.u32()? {
             let key = input.u64()?;
             require(order.lanes.last_key_value().map_or(NO_KEY, |(last, _)| *last) < key)?;

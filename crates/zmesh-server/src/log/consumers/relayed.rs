@@ -14,6 +14,11 @@ impl Groups {
         self.groups.get(name).map(|group| group.id)
     }
 
+    /// The ids of all consumer groups.
+    pub(in crate::log) fn ids(&self) -> impl Iterator<Item = u64> {
+        self.groups.values().map(|group| group.id)
+    }
+
     /// The commands that acknowledge the last delivery of each record, whoever received it.
     pub(in crate::log) fn acknowledgements(
         &self,

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::timers::Timer;
 use super::{CONSUMER_GROUPS_MAX, Changed, LogMachine};
@@ -15,6 +15,7 @@ use crate::log::consumers::extended::{ExtendedCommand, POLICIES_QUERY};
 use crate::log::consumers::{AlarmChange, Context, Extension, GroupAlarm, Groups};
 use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
 use crate::log::options::TopicOptions;
+use crate::log::position::POSITION;
 use crate::replica::{Alarm, Effects};
 
 impl LogMachine {
@@ -68,6 +69,14 @@ impl LogMachine {
         let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
         if query == POLICIES_QUERY {
             return Ok(Answer::Group(topic.groups.policies()));
+        }
+        if let Some(after) = query.strip_prefix(&[POSITION]) {
+            let mut out = BytesMut::from(&[POSITION][..]);
+            if let Some(position) = topic.groups.position_after(&String::from_utf8_lossy(after)) {
+                self.lineage(name, &position.name).unwrap_or_default().write(&mut out);
+                position.put(&mut out);
+            }
+            return Ok(Answer::Group(out.freeze()));
         }
         let response = GroupQuery::decode(query).map_or_else(GroupResponse::Refused, |query| {
             topic.groups.query(topic.bounds(), &query)

@@ -13,9 +13,10 @@ use super::{TOPIC_CURSORS_MAX, wrap_timer};
 use crate::log::command::answer::Answer;
 use crate::log::command::refusal::Refusal;
 use crate::log::command::{Command, Expected};
-use crate::log::control::{self, Action, Control, GUARDED, GroupPosition};
+use crate::log::control::{self, Action, Control, GUARDED};
 use crate::log::copy::{self, Copy, MARK};
 use crate::log::options::TopicOptions;
+use crate::log::position::GroupPosition;
 use crate::log::record;
 use crate::log::schedule::pending::Schedule;
 use crate::replica::Effects;
@@ -89,10 +90,12 @@ impl LogMachine {
             }
             Action::Group(position) => {
                 self.mirror(&name, id)?;
-                let is_set = self.copy_group(index, &name, &position)?;
-                self.update_timers(&name);
-                Ok(Answer::Offset(u64::from(!is_set)))
+                self.copy_group(index, &name, &position)
             }
+            Action::Place(position) if !self.identified(&name, id)?.is_mirror() => {
+                self.copy_group(index, &name, &position)
+            }
+            Action::Place(_) => Err(Refusal::Mirror),
             Action::Promote { next } => {
                 let copied = self.mirror(&name, id)?.end();
                 self.with(&name, |topic| topic.skip_to(next))?;
@@ -228,13 +231,8 @@ impl LogMachine {
             && self.with(name, |topic| topic.copied.cursors.insert(cursor.clone())).is_ok()
     }
 
-    /// Returns whether the consumer group was set: it is not if it is local or over the limit.
-    fn copy_group(
-        &mut self,
-        index: u64,
-        name: &Bytes,
-        position: &GroupPosition,
-    ) -> Result<bool, Refusal> {
+    /// Answers with 1 if the consumer group was not set, because it is local or over the limit.
+    fn copy_group(&mut self, index: u64, name: &Bytes, position: &GroupPosition) -> Changed {
         let is_full = self.consumer_groups >= CONSUMER_GROUPS_MAX;
         let (is_new, is_set) = self.with(name, |topic| {
             let is_new = !topic.groups.contains(&position.name);
@@ -246,13 +244,14 @@ impl LogMachine {
                 }
             };
             let is_set = may_set && topic.groups.place(index, topic.bounds(), position);
-            if is_set {
+            if is_set && topic.is_mirror() {
                 topic.copied.groups.insert(position.name.clone());
             }
             (is_new, is_set)
         })?;
         self.consumer_groups += usize::from(is_new && is_set);
-        Ok(is_set)
+        self.update_timers(name);
+        Ok(Answer::Offset(u64::from(!is_set)))
     }
 }
 

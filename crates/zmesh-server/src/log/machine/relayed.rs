@@ -6,7 +6,9 @@
 //!
 //! ```text
 //! section  marks u32 | (topic | sources u8 | (source u64 | through u128)...)...
-//!          | appends u32 | (topic | source u64 | count u32 | (revision u64 | offset u64)...)...
+//!          | appends u32 | append... | epoch u64 | groups u32 | (id u64 | count u32 | end u64...)...
+//! append   topic | topic id u64 | source u64 | earlier mark u128 | first offset u64
+//!          | count u32 | (revision u64 | offset u64)...
 //! ```
 //!
 //! Pure. Invariant: a relayed append is the first entry of its index point, so a read never has to
@@ -23,7 +25,7 @@ use crate::log::command::Command;
 use crate::log::command::answer::Answer;
 use crate::log::command::refusal::Refusal;
 use crate::log::relayed::{
-    Intake, RelayCommand, RelayQuery, RelayedAppend, Reply, SettledOffsets, name, sequence,
+    Intake, Lineage, RelayCommand, RelayQuery, RelayedAppend, Reply, Run, name, sequence,
 };
 use crate::mutant::log_appends_duplicates;
 use crate::replica::Effects;
@@ -32,7 +34,7 @@ use crate::replica::Effects;
 const SOURCES_MAX: usize = 4;
 /// The number of marks at which those of deleted topics are dropped.
 const MARKS_MAX: usize = 2 * TOPICS_MAX;
-/// The number of recent transactions whose offsets are known.
+/// The number of recent transactions whose offsets are known. An append without any counts as one.
 const TRANSACTIONS_MAX: usize = 65_536;
 
 /// What the Raft group has received from outboxes.
@@ -44,13 +46,21 @@ pub(super) struct Relayed {
     recent: VecDeque<Arc<Placed>>,
     /// The number of transactions in `recent`.
     transactions: usize,
+    /// The number of recoveries.
+    epoch: u64,
+    /// The [ends](Lineage::ends) of the consumer groups that existed at the last recovery, by id.
+    ends: BTreeMap<u64, Vec<u64>>,
 }
 
 /// The transactions of one append.
 #[derive(Debug, Eq, PartialEq)]
 struct Placed {
     topic: Bytes,
+    topic_id: u64,
     source: u64,
+    /// The topic's mark before the append, and the offset of its first record.
+    before: u128,
+    first: u64,
     /// The revision of each transaction with the offset of its first record, sorted.
     offsets: Vec<(u64, u64)>,
 }
@@ -64,9 +74,10 @@ impl LogMachine {
     ) -> Bytes {
         let reply = match command {
             RelayCommand::Append(append) => self.append_relayed(index, append, effects),
-            RelayCommand::Ack { topic, group, id, offsets } => {
-                self.acknowledge(index, &topic, (&group, id), &offsets, effects).map(Reply::Settled)
+            RelayCommand::Ack { topic, group, id, records } => {
+                self.acknowledge(index, &topic, (&group, id), &records, effects).map(Reply::Settled)
             }
+            RelayCommand::Recovered => Ok(Reply::Number(self.begin_epoch())),
         };
         reply.map_or_else(|refusal| Answer::Refused(refusal).encode(), |reply| reply.encode())
     }
@@ -78,10 +89,55 @@ impl LogMachine {
                 self.relayed.offset(topic, *source, *revision)
             }
             RelayQuery::GroupId { topic, group } => {
-                let id = self.topics.get(topic).and_then(|topic| topic.groups.id(group));
-                id.map_or(Reply::Unknown, Reply::Number)
+                self.lineage(topic, group).map_or(Reply::Unknown, Reply::Lineage)
+            }
+            RelayQuery::Cut { topic, source, revision } => {
+                self.intake_at(topic, *source, *revision).map_or(Reply::Unknown, Reply::Intake)
+            }
+            RelayQuery::Exists { topic, group, id } => {
+                let mut topics = self.topics.get(topic).into_iter().chain(self.topics.values());
+                let exists = topics.any(|topic| topic.groups.id(group) == Some(*id));
+                if exists { Reply::Number(*id) } else { Reply::Unknown }
             }
         }
+    }
+
+    pub(super) fn lineage(&self, topic: &Bytes, group: &str) -> Option<Lineage> {
+        let id = self.topics.get(topic)?.groups.id(group)?;
+        let ends = self.relayed.ends.get(&id).cloned().unwrap_or_default();
+        Some(Lineage {
+            id,
+            first_epoch: self.relayed.epoch.saturating_sub(ends.len() as u64),
+            ends,
+        })
+    }
+
+    /// Notes where the records of each consumer group end, and returns the new epoch.
+    fn begin_epoch(&mut self) -> u64 {
+        let mut earlier = std::mem::take(&mut self.relayed.ends);
+        for topic in self.topics.values() {
+            for id in topic.groups.ids() {
+                let mut ends = earlier.remove(&id).unwrap_or_default();
+                ends.push(topic.end());
+                self.relayed.ends.insert(id, ends);
+            }
+        }
+        self.relayed.epoch = self.relayed.epoch.saturating_add(1);
+        self.relayed.epoch
+    }
+
+    /// Answers [`RelayQuery::Cut`].
+    fn intake_at(&self, name: &Bytes, source: u64, revision: u64) -> Option<Intake> {
+        let (mut intake, last) = (self.intake(name, source), sequence(revision, u64::MAX));
+        if let Some(view) = intake.view.as_mut().filter(|_| intake.through > last) {
+            let is_first_later = |it: &&Arc<Placed>| {
+                (it.topic_id, it.source) == (view.id, source) && it.before <= last
+            };
+            let placed = self.relayed.recent.iter().rev().find(is_first_later)?;
+            (view.first, view.next) = (view.first.min(placed.first), placed.first);
+            intake.through = placed.before;
+        }
+        Some(intake)
     }
 
     fn intake(&self, name: &Bytes, source: u64) -> Intake {
@@ -97,15 +153,23 @@ impl LogMachine {
     ) -> Result<Reply, Refusal> {
         // A copy, because the slice would keep the whole frame in memory.
         let topic = Bytes::copy_from_slice(&append.topic);
-        if first > self.relayed.through(&topic, source) || log_appends_duplicates::is_planted() {
+        let before = self.relayed.through(&topic, source);
+        if first > before || log_appends_duplicates::is_planted() {
             self.skip_append(&append);
-            if let Answer::Appended { first, .. } =
+            if let Answer::Appended { id: topic_id, first, .. } =
                 self.change(index, Command::Append(append), effects)?
             {
                 let place = |(revision, skip): (u64, u64)| (revision, first.saturating_add(skip));
                 let offsets = transactions.into_iter().map(place).collect();
                 self.relayed.mark(&topic, source, last);
-                self.relayed.place(Placed { topic: topic.clone(), source, offsets });
+                self.relayed.place(Placed {
+                    topic: topic.clone(),
+                    topic_id,
+                    source,
+                    before,
+                    first,
+                    offsets,
+                });
             }
             if self.relayed.marks.len() > MARKS_MAX {
                 self.relayed.marks.retain(|name, _| self.topics.contains_key(name));
@@ -120,18 +184,22 @@ impl LogMachine {
         index: u64,
         name: &Bytes,
         (group, id): (&str, u64),
-        offsets: &[u64],
+        records: &[(u64, u64)],
         effects: &mut Effects,
-    ) -> Result<SettledOffsets, Refusal> {
-        let Some(topic) = self.topics.get(name).filter(|it| it.groups.id(group) == Some(id)) else {
-            return Ok(SettledOffsets::default());
+    ) -> Result<Vec<Run>, Refusal> {
+        let Some(lineage) = self.lineage(name, group).filter(|it| it.id == id) else {
+            return Ok(Vec::new());
         };
+        // A recovery has lost the others, and their offsets belong to new records.
+        let surviving = records.iter().filter(|(epoch, offset)| lineage.epoch(*offset) == *epoch);
+        let offsets = &Vec::from_iter(surviving.map(|(_, offset)| *offset));
+        let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
         for command in topic.groups.acknowledgements(group, offsets) {
             self.group(index, name, &command.encode(), effects)?;
         }
         let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
         let ranges = topic.groups.settled_around(group, offsets);
-        Ok(SettledOffsets { timestamp: topic.timestamp, ranges })
+        Ok(ranges.into_iter().flat_map(|range| lineage.runs(range)).collect())
     }
 }
 
@@ -163,21 +231,18 @@ impl Relayed {
     }
 
     fn place(&mut self, placed: Placed) {
-        if placed.offsets.is_empty() {
-            return;
-        }
-        self.transactions += placed.offsets.len();
+        self.transactions += placed.offsets.len().max(1);
         self.recent.push_back(Arc::new(placed));
         while self.transactions > TRANSACTIONS_MAX
             && let Some(oldest) = self.recent.pop_front()
         {
-            self.transactions -= oldest.offsets.len();
+            self.transactions -= oldest.offsets.len().max(1);
         }
     }
 
-    /// Writes the snapshot section, or nothing if nothing was ever relayed.
+    /// Writes the snapshot section, or nothing if nothing was ever relayed or recovered.
     pub(super) fn write(&self, out: &mut BytesMut) {
-        if self.marks.is_empty() {
+        if self.marks.is_empty() && self.epoch == 0 {
             return;
         }
         out.put_list(&Vec::from_iter(&self.marks), |out, (topic, marks)| {
@@ -190,11 +255,19 @@ impl Relayed {
         });
         out.put_list(&Vec::from_iter(&self.recent), |out, placed| {
             out.put_name(&placed.topic);
+            out.put_u64_le(placed.topic_id);
             out.put_u64_le(placed.source);
+            out.put_u128_le(placed.before);
+            out.put_u64_le(placed.first);
             out.put_list(&placed.offsets, |out, (revision, offset)| {
                 out.put_u64_le(*revision);
                 out.put_u64_le(*offset);
             });
+        });
+        out.put_u64_le(self.epoch);
+        out.put_list(&Vec::from_iter(&self.ends), |out, (id, ends)| {
+            out.put_u64_le(**id);
+            out.put_list(ends, |out, end| out.put_u64_le(*end));
         });
     }
 
@@ -208,10 +281,13 @@ impl Relayed {
             }
         }
         for _ in 0..input.u32()? {
-            let (topic, source) = (Bytes::copy_from_slice(&name(input)?), input.u64()?);
+            let (topic, topic_id) = (Bytes::copy_from_slice(&name(input)?), input.u64()?);
+            let (source, before, first) = (input.u64()?, input.try_get_u128_le()?, input.u64()?);
             let offsets = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
-            relayed.place(Placed { topic, source, offsets });
+            relayed.place(Placed { topic, topic_id, source, before, first, offsets });
         }
+        relayed.epoch = input.u64()?;
+        relayed.ends.extend(input.list(|input| Ok((input.u64()?, input.list(Bytes::u64)?)))?);
         let mut canonical = BytesMut::new();
         relayed.write(&mut canonical);
         (canonical == section).then_some(relayed).ok_or(Malformed)

@@ -192,11 +192,26 @@ impl OutboxTxn {
 
     async fn run(self) -> Result<Committed, Error> {
         let Self { txn: Txn { kv, edit }, branches: [then, otherwise] } = self;
-        let kv = issued_number(&edit).map_or_else(|| kv.clone(), |number| kv.of_number(number));
+        let mut kv = issued_number(&edit).map_or_else(|| kv.clone(), |number| kv.of_number(number));
         kv.require_level().await?;
-        let outputs = [then.output().await?, otherwise.output().await?];
         let source = kv.client.node().unique_id();
-        match kv.change_outbox(&OutboxCommand::Transact { source, edit, outputs }).await? {
+        let outputs = [then.output(true).await?, otherwise.output(true).await?];
+        let mut command = OutboxCommand::Transact { source, checked: 0, edit, outputs };
+        let response = loop {
+            match (kv.change_outbox(&command).await?, &mut command) {
+                (
+                    (_, OutboxResponse::Unchecked { revision }),
+                    OutboxCommand::Transact { checked, outputs, .. },
+                ) => {
+                    *checked = revision;
+                    *outputs = [then.output(false).await?, otherwise.output(false).await?];
+                    // An idempotency key would return the same response again.
+                    kv.client = kv.client.without_key();
+                }
+                (response, _) => break response,
+            }
+        };
+        match response {
             (_, OutboxResponse::Committed { source, settled }) => {
                 let branch = if settled.unmet.is_none() { then } else { otherwise };
                 branch.claims.iter().for_each(Claim::mark_processed);
@@ -249,7 +264,7 @@ impl Branch {
     }
 
     /// Encodes the records and identifies the deliveries, checking both with the log.
-    async fn output(&self) -> Result<Output, Error> {
+    async fn output(&self, may_be_cached: bool) -> Result<Output, Error> {
         let mut output = Output::default();
         for (topic, records) in &self.appends {
             if !is_name(topic.name().as_bytes()) {
@@ -261,7 +276,7 @@ impl Branch {
             output.parcels.push(parcel);
         }
         for claim in &self.claims {
-            output.jobs.push(claim.job().await?);
+            output.jobs.push(claim.job(may_be_cached).await?);
         }
         Ok(output)
     }
@@ -290,7 +305,8 @@ impl Committed {
             match handle.relayed_offset(self.source, self.revision).await {
                 Ok(Reply::Number(first)) => offsets.push((topic, first..first + count)),
                 Ok(Reply::Unknown) => return Err(Error::OffsetsUnknown { topic }),
-                Ok(Reply::Intake(_) | Reply::Pending | Reply::Settled(_)) | Err(_) => {
+                Ok(Reply::Intake(_) | Reply::Lineage(_) | Reply::Pending | Reply::Settled(_))
+                | Err(_) => {
                     return Err(Error::NotRelayed { topic });
                 }
             }

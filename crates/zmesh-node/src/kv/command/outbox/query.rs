@@ -4,12 +4,15 @@
 //! query     17 | after u64                                       BACKLOGS that grew after a revision
 //!           18 | lane | after u128                               ENTRIES
 //!           19                                                   FEEDS
+//!           19 | 1                                               consumer GROUPS
 //! response  17 | 0 | revision u64 | count u32 | backlog...       backlogs
 //!           17 | 1 | source u64 | is copying u8 | reason | count u32 | (sequence u128 | entry)...
 //!           17 | 2 | count u32 | feed...                         feeds
+//!           17 | 3 | count u32 | group...                        consumer groups
 //!           18 | source u64 | response to a transaction          committed
 //!           19 | 0 | revision u64 | count u32 | position u32...  processed before
 //!           19 | 1 | count u64                                   removed
+//!           19 | 2 | revision u64                                unchecked
 //! backlog   topic | records u64 | acknowledgements u64 | bytes u64 | oldest ms u64
 //!           | is copying u8 | reason, empty for none
 //! entry     time ms u64 | 0 transaction, 1 feed | parcel, or time ms u64 | 2 | job
@@ -19,7 +22,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{Feed, Job, Lane, put_job, read_job, read_reason};
+use super::{Feed, GroupId, Job, Lane, put_group, put_job, read_group, read_job, read_reason};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::kv::command::{Response, Settled};
 use crate::log::relayed::Parcel;
@@ -44,6 +47,8 @@ pub enum OutboxQuery {
         after: u128,
     },
     Feeds,
+    /// The consumer groups that have processed a job.
+    Groups,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -69,8 +74,14 @@ pub enum OutboxResponse {
         revision: u64,
         positions: Vec<u32>,
     },
-    /// The number of records or feeds that were removed.
+    /// The number of records, feeds or rows that were removed.
     Removed(u64),
+    Groups(Vec<GroupId>),
+    /// The transaction did not run, because the consumer group of a job may have been deleted and
+    /// forgotten. Look it up again, and repeat the transaction with this revision as `checked`.
+    Unchecked {
+        revision: u64,
+    },
 }
 
 /// What the outbox holds for one topic.
@@ -124,6 +135,7 @@ impl OutboxQuery {
                 out.put_u128_le(*after);
             }
             Self::Feeds => out.put_u8(FEEDS),
+            Self::Groups => out.put_slice(&[FEEDS, 1]),
         }
         out.freeze()
     }
@@ -140,6 +152,7 @@ impl OutboxQuery {
                 Some(Self::Entries { lane, after: u128::from_le_bytes(input[..].try_into().ok()?) })
             }
             [FEEDS] => Some(Self::Feeds),
+            [FEEDS, 1] => Some(Self::Groups),
             _ => None,
         }
     }
@@ -178,6 +191,14 @@ impl OutboxResponse {
                 out.put_u64_le(revision);
                 out.put_list(&positions, |out, position| out.put_u32_le(*position));
             }
+            Self::Groups(groups) => {
+                out.put_slice(&[FOUND, 3]);
+                out.put_list(&groups, put_group);
+            }
+            Self::Unchecked { revision } => {
+                out.put_slice(&[SKIPPED, 2]);
+                out.put_u64_le(revision);
+            }
             Self::Removed(count) => {
                 out.put_slice(&[SKIPPED, 1]);
                 out.put_u64_le(count);
@@ -208,10 +229,12 @@ impl OutboxResponse {
                 entries: input.list(|it| Ok((it.try_get_u128_le()?, Entry::read(it)?)))?,
             },
             (FOUND, 2) => Self::Feeds(input.list(Feed::read)?),
+            (FOUND, 3) => Self::Groups(input.list(read_group)?),
             (SKIPPED, 0) => {
                 Self::Processed { revision: input.u64()?, positions: input.list(Bytes::u32)? }
             }
             (SKIPPED, 1) => Self::Removed(input.u64()?),
+            (SKIPPED, 2) => Self::Unchecked { revision: input.u64()? },
             _ => return Err(Malformed),
         };
         input.end().map(|()| response)

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use uuid::Uuid;
-
 use super::error::GroupError;
 use super::group::Group;
 use crate::log::{Bookmark, Error, ReadLimits, Refusal};
@@ -24,7 +22,6 @@ pub(super) enum Claimed {
     /// `is_processed` is shared with the delivery.
     Delivered {
         offset: u64,
-        timestamp: u64,
         is_processed: Arc<AtomicBool>,
     },
     Receipt(Bookmark),
@@ -37,8 +34,6 @@ pub struct GroupId {
     pub topic: bytes::Bytes,
     pub name: String,
     pub id: u64,
-    /// The cluster of the topic's Raft group.
-    pub cluster: Uuid,
 }
 
 /// A record as one consumer group processes it. All deliveries of the record have the same job.
@@ -46,35 +41,34 @@ pub struct GroupId {
 #[doc(hidden)]
 pub struct Job {
     pub group: GroupId,
+    /// See [`Lineage`](crate::log::relayed::Lineage).
+    pub epoch: u64,
     pub offset: u64,
-    pub timestamp: u64,
 }
 
 impl Claim {
-    /// Identifies the job.
-    pub(crate) async fn job(&self) -> Result<Job, GroupError> {
-        let (topic, offset, timestamp) = match self.record {
-            Claimed::Delivered { offset, timestamp, .. } => {
-                (self.group.topic().clone(), offset, timestamp)
-            }
+    /// Identifies the job. Without `may_be_cached`, this proves that its consumer group exists.
+    pub(crate) async fn job(&self, may_be_cached: bool) -> Result<Job, GroupError> {
+        let (topic, offset) = match self.record {
+            Claimed::Delivered { offset, .. } => (self.group.topic().clone(), offset),
             Claimed::Receipt(Bookmark { origin, offset }) => {
                 let topic = self.group.topic().pinned_to(Some(origin)).await?;
                 let limits = ReadLimits { records: 1, ..ReadLimits::default() };
-                let timestamp = match topic.read_of(Some(origin), offset, limits).await {
-                    Ok((_, page, _)) => {
-                        page.records.first().ok_or(GroupError::Stale { offset })?.timestamp
+                // A receipt is text, and must not claim a record that is still to come.
+                match topic.read_of(Some(origin), offset, limits).await {
+                    Ok((_, page, _)) if page.records.is_empty() => {
+                        return Err(GroupError::Stale { offset });
                     }
-                    Err(Error::Refused(Refusal::OffsetTooOld { .. })) => 0,
+                    Ok(_) | Err(Error::Refused(Refusal::OffsetTooOld { .. })) => (topic, offset),
                     Err(error) => return Err(error.into()),
-                };
-                (topic, offset, timestamp)
+                }
             }
         };
         let name = self.group.name().to_owned();
-        let (cluster, id) =
-            topic.group_id(&name, self.member).await?.ok_or(GroupError::Stale { offset })?;
-        let group = GroupId { topic: topic.name_bytes(), name, id, cluster };
-        Ok(Job { group, offset, timestamp })
+        let lineage = topic.joined_lineage(&name, self.member, may_be_cached).await?;
+        let lineage = lineage.ok_or(GroupError::Stale { offset })?;
+        let group = GroupId { topic: topic.name_bytes(), name, id: lineage.id };
+        Ok(Job { group, epoch: lineage.epoch(offset), offset })
     }
 
     /// Makes the delivery count as acknowledged, however it is settled or dropped.

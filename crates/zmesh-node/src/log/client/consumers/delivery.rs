@@ -176,8 +176,7 @@ impl Delivery {
     #[doc(hidden)]
     pub fn claim(&self) -> Claim {
         let is_processed = Arc::clone(self.ticket.is_processed.get_or_init(Arc::default));
-        let record =
-            Claimed::Delivered { offset: self.offset, timestamp: self.timestamp, is_processed };
+        let record = Claimed::Delivered { offset: self.offset, is_processed };
         Claim { group: Arc::clone(&self.group), member: self.ticket.member, record }
     }
 

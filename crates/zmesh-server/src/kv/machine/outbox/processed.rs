@@ -1,100 +1,113 @@
-//! The records that each consumer group has processed, as ranges of offsets.
+//! The records that each consumer group has processed, as runs of offsets.
 //!
 //! A transaction adds its offset. The relay adds what the consumer group reports as settled around
-//! it, which closes the gaps of records that were acknowledged in other ways. So nothing is ever
-//! forgotten, and the number of ranges depends only on the records that were unsettled.
+//! it, which closes the gaps of records that were acknowledged in other ways. So the number of runs
+//! depends only on the records that were unsettled.
 //!
-//! Recovery gives the log a new cluster id, and may lose records whose offsets are then reused. The
-//! ranges of another cluster therefore apply only to records that are not newer than they are.
+//! The relay has a deleted consumer group forgotten. Its consumers may not know of the deletion, so
+//! the first job of an unknown consumer group must have been [checked](is_checked) since.
 //!
-//! Pure. Invariant: the ranges of one consumer group neither overlap nor touch.
+//! Pure. Invariant: the runs of one consumer group and epoch neither overlap nor touch.
 
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use uuid::Uuid;
 
-use crate::codec::Reader;
 use crate::kv::command::KeyRange;
 use crate::kv::command::outbox::{GroupId, Job, put_group};
 use crate::kv::machine::draft::Draft;
 use crate::kv::machine::store::Store;
-use crate::kv::outbox::PROCESSED;
+use crate::kv::outbox::{FORGOTTEN, PROCESSED, number, processed_of};
+use crate::log::relayed::Run;
 
-/// One row.
-struct Run {
-    offsets: Range<u64>,
-    timestamp: u64,
-}
+/// Maximum rows that one command forgets.
+const FORGOTTEN_MAX: usize = 1_024;
 
 /// Whether a job was processed, or settled in another way.
 pub(super) fn contains(store: &Store, job: &Job) -> bool {
-    let own = prefix(&job.group);
-    let mut rest = KeyRange::prefix(own.slice(..own.len() - size_of::<Uuid>()));
-    // One round per cluster.
-    while let Some(cluster) = store.range(&rest).next().and_then(|it| it.key().get(..own.len())) {
-        let last = store.range(&rows(cluster, job.offset)).next_back();
-        let run = last.and_then(|row| Run::of(row.key(), row.value()));
-        let applies = |run: &Run| own == cluster || job.timestamp <= run.timestamp;
-        if run.is_some_and(|run| run.offsets.contains(&job.offset) && applies(&run)) {
-            return true;
-        }
-        rest.start = KeyRange::prefix(Bytes::copy_from_slice(cluster)).end;
+    let last = store.range(&rows(&prefix(&job.group, job.epoch), job.offset)).next_back();
+    last.and_then(|row| offsets_of(row.key(), row.value()))
+        .is_some_and(|it| it.contains(&job.offset))
+}
+
+/// Whether nothing was forgotten of a consumer group that existed after the revision `checked`.
+pub(super) fn is_checked(store: &Store, group: &GroupId, checked: u64) -> bool {
+    store.get(&mark(group)).is_some()
+        || checked >= number(store.get(FORGOTTEN).map(|it| it.value()))
+}
+
+/// The consumer groups that have rows.
+pub(super) fn groups(store: &Store) -> Vec<GroupId> {
+    let (mut groups, mut rest) = (Vec::new(), KeyRange::prefix(PROCESSED));
+    while let Some(row) = store.range(&rest).next() {
+        let group = processed_of(row.key(), row.value()).map(|(group, _)| group);
+        let own = || KeyRange::key(Bytes::copy_from_slice(row.key()));
+        rest.start = group.as_ref().map_or_else(own, |group| KeyRange::prefix(mark(group))).end;
+        groups.extend(group);
         if rest.is_empty() {
             break;
         }
     }
-    false
+    groups
 }
 
-/// Adds offsets, none of whose records is newer than `timestamp`.
-pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, offsets: Range<u64>, timestamp: u64) {
-    if offsets.is_empty() {
+/// Whether a consumer group has processed a job, and was not forgotten.
+pub(super) fn is_known(draft: &Draft<'_>, group: &GroupId) -> bool {
+    draft.has(&mark(group))
+}
+
+/// Adds a run.
+pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, run: &Run) {
+    if run.offsets.is_empty() {
         return;
     }
-    let prefix = prefix(group);
-    let earlier = draft.range(&rows(&prefix, offsets.end), true);
-    let earlier = earlier.map_while(|(name, value)| Run::of(name, value));
-    let touching = Vec::from_iter(earlier.take_while(|run| run.offsets.end >= offsets.start));
-    let mut merged = Run { offsets, timestamp };
-    for Run { offsets, timestamp } in touching {
+    if !is_known(draft, group) {
+        draft.put(mark(group), Bytes::new());
+    }
+    let (prefix, mut merged) = (prefix(group, run.epoch), run.offsets.clone());
+    let earlier = draft.range(&rows(&prefix, merged.end), true);
+    let earlier = earlier.map_while(|(name, value)| offsets_of(name, value));
+    for offsets in Vec::from_iter(earlier.take_while(|it| it.end >= run.offsets.start)) {
         draft.change(row(&prefix, offsets.start), None);
-        merged.offsets.start = merged.offsets.start.min(offsets.start);
-        merged.offsets.end = merged.offsets.end.max(offsets.end);
-        merged.timestamp = merged.timestamp.max(timestamp);
+        merged = merged.start.min(offsets.start)..merged.end.max(offsets.end);
     }
-    let value = [merged.offsets.end, merged.timestamp].map(u64::to_le_bytes).concat();
-    draft.put(row(&prefix, merged.offsets.start), value.into());
+    draft.put(row(&prefix, merged.start), Bytes::copy_from_slice(&merged.end.to_le_bytes()));
 }
 
-/// Removes all ranges of a consumer group, which is a [mistake](crate::mutant).
-pub(super) fn forget(draft: &mut Draft<'_>, group: &GroupId) {
-    let rows = draft.range(&KeyRange::prefix(prefix(group)), false);
-    for row in Vec::from_iter(rows.map(|(row, _)| Bytes::copy_from_slice(row))) {
-        draft.change(row, None);
+/// Removes some rows of a consumer group, its mark first. Returns their number.
+pub(super) fn forget(draft: &mut Draft<'_>, group: &GroupId, revision: u64) -> u64 {
+    let rows = draft.range(&KeyRange::prefix(mark(group)), false).take(FORGOTTEN_MAX);
+    let rows = Vec::from_iter(rows.map(|(row, _)| Bytes::copy_from_slice(row)));
+    if !rows.is_empty() {
+        draft.put(FORGOTTEN.into(), Bytes::copy_from_slice(&revision.to_le_bytes()));
     }
+    let count = rows.len() as u64;
+    rows.into_iter().for_each(|row| draft.change(row, None));
+    count
 }
 
-impl Run {
-    fn of(row: &[u8], mut value: &[u8]) -> Option<Self> {
-        let start = u64::from_be_bytes(*row.last_chunk()?);
-        Some(Self { offsets: start..value.u64().ok()?, timestamp: value.u64().ok()? })
-    }
+fn offsets_of(row: &[u8], value: &[u8]) -> Option<Range<u64>> {
+    Some(u64::from_be_bytes(*row.last_chunk()?)..number(Some(value)))
 }
 
-fn prefix(group: &GroupId) -> Bytes {
-    let mut prefix = BytesMut::from(PROCESSED);
-    put_group(&mut prefix, group);
-    prefix.freeze()
-}
-
-fn row(prefix: &[u8], start: u64) -> Bytes {
-    let mut row = BytesMut::from(prefix);
-    row.put_u64(start);
+/// The first row of a consumer group, with which all its other rows start.
+fn mark(group: &GroupId) -> Bytes {
+    let mut row = BytesMut::from(PROCESSED);
+    put_group(&mut row, group);
     row.freeze()
 }
 
-/// The rows of the ranges that start at or before `last`.
+fn prefix(group: &GroupId, epoch: u64) -> Bytes {
+    row(&mark(group), epoch)
+}
+
+fn row(prefix: &[u8], number: u64) -> Bytes {
+    let mut row = BytesMut::from(prefix);
+    row.put_u64(number);
+    row.freeze()
+}
+
+/// The rows of the runs that start at or before `last`.
 fn rows(prefix: &[u8], last: u64) -> KeyRange {
     KeyRange::between(row(prefix, 0), [&row(prefix, last)[..], &[0]].concat())
 }

@@ -1,44 +1,54 @@
-//! What the store remembers of processed records, across snapshots and recoveries of the log.
-
-use uuid::Uuid;
+//! What the store remembers of processed records, across snapshots and deletions.
 
 use crate::kv::KvMachine;
 use crate::kv::command::edit::Edit;
 use crate::kv::command::outbox::{GroupId, Job, OutboxCommand, OutboxResponse, Output};
 use crate::replica::{Effects, Machine, Stamp, image_bytes};
 
-/// Acknowledges a record in a transaction, and returns whether it had been processed.
-fn was_processed(machine: &mut KvMachine, cluster: u128, offset: u64, timestamp: u64) -> bool {
-    let cluster = Uuid::from_u128(cluster);
-    let group = GroupId { topic: "jobs".into(), name: "workers".to_owned(), id: 3, cluster };
-    let then = Output { parcels: Vec::new(), jobs: vec![Job { group, offset, timestamp }] };
-    let outputs = [then, Output::default()];
-    let command = OutboxCommand::Transact { source: 7, edit: Edit::default(), outputs };
+fn group(id: u64) -> GroupId {
+    GroupId { topic: "jobs".into(), name: "workers".to_owned(), id }
+}
+
+fn apply(machine: &mut KvMachine, command: &OutboxCommand) -> OutboxResponse {
     let effects = &mut Effects::at_level(4);
     machine.advance(Stamp { time: 1_000, step: None }, effects);
     let response = machine.apply(machine.revision() + 1, &command.encode().unwrap(), effects);
-    matches!(OutboxResponse::decode(&response).unwrap(), OutboxResponse::Processed { .. })
+    OutboxResponse::decode(&response).unwrap()
+}
+
+/// Acknowledges a record in a transaction.
+fn process(machine: &mut KvMachine, id: u64, offset: u64, checked: u64) -> OutboxResponse {
+    let then =
+        Output { parcels: Vec::new(), jobs: vec![Job { group: group(id), epoch: 0, offset }] };
+    let outputs = [then, Output::default()];
+    apply(machine, &OutboxCommand::Transact { source: 7, checked, edit: Edit::default(), outputs })
+}
+
+fn was_processed(machine: &mut KvMachine, offset: u64) -> bool {
+    matches!(process(machine, 3, offset, 0), OutboxResponse::Processed { .. })
 }
 
 #[test]
 fn processed_offsets_merge_and_survive_a_snapshot() {
     let mut machine = KvMachine::new();
     for offset in [4, 0, 2, 1, 7] {
-        assert!(!was_processed(&mut machine, 1, offset, 10));
+        assert!(!was_processed(&mut machine, offset));
     }
     let mut restored = KvMachine::new();
     restored.restore(&mut &image_bytes(machine.snapshot())[..]).unwrap();
     assert_eq!(restored, machine);
-    let processed = (0..9).filter(|offset| was_processed(&mut restored, 1, *offset, 10));
+    let processed = (0..9).filter(|offset| was_processed(&mut restored, *offset));
     assert_eq!(Vec::from_iter(processed), [0, 1, 2, 4, 7]);
 }
 
-/// The recovered log has kept offset 0, and has given offset 1 to a new record.
 #[test]
-fn recovered_log_repeats_no_record_and_may_reuse_offsets() {
+fn unknown_consumer_group_must_be_checked_once_any_was_forgotten() {
     let mut machine = KvMachine::new();
-    assert!(!was_processed(&mut machine, 1, 0, 10) && !was_processed(&mut machine, 1, 1, 20));
-    assert!(was_processed(&mut machine, 2, 0, 10));
-    assert!(!was_processed(&mut machine, 2, 1, 90));
-    assert!(was_processed(&mut machine, 2, 1, 90));
+    process(&mut machine, 3, 0, 0);
+    process(&mut machine, 4, 0, 0);
+    apply(&mut machine, &OutboxCommand::Forget { group: group(4) });
+    assert!(was_processed(&mut machine, 0));
+    let revision = machine.revision();
+    assert_eq!(process(&mut machine, 4, 0, revision - 1), OutboxResponse::Unchecked { revision });
+    assert!(matches!(process(&mut machine, 5, 0, revision), OutboxResponse::Committed { .. }));
 }

@@ -3,7 +3,8 @@
 use super::*;
 use crate::log::consumers::{DeadLetter, GroupOptions, GroupStatus, Start};
 use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
-use crate::log::control::{Action, GroupPosition, LEVEL};
+use crate::log::control::{Action, LEVEL};
+use crate::log::position::GroupPosition;
 use crate::log::{Compaction, Expected};
 
 impl World {
@@ -149,15 +150,7 @@ fn positions_follow_the_source_until_they_are_used_here() {
     };
     let group = |floor| {
         let dead = [0, 7].map(|offset| DeadLetter { offset, tries: 5 }).into();
-        let options = GroupOptions::default();
-        Action::Group(GroupPosition {
-            name: "g".into(),
-            options,
-            policy: Default::default(),
-            floor,
-            dead,
-            finished: 0,
-        })
+        Action::Group(GroupPosition { name: "g".into(), next: floor, dead, ..Default::default() })
     };
     let at = |world: &World, cursor| {
         world.machine.topics[&name("m")].cursors.get(&name(cursor)).copied()

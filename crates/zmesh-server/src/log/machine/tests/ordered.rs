@@ -8,7 +8,8 @@ use super::*;
 use crate::log::consumers::extended::{ExtendedCommand, LEVEL, POLICIES_QUERY, decode_policies};
 use crate::log::consumers::{DeadLetter, Delivered, GroupCommand, GroupOptions, GroupPolicy};
 use crate::log::consumers::{GroupQuery, GroupResponse, GroupStatus, Settlement, Start, Verdict};
-use crate::log::control::{Action, GroupPosition};
+use crate::log::control::Action;
+use crate::log::position::GroupPosition;
 
 /// The topic `t` with the ordered consumer group `g`.
 struct Queue {
@@ -273,7 +274,8 @@ fn mirrored_dead_letter_still_blocks_its_key() {
     queue.world.apply(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 1 });
     let (id, dead) = (queue.world.view("t").id, vec![DeadLetter { offset: 0, tries: 1 }]);
     let (options, policy) = (GroupOptions::default(), ordered());
-    let position = GroupPosition { name: g(), options, policy, floor: 2, dead, finished: 0 };
+    let position =
+        GroupPosition { name: g(), options, policy, next: 2, dead, ..Default::default() };
     control(&mut queue, id, Action::Group(position));
     queue.finish(1);
     assert_eq!(queue.next_scan(), None);

@@ -1,0 +1,124 @@
+//! Shell: The consumer groups in a dump.
+//!
+//! A restore numbers the records of a topic from 0, so positions are renumbered while the records
+//! are written.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::dump::group::Group;
+use crate::kv::command::extension::LEVEL;
+use crate::kv::whole::{View, concurrently};
+use crate::kv::{self, Kv};
+use crate::log::position::client::positions;
+use crate::log::relayed::Lineage;
+use crate::log::{self, Log, Refusal, TopicView};
+
+/// The consumer groups by topic name and id.
+#[derive(Debug, Default)]
+pub(super) struct Groups(BTreeMap<String, (u64, Vec<(Lineage, Group)>)>);
+
+/// Counts the dumped records of a topic before each offset that its consumer groups refer to.
+#[derive(Debug)]
+pub(super) struct Numbering<'a> {
+    groups: &'a [(Lineage, Group)],
+    /// Sorted. `numbers` has the counts of those that the dump has passed.
+    offsets: Vec<u64>,
+    numbers: Vec<u64>,
+    records: u64,
+}
+
+impl Groups {
+    /// Reads the positions, unless the cluster's own release could not restore them.
+    pub(super) async fn read(
+        kv: &Kv,
+        log: &Log,
+        topics: Vec<(String, TopicView)>,
+    ) -> Result<Self, kv::Error> {
+        kv.state().await?;
+        if kv.client().agreed_level() < LEVEL {
+            return Ok(Self::default());
+        }
+        let read = |(name, view): (String, TopicView)| {
+            let topic = log.topic(name.clone());
+            async move {
+                let found = match positions(&topic).await {
+                    Err(log::Error::Refused(Refusal::TopicUnknown)) => None,
+                    found => found?,
+                };
+                let group = |(lineage, position)| {
+                    (lineage, Group { topic: name.clone(), position, processed: Vec::new() })
+                };
+                let groups = Vec::from_iter(found.into_iter().flatten().map(group));
+                Ok::<_, kv::Error>((name, (view.id, groups)))
+            }
+        };
+        let reads = Vec::from_iter(topics.into_iter().map(read));
+        let all = concurrently(reads).await?.into_iter();
+        Ok(Self(all.filter(|(_, (_, groups))| !groups.is_empty()).collect()))
+    }
+
+    /// Adds what was processed as of the view. Returns false if that involves a consumer group that
+    /// was created after the positions were read.
+    pub(super) async fn add_processed(
+        &mut self,
+        log: &Log,
+        view: &View,
+    ) -> Result<bool, kv::Error> {
+        for (id, runs) in view.processed(usize::MAX).await?.0 {
+            let topic = String::from_utf8_lossy(&id.topic).into_owned();
+            let mut known = self.0.get_mut(&topic).into_iter().flat_map(|(_, groups)| groups);
+            if let Some((lineage, group)) = known.find(|(lineage, _)| lineage.id == id.id) {
+                if group.position.name == id.name {
+                    group.processed.extend(runs.iter().map(|run| lineage.surviving(run)));
+                }
+            } else if log.topic(topic).lineage(&id.name).await?.is_some_and(|it| it.id == id.id) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Starts to renumber the consumer groups of the topic with this name and id.
+    pub(super) fn numbering(&self, topic: &str, id: u64) -> Numbering<'_> {
+        let groups = self.0.get(topic).filter(|it| it.0 == id).map_or(&[][..], |it| &it.1[..]);
+        let mut offsets = BTreeSet::new();
+        for (_, group) in groups {
+            offsets.extend(group.position.offsets());
+            offsets.extend(group.processed.iter().flat_map(|range| [range.start, range.end]));
+        }
+        Numbering {
+            groups,
+            offsets: offsets.into_iter().collect(),
+            numbers: Vec::new(),
+            records: 0,
+        }
+    }
+}
+
+impl Numbering<'_> {
+    /// Counts the next record of the dump.
+    pub(super) fn add(&mut self, offset: u64) {
+        while self.offsets.get(self.numbers.len()).is_some_and(|wanted| *wanted <= offset) {
+            self.numbers.push(self.records);
+        }
+        self.records += 1;
+    }
+
+    /// The consumer groups, with the offsets that a restore gives to the records.
+    pub(super) fn finish(self) -> Vec<Group> {
+        let number = |offset: u64| {
+            let passed = self.numbers.get(self.offsets.partition_point(|it| *it < offset));
+            passed.copied().unwrap_or(self.records)
+        };
+        let renumbered = |(_, Group { topic, position, processed }): &(Lineage, Group)| {
+            let processed = processed.iter().map(|range| number(range.start)..number(range.end));
+            let processed = processed.filter(|range| !range.is_empty()).collect();
+            Group { topic: topic.clone(), position: position.renumbered(number), processed }
+        };
+        self.groups.iter().map(renumbered).collect()
+    }
+}

@@ -1,0 +1,107 @@
+//! Shell: A consumer group in a dump, as it is written, read and restored.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::line::{BacklogLine, GroupLine};
+use crate::kv::command::outbox::GroupId;
+use crate::kv::{self, Kv};
+use crate::log::control::{Action, Control};
+use crate::log::groups::{Backoff, DeadLetter, GroupOptions, GroupPolicy};
+use crate::log::position::{GroupPosition, KeyBacklog};
+use crate::log::{self, Log, decode_answer, is_name};
+
+/// A consumer group with what its transactions have processed.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Group {
+    pub(super) topic: String,
+    pub(super) position: GroupPosition,
+    /// As of the keys, and so possibly ahead of the position.
+    pub(super) processed: Vec<Range<u64>>,
+}
+
+impl Group {
+    pub(super) fn of_line(line: GroupLine) -> Result<Self, String> {
+        let options = GroupOptions {
+            ack_timeout: Duration::from_millis(line.ack_timeout_ms),
+            session_timeout: Duration::from_millis(line.session_timeout_ms),
+            tries_max: line.tries_max,
+            pending_max: line.pending_max,
+            member_pending_max: line.member_pending_max,
+            dead_max: line.dead_max,
+        };
+        let backoff = Backoff::new(Duration::from_millis(line.backoff_initial_ms))
+            .factor(line.backoff_factor)
+            .maximum(Duration::from_millis(line.backoff_maximum_ms))
+            .jitter(line.backoff_jitter);
+        let backlog = |BacklogLine { hash, dead, offsets, count }| {
+            u64::from_str_radix(&hash, 16).map(|hash| KeyBacklog { hash, dead, offsets, count })
+        };
+        let keys = line.keys.into_iter().map(backlog).collect::<Result<_, _>>();
+        let position = GroupPosition {
+            name: line.name,
+            options,
+            policy: GroupPolicy::default().backoff(backoff).ordered_by_key(line.ordered_by_key),
+            next: line.next,
+            open: line.open,
+            dead: line
+                .dead
+                .into_iter()
+                .map(|(offset, tries)| DeadLetter { offset, tries })
+                .collect(),
+            keys: keys.map_err(|_| "a key hash is invalid")?,
+            finished: 0,
+        };
+        if !is_name(line.topic.as_bytes()) || !position.is_valid() {
+            return Err(
+                "the names, options or position of the consumer group are invalid".to_owned()
+            );
+        }
+        Ok(Self { topic: line.topic, position, processed: line.processed })
+    }
+
+    pub(super) fn into_line(self) -> GroupLine {
+        let GroupPosition { name, options, policy, next, open, dead, keys, .. } = self.position;
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let backlog = |KeyBacklog { hash, dead, offsets, count }| BacklogLine {
+            hash: format!("{hash:016x}"),
+            dead,
+            offsets,
+            count,
+        };
+        GroupLine {
+            topic: self.topic,
+            name,
+            ack_timeout_ms: millis(options.ack_timeout),
+            session_timeout_ms: millis(options.session_timeout),
+            tries_max: options.tries_max,
+            pending_max: options.pending_max,
+            member_pending_max: options.member_pending_max,
+            dead_max: options.dead_max,
+            backoff_initial_ms: millis(policy.backoff.initial),
+            backoff_factor: policy.backoff.factor,
+            backoff_maximum_ms: millis(policy.backoff.maximum),
+            backoff_jitter: policy.backoff.jitter,
+            ordered_by_key: policy.ordered_by_key,
+            next,
+            open,
+            dead: dead.iter().map(|letter| (letter.offset, letter.tries)).collect(),
+            keys: keys.into_iter().map(backlog).collect(),
+            processed: self.processed,
+        }
+    }
+
+    /// Restores the consumer group. One that is in use keeps its position, but also learns what was
+    /// processed, because the restored keys have the effects.
+    pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<(), kv::Error> {
+        let (topic, name) = (log.topic(self.topic), self.position.name.clone());
+        let (id, action) = (topic.view().await?.id, Action::Place(self.position));
+        let command = Control { topic: topic.name_bytes(), id, action }.encode();
+        decode_answer(topic.client().await?.command(command).await.map_err(log::Error::from)?)?;
+        let limit = log::CONSUMER_GROUPS_MAX as u64;
+        let lineage = topic.lineage(&name).await?;
+        let lineage = lineage.ok_or(log::Error::Refused(log::Refusal::GroupsFull { limit }))?;
+        let runs = Vec::from_iter(self.processed.into_iter().flat_map(|it| lineage.runs(it)));
+        kv.add_processed(&GroupId { topic: topic.name_bytes(), name, id: lineage.id }, &runs).await
+    }
+}

@@ -1,0 +1,156 @@
+//! The position of a consumer group, as mirrors and dumps copy it.
+//!
+//! Its size does not depend on the number of records, even if a blocked key has many: they are
+//! given as a range, in which the copy finds them by a scan.
+//!
+//! ```text
+//! query     17 | group                     the first consumer group after this one, which may be empty
+//! response  17 | lineage | position        or only 17 after the last
+//! position  group | options | policy | next u64 | finished u64 | offset u64 list
+//!           | (offset u64 | tries u32) list | backlog list
+//! backlog   key hash u64 | 0, or 1 and a dead letter's offset u64 | start u64 | end u64 | count u64
+//! ```
+//!
+//! Pure; decoding never panics.
+
+pub(crate) mod client;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::{BufMut, BytesMut};
+use zmesh_node::log::consumers::fields::{put_options, read_options};
+use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy};
+
+use crate::codec::{Malformed, Reader, Writer};
+use crate::log::name::is_name;
+
+/// The number of the consumer group query, and of its response.
+pub(super) const POSITION: u8 = 17;
+
+/// What a consumer group has still to do.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct GroupPosition {
+    pub(crate) name: String,
+    pub(crate) options: GroupOptions,
+    pub(crate) policy: GroupPolicy,
+    /// The records below this offset are done, unless the following lists have them.
+    pub(crate) next: u64,
+    /// The records that wait for no other, sorted.
+    pub(crate) open: Vec<u64>,
+    pub(crate) dead: Vec<DeadLetter>,
+    /// With ordering by key, sorted by key hash.
+    pub(crate) keys: Vec<KeyBacklog>,
+    /// The number of records from `next` on that are done. Only earlier releases leave any.
+    pub(crate) finished: u64,
+}
+
+/// The unfinished records of one key.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct KeyBacklog {
+    pub(crate) hash: u64,
+    /// The dead letter that blocks the others.
+    pub(crate) dead: Option<u64>,
+    /// The others are all records of the key in this range.
+    pub(crate) offsets: Range<u64>,
+    /// At least their number.
+    pub(crate) count: u64,
+}
+
+impl GroupPosition {
+    /// The position in a topic that has only the records in this range.
+    pub(crate) fn within(&self, Range { start, end }: Range<u64>) -> Self {
+        self.renumbered(|offset| offset.min(end).max(start))
+    }
+
+    /// The position in a copy of the topic. `number` gives the copy's offset of its first record at
+    /// or after an offset, and is asked only about [`offsets`](Self::offsets).
+    pub(crate) fn renumbered(&self, number: impl Fn(u64) -> u64) -> Self {
+        let record = |offset: u64| {
+            Some(number(offset)).filter(|it| offset < self.next && *it < number(offset + 1))
+        };
+        let letter = |it: &DeadLetter| Some(DeadLetter { offset: record(it.offset)?, ..*it });
+        let backlog = |it: &KeyBacklog| {
+            let offsets = number(it.offsets.start)..number(it.offsets.end);
+            let count = it.count.min(offsets.end.saturating_sub(offsets.start));
+            let dead = it.dead.and_then(record);
+            let is_left = dead.is_some() || !offsets.is_empty();
+            is_left.then_some(KeyBacklog { hash: it.hash, dead, offsets, count })
+        };
+        Self {
+            name: self.name.clone(),
+            next: number(self.next),
+            open: self.open.iter().copied().filter_map(record).collect(),
+            dead: self.dead.iter().filter_map(letter).collect(),
+            keys: self.keys.iter().filter_map(backlog).collect(),
+            ..*self
+        }
+    }
+
+    /// The offsets that renumbering depends on.
+    pub(crate) fn offsets(&self) -> impl Iterator<Item = u64> {
+        let records = self.open.iter().copied().chain(self.dead.iter().map(|it| it.offset));
+        let ends = self.keys.iter().flat_map(|it| [it.offsets.start, it.offsets.end]);
+        records.flat_map(|it| [it, it.saturating_add(1)]).chain(ends).chain([self.next])
+    }
+
+    /// Whether a consumer group can be in this position.
+    pub(crate) fn is_valid(&self) -> bool {
+        let Self { name, options, policy, next, open, dead, keys, .. } = self;
+        let mut letters = BTreeSet::from_iter(dead.iter().map(|letter| letter.offset));
+        let are_distinct = letters.len() == dead.len()
+            && open.is_sorted_by(|one, other| one < other)
+            && !open.iter().any(|offset| letters.contains(offset));
+        let is_backlog = |KeyBacklog { hash, dead, offsets, .. }: &KeyBacklog| {
+            let is_head = |it| letters.remove(&it) && (offsets.is_empty() || it < offsets.start);
+            *hash != 0 && offsets.end <= *next && dead.is_none_or(is_head)
+        };
+        let are_backlogs =
+            keys.is_sorted_by(|one, other| one.hash < other.hash) && keys.iter().all(is_backlog);
+        let delivered = if policy.ordered_by_key { 0 } else { open.len() };
+        is_name(name.as_bytes())
+            && options.check().and_then(|()| policy.check()).is_ok()
+            && *next < u64::MAX / 4
+            && are_distinct
+            && are_backlogs
+            && (policy.ordered_by_key || keys.is_empty())
+            && delivered + dead.len().saturating_sub(options.dead_max as usize)
+                <= options.pending_max as usize
+    }
+
+    pub(super) fn put(&self, out: &mut BytesMut) {
+        out.put_name(self.name.as_bytes());
+        put_options(out, &self.options);
+        self.policy.put(out);
+        out.put_u64_le(self.next);
+        out.put_u64_le(self.finished);
+        out.put_list(&self.open, |out, offset| out.put_u64_le(*offset));
+        out.put_list(&self.dead, |out, letter| {
+            out.put_u64_le(letter.offset);
+            out.put_u32_le(letter.tries);
+        });
+        out.put_list(&self.keys, |out, KeyBacklog { hash, dead, offsets, count }| {
+            out.put_u64_le(*hash);
+            out.put_u8(u8::from(dead.is_some()));
+            let numbers = dead.iter().chain([&offsets.start, &offsets.end, count]);
+            numbers.for_each(|number| out.put_u64_le(*number));
+        });
+    }
+
+    pub(super) fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
+        let position = Self {
+            name: input.text()?,
+            options: read_options(input)?,
+            policy: GroupPolicy::read(input)?,
+            next: input.u64()?,
+            finished: input.u64()?,
+            open: input.list(Reader::u64)?,
+            dead: input.list(|it| Ok(DeadLetter { offset: it.u64()?, tries: it.u32()? }))?,
+            keys: input.list(|it| {
+                let (hash, dead) = (it.u64()?, it.flag()?.then(|| it.u64()).transpose()?);
+                Ok(KeyBacklog { hash, dead, offsets: it.u64()?..it.u64()?, count: it.u64()? })
+            })?,
+        };
+        position.is_valid().then_some(position).ok_or(Malformed)
+    }
+}

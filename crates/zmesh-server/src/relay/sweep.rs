@@ -1,0 +1,44 @@
+//! Shell: Has the store forget what deleted consumer groups have processed.
+//!
+//! Invariant: a consumer group is forgotten only after a linearizable read has not found it. Any
+//! failure leaves it to the next sweep.
+
+use std::time::Duration;
+
+use super::{Ends, TIMEOUT};
+use crate::kv::command::outbox::{GroupId, OutboxCommand, OutboxQuery, OutboxResponse};
+use crate::log::decode_reply;
+use crate::log::relayed::{RelayQuery, Reply};
+
+/// The time between two sweeps.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// Sweeps until it is dropped.
+pub(super) async fn run(ends: &Ends) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Ok(found) = ends.store.read_stale(OutboxQuery::Groups.encode()).await else { continue };
+        let Ok(OutboxResponse::Groups(groups)) = OutboxResponse::decode(&found.response) else {
+            continue;
+        };
+        for group in groups {
+            if is_deleted(ends, &group).await == Some(true) {
+                while let Some(1..) = forget(ends, &group).await {}
+            }
+        }
+    }
+}
+
+async fn is_deleted(ends: &Ends, GroupId { topic, name, id }: &GroupId) -> Option<bool> {
+    let query = RelayQuery::Exists { topic: topic.clone(), group: name.clone(), id: *id };
+    let answer = ends.log_of(topic)?.query(query.encode().ok()?).await.ok()?;
+    Some(decode_reply(answer).ok()?.1 == Reply::Unknown)
+}
+
+/// Returns the number of rows that were removed.
+async fn forget(ends: &Ends, group: &GroupId) -> Option<u64> {
+    let command = OutboxCommand::Forget { group: group.clone() }.encode().ok()?;
+    let applied = ends.store.propose(command, TIMEOUT).await.ok()?;
+    let response = OutboxResponse::decode(&applied.response).ok()?;
+    if let OutboxResponse::Removed(rows) = response { Some(rows) } else { None }
+}
