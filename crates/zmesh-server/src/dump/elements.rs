@@ -9,7 +9,7 @@
 //! list     l | number (8)                value
 //! stream   x | id (16)                   count u32 | (length u32 | field or value)...
 //!          i                             last id | highest deleted id | entries added (8)
-//!          g | name                      last delivered id | entries read (8), if known
+//!          g | name                      last delivered id | entries read or -1 (8), if counted
 //!          c | group | consumer          seen time (8) | active time (8)
 //!          p | group | id (16)           delivery time (8) | deliveries (8) | consumer
 //! group    length (8) | name
@@ -118,7 +118,7 @@ impl Builder {
                 ([&b"x"[..], &id.0.to_be_bytes()].concat(), value.freeze())
             }
             (Kind::Stream, Line::Group { name, last_delivered, entries_read }) => {
-                let read = Vec::from_iter(entries_read.into_iter().flat_map(u64::to_be_bytes));
+                let read = Vec::from_iter(entries_read.into_iter().flat_map(i64::to_be_bytes));
                 (
                     [&b"g"[..], &name.bytes()?].concat(),
                     joined(&[&last_delivered.0.to_be_bytes(), &read]),
@@ -176,7 +176,7 @@ fn stream_line(tag: u8, part: &[u8], value: &Bytes) -> Option<Line> {
         b'g' => Line::Group {
             name: Blob::of(part),
             last_delivered: id(value)?,
-            entries_read: number(value, 2),
+            entries_read: number(value, 2).map(u64::cast_signed),
         },
         b'i' => {
             let (last, max_deleted) = (id(value)?, id(value.get(16..)?)?);

@@ -50,7 +50,7 @@ pub(super) enum Line {
         name: Blob,
         last_delivered: StreamId,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        entries_read: Option<u64>,
+        entries_read: Option<i64>,
     },
     Consumer {
         group: Blob,

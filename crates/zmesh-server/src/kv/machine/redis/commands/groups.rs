@@ -2,7 +2,7 @@
 //! where `group` is the consumer group's name prefixed by its length (8 bytes):
 //!
 //! ```text
-//! g | name                   last delivered id | entries read, if known (from feature level 4)
+//! g | name                   last delivered id | entries read or -1 (from feature level 4)
 //! c | group | consumer       seen time | active time
 //! p | group | id             pending: delivery time | delivery count | consumer
 //! ```
@@ -41,6 +41,8 @@ const USAGE: &[&str] = &[
 
 /// The highest `COUNT` that Redis accepts for `XAUTOCLAIM`.
 const COUNT_MAX: u64 = u64::MAX >> 5;
+/// The stored count of a group whose entries read are unknown.
+const UNKNOWN: u64 = u64::MAX;
 const BAD_COUNT: &str = "ERR COUNT must be > 0";
 
 pub(super) struct Group {
@@ -91,11 +93,19 @@ impl Group {
 
     /// The number of entries read, if it is known.
     pub(super) fn read(&self, db: &Db<'_>) -> Option<u64> {
-        db.draft.get(&self.key())?.get(16..)?.try_into().ok().map(u64::from_be_bytes)
+        let read = db.draft.get(&self.key())?.get(16..)?.try_into().ok()?;
+        Some(u64::from_be_bytes(read)).filter(|read| *read != UNKNOWN)
+    }
+
+    /// Whether the group was created below feature level 4, and its count has not become known.
+    pub(super) fn is_uncounted(&self, db: &Db<'_>) -> bool {
+        !db.draft.has_clock || db.draft.get(&self.key()).is_some_and(|row| row.len() == 16)
     }
 
     pub(super) fn set_last(&self, db: &mut Db<'_>, last: Id, read: Option<u64>) {
-        let read = read.filter(|_| db.draft.has_clock).map(u64::to_be_bytes);
+        let read = read.filter(|_| db.draft.has_clock);
+        let read = read.or_else(|| (!self.is_uncounted(db)).then_some(UNKNOWN));
+        let read = read.map(u64::to_be_bytes);
         db.draft
             .put(self.key(), packed(&[last.time, last.sequence], read.as_slice().as_flattened()));
     }

@@ -13,7 +13,7 @@ use crate::kv::command::KeyRange;
 
 pub(super) const COMMANDS: &[Command] = &[read("xinfo", -2, info)];
 
-/// Below feature level 4, lag is counted up to this limit, and reported as unknown beyond it.
+/// The lag of an uncounted group is found by scanning up to this limit, and is unknown beyond it.
 const LAG_MAX: usize = 50_000;
 /// The default length of each list in the reply of `XINFO STREAM FULL`.
 const LISTED: usize = 10;
@@ -69,17 +69,13 @@ fn summary(stream: &Stream, first: Option<Id>) -> impl Iterator<Item = Field> + 
 
 fn progress(db: &Db<'_>, group: &Group) -> [Field; 3] {
     let last = group.last(db).unwrap_or_default();
-    let (read, lag) = if db.draft.has_clock {
-        let read = group.read(db);
-        let lag = group.stream.extent(db).lag(last, read);
-        // A group from an earlier release has no count.
-        let derived =
-            lag.filter(|_| last > Id::MIN).map(|lag| group.stream.added.saturating_sub(lag));
-        (read.or(derived), lag)
-    } else {
+    let (read, lag) = if group.is_uncounted(db) {
         let lag = group.stream.ids(db, &last.later(), false).take(LAG_MAX).count();
         let lag = (lag < LAG_MAX).then_some(lag as u64);
         (lag.filter(|_| last > Id::MIN).map(|lag| group.stream.added.saturating_sub(lag)), lag)
+    } else {
+        let read = group.read(db);
+        (read, group.stream.extent(db).lag(last, read))
     };
     [("last-delivered-id", last.into()), ("entries-read", read.into()), ("lag", lag.into())]
 }
