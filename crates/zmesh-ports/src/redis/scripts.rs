@@ -1,8 +1,9 @@
 //! Shell: The port's part in scripts. The store's leader runs them.
 //!
-//! Below feature level 4 no member can, but the locks of client libraries must keep working. The
-//! port then runs a script itself, if it only uses strings that it names in `KEYS`: it watches and
-//! reads these, runs the script on a copy, and sends its writes as a transaction.
+//! Below feature level 4 no member can, nor can a leader that was built without Lua, but the locks
+//! of client libraries must keep working. The port then runs a script itself, if it only uses
+//! strings that it names in `KEYS`: it watches and reads these, runs the script on a copy, and sends
+//! its writes as a transaction.
 
 use bytes::{Bytes, BytesMut};
 use uuid::Uuid;
@@ -15,7 +16,7 @@ use super::store::Store;
 use crate::kv;
 use crate::kv::redis::args::{Args, parsed};
 use crate::kv::redis::batch::{Batch, End, KILL, Outcome};
-use crate::kv::redis::commands;
+use crate::kv::redis::commands::{self, NO_LUA};
 use crate::kv::redis::reply::{Answer, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
 use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
@@ -38,12 +39,17 @@ pub(super) async fn run(
 ) -> Answer<Outcome> {
     // The futures are boxed, because they are large and rarely needed.
     if !port.store.has_level_4()
-        && let Some(position) = batch.commands.iter().position(|words| is_about_scripts(words))
-        && let Some(outcome) = Box::pin(run_at_port(port, batch, position)).await?
+        && batch.commands.iter().any(|words| is_about_scripts(words))
+        && !Box::pin(learns_level_4(&port.store)).await?
+        && let Some(outcome) = Box::pin(run_at_port(port, batch)).await?
     {
         return Ok(outcome);
     }
     let mut outcome = port.store.run(batch, is_write, cluster).await?;
+    if outcome.end == End::Failed(NO_LUA) && batch.watched.is_none() {
+        let outcome = Box::pin(run_at_port(port, batch)).await?;
+        return Ok(outcome.unwrap_or_else(|| outcome_of(&NO_LUA.into(), batch)));
+    }
     if !outcome.published.is_empty() {
         Box::pin(publish(&port.node, std::mem::take(&mut outcome.published))).await;
     }
@@ -73,31 +79,40 @@ fn is_about_scripts(words: &[Bytes]) -> bool {
     needs_lua(words) || words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"script"))
 }
 
-/// Runs a pipeline up to the command about scripts at `position`, or that command if it is the first.
-/// Returns `None` if the store has to run the batch.
-async fn run_at_port(port: &Shared, batch: &Batch, position: usize) -> Answer<Option<Outcome>> {
-    let (store, words) = (&port.store, &batch.commands[0]);
-    if batch.watched.is_some() || batch.database.is_some() {
+/// Whether the store has level 4. A client learns the level with its first response.
+async fn learns_level_4(store: &Store) -> Answer<bool> {
+    transact(store, Vec::new(), Vec::new(), false).await.map(|_| store.has_level_4())
+}
+
+/// Runs a pipeline up to its first command about scripts, or that command if nothing precedes it.
+/// Returns `None` if the port cannot run it.
+async fn run_at_port(port: &Shared, batch: &Batch) -> Answer<Option<Outcome>> {
+    if batch.watched.is_some() {
         return Ok(None);
     }
-    if position > 0 {
-        let mut before = Batch { commands: batch.commands[..position].to_vec(), ..batch.clone() };
-        return store.run(&mut before, true, None).await.map(Some);
+    let before = batch.commands.iter().take_while(|words| !is_about_scripts(words));
+    let commands = Vec::from_iter(before.cloned());
+    if !commands.is_empty() {
+        return port
+            .store
+            .run(&mut Batch { commands, ..batch.clone() }, true, None)
+            .await
+            .map(Some);
     }
-    // A client learns the level with its first response.
-    transact(store, Vec::new(), Vec::new(), false).await?;
-    if store.has_level_4() {
-        return Ok(None);
-    }
-    let reply = match words[0].eq_ignore_ascii_case(b"script") {
-        true => manage(&port.sources, &mut Args::new(words)),
-        false => evaluate(port, words, batch.is_resp3).await?,
+    let words = &batch.commands[0];
+    let reply = match (words[0].eq_ignore_ascii_case(b"script"), batch.database) {
+        (true, _) => manage(&port.sources, &mut Args::new(words)),
+        (false, None | Some(0)) => evaluate(port, words, batch.is_resp3).await?,
+        (false, Some(_)) => None,
     };
-    Ok(reply.map(|reply| {
-        let mut out = BytesMut::new();
-        reply.write(batch.is_resp3, &mut out);
-        Outcome { replies: vec![out.freeze()], ..Outcome::default() }
-    }))
+    Ok(reply.map(|reply| outcome_of(&reply, batch)))
+}
+
+/// The outcome of a batch of which only the first command has run.
+fn outcome_of(reply: &Reply, batch: &Batch) -> Outcome {
+    let mut out = BytesMut::new();
+    reply.write(batch.is_resp3, &mut out);
+    Outcome { replies: vec![out.freeze()], ..Outcome::default() }
 }
 
 fn manage(sources: &Sources, args: &mut Args<'_>) -> Option<Reply> {

@@ -11,7 +11,8 @@ use bytes::Bytes;
 
 use super::KvMachine;
 use super::moment::Moment;
-use super::redis::batch::{PREPARED, SCRIPTED};
+use super::redis::batch::{End, Outcome, PREPARED, SCRIPTED};
+use super::redis::commands::NO_LUA;
 use super::redis::scripts::{Mode, Scripting};
 use crate::replica::{Effects, Stage};
 
@@ -29,15 +30,17 @@ pub(super) fn stage(command: &[u8]) -> Stage {
 
 impl KvMachine {
     /// Applies a scripted or a prepared batch. The former is in the log only if the leader has no
-    /// Lua, and its scripts fail.
+    /// Lua. None of it runs, so that the port can run the scripts in their place in the pipeline.
     pub(super) fn apply_scripted(
         &mut self,
         revision: u64,
         command: &Bytes,
         effects: &mut Effects,
     ) -> Bytes {
-        let mode = if stage(command) == Stage::Prepared { Mode::Replay } else { Mode::Refuse };
-        let (moment, mut scripting) = (Moment::new(self.time, None), Scripting::new(mode));
+        if stage(command) == Stage::Unprepared {
+            return Outcome { end: End::Failed(NO_LUA), ..Outcome::default() }.encode();
+        }
+        let (moment, mut scripting) = (Moment::new(self.time, None), Scripting::new(Mode::Replay));
         let (drafted, response) =
             self.run_batch(&command.slice(1..), &moment, true, &mut scripting);
         match scripting.is_stale {

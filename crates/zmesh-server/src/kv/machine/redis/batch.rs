@@ -73,7 +73,7 @@ pub enum End {
     Again,
     /// A watched key has changed.
     Conflict,
-    /// The transaction reached a limit and had no effect.
+    /// The batch had no effect: a transaction reached a limit, or the leader has no Lua.
     Failed(Error),
     /// The last command that ran is blocked. Its entry in `replies` is sent only if it times out.
     Blocked(Blocked),

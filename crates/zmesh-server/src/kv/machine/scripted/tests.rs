@@ -1,7 +1,7 @@
 //! Tests of preparing and applying scripts. tests/python/redis compares their replies with Valkey's.
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
-use super::super::redis::batch::{Batch, Outcome};
+use super::super::redis::batch::Batch;
 use super::*;
 use crate::kv::{Command, Limits};
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
@@ -99,6 +99,17 @@ fn script_is_not_stale_because_time_has_passed_unless_its_key_has_expired() {
     world.now += 51;
     world.apply(&prepared);
     assert_eq!(world.run(&["xlen", "s"]), ":1");
+}
+
+#[test]
+fn leader_without_lua_runs_nothing_of_a_pipeline_with_a_script() {
+    let mut world = World::new();
+    let commands = [&["set", "k", "v"][..], &["eval", COUNT, "0"], &["set", "k", "w"]];
+    let commands = commands.map(|words| words.iter().copied().map(Bytes::from).collect()).into();
+    let command = Batch { commands, ..Batch::default() }.encode_as(SCRIPTED);
+    let outcome = Outcome::decode(world.apply(&Submission::Once { command }.encode())).unwrap();
+    assert_eq!((outcome.end, outcome.replies), (End::Failed(NO_LUA), vec![]));
+    assert_eq!(world.run(&["exists", "k"]), ":0");
 }
 
 #[test]

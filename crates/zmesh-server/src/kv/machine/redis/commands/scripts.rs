@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[Command] = &[
 /// The command that replaces a script in a prepared batch.
 pub(in super::super) const RECORD: &str = "_record";
 
-const NO_LUA: Error = Error::new(
+pub const NO_LUA: Error = Error::new(
     "ERR the store's leader was built without the feature `lua`, and cannot run scripts (nothing was done)",
 );
 
