@@ -2,8 +2,7 @@
 //! confirmed.
 //!
 //! Both systems get the same client: producers pipeline their jobs, 16 workers take jobs of which
-//! up to 256 are requested ahead, and up to 1,000 acknowledgements are pipelined. A job takes no
-//! time.
+//! up to 1,024 are requested ahead, and acknowledgements are pipelined. A job takes no time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,9 +17,9 @@ use zmesh_testkit::processes::DEADLINE;
 use super::{VALUE, nats};
 
 const WORKERS: usize = 16;
-const BATCH: usize = 128;
-/// JetStream's default limit on unacknowledged jobs.
-const PENDING: u32 = 1_000;
+const BATCH: usize = 512;
+/// The limit on unacknowledged jobs. It exceeds the jobs in flight, so it throttles neither system.
+const PENDING: u32 = 4_096;
 
 /// A producer of a queue whose workers are running.
 #[derive(Clone)]
@@ -67,7 +66,7 @@ impl Slot {
         let (out, messages) = mpsc::unbounded_channel();
         let messages = Arc::new(tokio::sync::Mutex::new(messages));
         let (acks, pending) = (nats::Slot::connect(port).await.unwrap(), Arc::<Pending>::default());
-        acks.create_consumer().await;
+        acks.create_consumer(PENDING).await;
         tokio::spawn(nats::pull(port, BATCH, out));
         for _ in 0..WORKERS {
             let (messages, acks, pending) = (messages.clone(), acks.clone(), pending.clone());

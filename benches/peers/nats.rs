@@ -66,10 +66,15 @@ impl Slot {
     }
 
     /// Creates a durable pull consumer for new messages. It has the stream's three replicas.
-    pub(crate) async fn create_consumer(&self) {
+    pub(crate) async fn create_consumer(&self, pending_max: u32) {
         let config = serde_json::json!({
             "stream_name": STREAM,
-            "config": { "durable_name": CONSUMER, "ack_policy": "explicit", "deliver_policy": "new" },
+            "config": {
+                "durable_name": CONSUMER,
+                "ack_policy": "explicit",
+                "deliver_policy": "new",
+                "max_ack_pending": pending_max,
+            },
         });
         let subject = format!("$JS.API.CONSUMER.CREATE.{STREAM}.{CONSUMER}");
         let reply = self.request(&subject, config.to_string().as_bytes()).await.unwrap();
