@@ -36,23 +36,28 @@ struct Member {
     records: u64,
 }
 
-/// Grows one directory to each size, and restarts its member `rounds` times at each.
+/// Grows a directory to each size, and then restarts their members in turn, `rounds` times each.
 pub(super) async fn run(sizes: &[u64], rounds: usize) {
     println!("\none member with a topic of {ENTRY_BYTES}-byte entries; medians of {rounds} starts");
     println!(
         "{:>8} {:>12} {:>10} {:>10} {:>10} {:>12} {:>12}",
         "MiB", "records", "replayed", "start ms", "peak MiB", "time ratio", "memory ratio"
     );
-    let mut member = Member::create().await;
-    let mut first = None;
+    let mut members = Vec::new();
     for size in sizes {
+        let mut member = Member::create().await;
         let replayed = member.grow(size / STORED_BYTES).await;
-        let (mut times, mut peaks) = (Vec::new(), Vec::new());
-        for _ in 0..rounds {
+        members.push((member, replayed, Vec::new(), Vec::new()));
+    }
+    for _ in 0..rounds {
+        for (member, _, times, peaks) in &mut members {
             let (ms, peak) = member.restart().await;
             times.push(ms);
             peaks.push(peak);
         }
+    }
+    let mut first = None;
+    for (member, replayed, times, peaks) in members {
         let [ms, peak] = [times, peaks].map(|mut figures| {
             figures.sort_by(f64::total_cmp);
             figures[rounds / 2]
