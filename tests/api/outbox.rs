@@ -1,5 +1,6 @@
 //! Transactions over store and log: keys, records and acknowledgements take effect together, once.
 
+mod copies;
 mod feeds;
 mod operations;
 

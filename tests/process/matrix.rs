@@ -31,6 +31,8 @@ axis!(Data {
     ExpiringSortedSet: "Expiring sorted set",
     Stream: "Stream with pending entries",
     ExpiringStream: "Expiring stream",
+    DatabaseKey: "Key of a numbered Redis database",
+    Script: "Loaded script",
     Document: "Document",
     Lock: "Lock",
     Feed: "Feed",
@@ -70,7 +72,6 @@ enum Outcome {
 /// What an operation leaves out. Each is a counter in its report.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Omission {
-    ConsumerGroup,
     Cursor,
     /// The lease of a key, which gets an expiry instead.
     Lease,
@@ -100,9 +101,10 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
     let of_outbox = |when_full| match operation {
         Dump | Restore | Merge | CatchUp | Recovery => Kept,
         PrefixDump => only_keys,
-        Failover => {
-            NotApplicable("Mirrors copy keys and topics, but neither feeds nor the outbox.")
-        }
+        Failover => NotApplicable(
+            "Mirrors copy neither feeds nor the outbox. `zmesh mirror promote` reports the \
+                 records that waited in it.",
+        ),
         Upgrade => needs_level_4,
         FullStore => when_full,
     };
@@ -125,6 +127,19 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             Dump | PrefixDump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
             FullStore => Refused,
         },
+        Data::DatabaseKey => match operation {
+            Dump | Restore | Merge | Failover | CatchUp | Recovery => Kept,
+            PrefixDump => NotApplicable("A prefix selects keys of database 0."),
+            Upgrade => needs_level_4,
+            FullStore => Refused,
+        },
+        Data::Script => match operation {
+            Dump | PrefixDump | Restore | Merge | Failover => NotApplicable(
+                "Scripts are a cache. Client libraries load them again on `NOSCRIPT`.",
+            ),
+            Upgrade => needs_level_4,
+            CatchUp | Recovery | FullStore => Kept,
+        },
         Data::LeasedKey => with_lease(LeftOut(Omission::Lease)),
         Data::Lock => with_lease(NotApplicable(
             "Each cluster has its own locks, and no mirror covers them. After a failover, programs \
@@ -133,7 +148,7 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         Data::ScheduledRecord if operation == Upgrade => needs_level_4,
         Data::ScheduledRecord | Data::Topic => of_log(Kept),
         Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
-        Data::ConsumerGroup => of_log(LeftOut(Omission::ConsumerGroup)),
+        Data::ConsumerGroup => of_log(Kept),
         Data::Cursor => of_log(LeftOut(Omission::Cursor)),
     }
 }
@@ -151,7 +166,7 @@ fn holds(outcome: Outcome, before: &Reading, after: Option<&Reading>) -> bool {
             let offsets = (0..).take(before.offsets.len()).collect();
             before.offsets != offsets && after == Some(&Reading { offsets, ..before.clone() })
         }
-        Outcome::LeftOut(Omission::ConsumerGroup | Omission::Cursor | Omission::LeasedKey)
+        Outcome::LeftOut(Omission::Cursor | Omission::LeasedKey)
         | Outcome::NotApplicable(_)
         | Outcome::Refused => after.is_none(),
     }

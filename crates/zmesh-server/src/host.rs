@@ -223,8 +223,13 @@ impl Host {
             let settings = ReplicaSettings { data_dir, ..settings.clone() };
             match service {
                 Service::Store => {
-                    let store =
-                        Replica::try_start_on(disk, node, name, settings, KvMachine::new())?;
+                    let store = Replica::try_start_on(
+                        disk,
+                        node,
+                        name,
+                        settings,
+                        KvMachine::within(node.budget()),
+                    )?;
                     // Set the label before any replica of the log announces itself.
                     node.set_system_label(GROUPS_LABEL, Some(log_groups.to_string()));
                     Ok(store)

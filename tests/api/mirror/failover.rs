@@ -370,7 +370,7 @@ async fn source_that_is_behind_its_copy_is_refused_even_after_catching_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn promotion_counts_the_acknowledged_records_that_are_delivered_again() {
+async fn blocked_key_makes_a_promoted_mirror_repeat_no_record() {
     let (east, west) = tokio::join!(Site::start(), Site::start());
     let records = ["a", "a", "b", "c", "d"].map(|key| Record::with_key(key, "v"));
     east.orders().append_batch(records.into()).await.unwrap();
@@ -384,11 +384,16 @@ async fn promotion_counts_the_acknowledged_records_that_are_delivered_again() {
     let running = run(west.mirror_of(&east, &orders()));
     let is_copied = async || {
         let status = west.orders().group("g").status().await.ok()?;
-        ((status.floor, status.lag) == (1, 4)).then_some(())
+        ((status.floor, status.lag) == (1, 2)).then_some(())
     };
     until("the position", is_copied).await;
     stop(running).await;
-    assert_eq!(west.promote(&orders()).await.redelivered, [("g".to_owned(), 2)].into());
+    assert_eq!(west.promote(&orders()).await.redelivered, [].into());
+    let copy = west.orders().group("g");
+    let mut clerk = copy.member("bob").join().await.unwrap();
+    assert_eq!(clerk.next().await.unwrap().offset, 4);
+    copy.drop_dead(&[0]).await.unwrap();
+    assert_eq!(clerk.next().await.unwrap().offset, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -96,13 +96,13 @@ async fn dump_has_each_record_once_and_restores_feeds_last() {
     assert_eq!(target.values("changes").await, ["value"]);
 }
 
-async fn dump(site: &Site) -> (Vec<u8>, Counts) {
+pub(super) async fn dump(site: &Site) -> (Vec<u8>, Counts) {
     let (mut text, export) = (Vec::new(), Export::new(&site.node, "zmesh"));
     let counts = export.write(&mut text, &mut |_, _, _| {}).await.unwrap();
     (text, counts)
 }
 
-async fn merge(site: &Site, (text, counts): &(Vec<u8>, Counts)) {
+pub(super) async fn merge(site: &Site, (text, counts): &(Vec<u8>, Counts)) {
     let mut import = Import::new(&site.node).merge();
     import.run(Reader::new(&text[..]).unwrap(), *counts, &mut |_, _, _| {}).await.unwrap();
     assert_eq!(import.written(), *counts);

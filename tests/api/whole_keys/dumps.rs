@@ -140,7 +140,10 @@ async fn dump_reports_what_it_omits() {
     let report = store.export().write_with_report(&mut dump, &mut |_, _, _| {}).await.unwrap();
     let omitted =
         [report.counts.leased, report.cursors, report.consumer_groups, report.renumbered_topics];
-    assert_eq!(omitted, [1; 4]);
+    assert_eq!(omitted, [1, 1, 0, 1]);
+    topic.group("packers").delete().await.unwrap();
+    dump.clear();
+    store.export().write(&mut dump, &mut |_, _, _| {}).await.unwrap();
     assert!(dump.starts_with(br#"{"zmesh":{"version":1,"#), "every release reads plain keys");
 }
 

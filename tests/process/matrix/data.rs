@@ -11,6 +11,7 @@ use zmesh::kv::{Backlog, Entry};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Compaction, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh::replica::FEATURE_LEVEL;
+use zmesh_server::kv::redis::script_cache::name_of;
 use zmesh_testkit::waiting::until;
 
 use super::Data;
@@ -49,6 +50,7 @@ enum Recipe {
     CompactedTopic,
     ConsumerGroup,
     Cursor,
+    DatabaseKey,
     Document,
     Feed,
     LeasedKey,
@@ -57,6 +59,7 @@ enum Recipe {
     PlainKey,
     Redis { commands: Commands, expires: bool },
     ScheduledRecord,
+    Script,
     Topic,
 }
 
@@ -116,6 +119,8 @@ impl Data {
                 document.set(&json!({ "share": 0.1, "tasks": [] })).await?;
                 document.patch(json!([{ "op": "add", "path": "/tasks/-", "value": 1 }])).await?;
             }
+            Recipe::DatabaseKey => drop(to.redis(&name, "SELECT 3\r\nHSET KEY name ann").await?),
+            Recipe::Script => drop(to.redis(&name, "SCRIPT LOAD --KEY").await?),
             Recipe::Feed => to.kv.create_feed(&name, format!("{name}/"), &topic).await?,
             Recipe::PendingRecord => {
                 to.kv
@@ -150,7 +155,8 @@ impl Data {
         let name = self.name(set);
         match self.recipe() {
             Recipe::CompactedTopic | Recipe::LeasedKey | Recipe::Lock => {}
-            Recipe::Feed | Recipe::PendingRecord => {}
+            Recipe::Feed | Recipe::PendingRecord | Recipe::Script => {}
+            Recipe::DatabaseKey => drop(to.redis(&name, "SELECT 3\r\nSET KEY x").await?),
             Recipe::ConsumerGroup | Recipe::Cursor | Recipe::ScheduledRecord | Recipe::Topic => {
                 write_topic(&to.log.topic(name), 2).await?;
             }
@@ -192,6 +198,18 @@ impl Data {
                 let offset = existing(from, &name).await?.cursor(READER).load().await.unwrap()?;
                 Some(of(offset.to_string()))
             }
+            Recipe::DatabaseKey => {
+                let fields = from.redis(&name, "SELECT 3\r\nHGETALL KEY").await.ok();
+                fields.filter(|fields| !fields.ends_with("*0")).map(of)
+            }
+            Recipe::Script => {
+                let hash = name_of(format!("--{name}").as_bytes());
+                from.redis(&hash, "SCRIPT EXISTS KEY")
+                    .await
+                    .ok()
+                    .filter(|it| it.ends_with(":1"))
+                    .map(of)
+            }
             Recipe::Document => read_document(from, &name).await.map(of),
             Recipe::Feed => {
                 let feed = from.kv.feeds().await.unwrap().into_iter().find(|it| it.name == name)?;
@@ -226,7 +244,14 @@ impl Data {
     }
 
     fn needs_level_4(self) -> bool {
-        matches!(self, Self::Feed | Self::PendingRecord | Self::ScheduledRecord)
+        matches!(
+            self,
+            Self::DatabaseKey
+                | Self::Script
+                | Self::Feed
+                | Self::PendingRecord
+                | Self::ScheduledRecord
+        )
     }
 
     fn recipe(self) -> Recipe {
@@ -245,6 +270,8 @@ impl Data {
             Self::ExpiringSortedSet => redis(SORTED_SET, true),
             Self::Stream => redis(STREAM, false),
             Self::ExpiringStream => redis(STREAM, true),
+            Self::DatabaseKey => Recipe::DatabaseKey,
+            Self::Script => Recipe::Script,
             Self::Document => Recipe::Document,
             Self::Lock => Recipe::Lock,
             Self::Feed => Recipe::Feed,

@@ -63,7 +63,6 @@ impl Evidence {
         let file = file.to_str().unwrap();
         let summary = site.zmesh(&[&["dump", file], flags].concat()).await.unwrap();
         for (omission, field) in [
-            (Omission::ConsumerGroup, "consumer_groups"),
             (Omission::Cursor, "cursors"),
             (Omission::LeasedKey, "leased_keys"),
             (Omission::Offsets, "renumbered_topics"),
@@ -109,6 +108,12 @@ async fn restore(is_merge: bool) -> Evidence {
     assert!(error.contains("nothing was written"), "{error}");
     assert_eq!(read_all(&target.clients, OLD).await, rivals);
     target.zmesh(&["restore", &file, "--merge"]).await.unwrap();
+    // A feed finds no change in a repeated merge. It has no topic, so its records would wait.
+    let (kv, changes) = (&target.clients.kv, target.clients.log.topic("changes"));
+    kv.create_feed("all", "", &changes).await.unwrap();
+    changes.delete().await.unwrap();
+    target.zmesh(&["restore", &file, "--merge"]).await.unwrap();
+    assert_eq!(kv.pending_records("changes").await.unwrap(), []);
     evidence.end(&target.clients).await
 }
 

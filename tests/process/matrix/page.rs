@@ -34,11 +34,9 @@ pub(super) fn render() -> String {
 fn cell(outcome: Outcome, notes: &mut Vec<&'static str>) -> String {
     let (text, note) = match outcome {
         Outcome::Kept => return "kept".to_owned(),
-        Outcome::LeftOut(Omission::ConsumerGroup | Omission::Cursor) => (
-            "left out",
-            "A dump has no offsets, so it has no positions either. `zmesh dump` reports how many \
-             cursors and consumer groups it omits.",
-        ),
+        Outcome::LeftOut(Omission::Cursor) => {
+            ("left out", "`zmesh dump` reports how many cursors it omits.")
+        }
         Outcome::LeftOut(Omission::Lease) => (
             "without lease",
             "The key expires after the lease's TTL instead. `zmesh mirror promote` reports how many \

@@ -75,7 +75,7 @@ impl Clients {
             let mut reply = String::new();
             let read = tokio::time::timeout(DEADLINE, stream.read_to_string(&mut reply));
             read.await.expect("a reply in time").unwrap();
-            if reply.starts_with('-') {
+            if reply.trim_start_matches("+OK\r\n").starts_with('-') {
                 return Err(format!("{command}: {reply}"));
             }
             all.push(reply.strip_suffix("\r\n+OK\r\n").unwrap().replace("\r\n", " "));

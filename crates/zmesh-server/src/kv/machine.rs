@@ -120,6 +120,16 @@ impl KvMachine {
         Self::default()
     }
 
+    /// An empty store whose scripts count against a node's budget.
+    #[cfg_attr(not(feature = "lua"), expect(unused_variables, reason = "only scripts use it"))]
+    pub(crate) fn within(budget: &zmesh_base::memory::Budget) -> Self {
+        Self {
+            #[cfg(feature = "lua")]
+            interpreter: Arc::new(redis::lua::Interpreter::within(budget.clone())),
+            ..Self::default()
+        }
+    }
+
     /// An empty store with these initial limits, which a command can change later. All replicas
     /// must start with the same limits.
     pub fn with_limits(limits: Limits) -> Self {
@@ -561,6 +571,7 @@ impl Machine for KvMachine {
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
+        self.index.scan_order.release();
         let (restored, pins) = (snapshot::read(snapshot)?, std::mem::take(&mut self.pins));
         #[cfg(feature = "lua")]
         let restored = Self { interpreter: Arc::clone(&self.interpreter), ..restored };

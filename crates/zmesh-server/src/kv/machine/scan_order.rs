@@ -2,6 +2,7 @@
 //!
 //! A cursor is a hash, so it means the same on every replica and at any time. Most stores are never
 //! scanned, so a replica builds this index only when a scan needs it, and maintains it from then on.
+//! It is smaller than the rows, and uses the memory that a member keeps for a second copy of them.
 //!
 //! Pure. Invariant: the index holds exactly the keys whose rows sort before `unread`. A complete
 //! index depends only on the rows.
@@ -47,6 +48,11 @@ impl ScanOrder {
         if state.unread.as_ref().is_none_or(|unread| after.key() < unread) {
             state.update(after);
         }
+    }
+
+    /// Frees the index, before a snapshot needs its memory. The next scan builds it again.
+    pub(super) fn release(&mut self) {
+        *self = Self::default();
     }
 
     /// Indexes up to `max` more rows. Returns whether the index is complete.

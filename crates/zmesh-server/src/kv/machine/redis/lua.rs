@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
+use zmesh_base::memory::{Budget, Priority};
 
 use super::reply::{Answer, Error, require};
 use super::script_cache::{NO_SCRIPT, name_of};
@@ -51,6 +52,7 @@ pub(super) type Call<'a> = dyn FnMut(Vec<Bytes>, bool) -> Answer<Bytes> + 'a;
 pub(in crate::kv::machine) struct Interpreter {
     state: Mutex<Option<State>>,
     switch: Arc<Switch>,
+    budget: Option<Budget>,
 }
 
 struct State {
@@ -83,6 +85,11 @@ pub(super) struct Invocation<'a> {
 }
 
 impl Interpreter {
+    /// Creates an interpreter whose running script counts against a budget.
+    pub(in crate::kv::machine) fn within(budget: Budget) -> Self {
+        Self { budget: Some(budget), ..Self::default() }
+    }
+
     /// Ends the running script. Returns whether there is one.
     pub(in crate::kv::machine) fn kill(&self) -> bool {
         self.switch.kill()
@@ -124,7 +131,8 @@ impl Interpreter {
     ) -> Answer<Bytes> {
         let mut slot = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let state = slot.take().ok_or(NO_SCRIPT)?;
-        state.lua.set_app_data(Run::new(invocation, Arc::clone(&self.switch)));
+        let memory = self.budget.as_ref().and_then(|it| it.try_reserve(0, Priority::Reply).ok());
+        state.lua.set_app_data(Run::new(invocation, Arc::clone(&self.switch), memory, &state.lua));
         state.lua.set_app_data(json::Settings::default());
         // mlua panics if a script exhausts its references. That must not stop the replica.
         let reply = catch_unwind(AssertUnwindSafe(|| state.run(script, invocation, call)));

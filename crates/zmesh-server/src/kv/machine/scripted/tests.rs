@@ -289,3 +289,19 @@ fn stream_cannot_get_the_name_of_a_topic() {
     world.run(&["set", "k", "v"]);
     assert_eq!(world.run(&["rename", "k", "zmesh:t"]), "+OK");
 }
+
+#[test]
+fn script_takes_its_memory_from_the_budget_and_returns_it() {
+    use zmesh_base::memory::{Budget, Priority};
+    const GROW: &str = "local t = {} for i = 1, 300000 do t[i] = i end return #t";
+    let budget = Budget::new(64 << 20);
+    let mut world = World { machine: Sessions::new(KvMachine::within(&budget)), ..World::new() };
+    world.apply(&Bytes::new());
+    let all = || budget.try_reserve(budget.largest(Priority::Reply), Priority::Reply).unwrap();
+    let taken = all();
+    assert_eq!(world.eval(COUNT), ":1");
+    assert!(world.eval(GROW).starts_with("-BUSY"));
+    drop(taken);
+    assert_eq!(world.eval(GROW), ":300000");
+    drop(all());
+}

@@ -45,3 +45,13 @@ fn scan_sees_the_earlier_writes_of_its_batch() {
     world.redis("mset a 1 b 1 c 1");
     assert_eq!(world.redis("set d 1; del a; scan 1"), "+OK :1 *2 $1 0 *3 $1 b $1 c $1 d");
 }
+
+#[test]
+fn index_is_freed_before_a_snapshot_is_read() {
+    let mut world = Timed::new();
+    world.redis("mset a 1 b 1; scan 1");
+    let is_built = |world: &Timed| world.machine.index.scan_order.build(&world.machine.store, 0);
+    assert!(is_built(&world));
+    world.machine.restore(&mut std::io::empty()).unwrap_err();
+    assert!(!is_built(&world));
+}

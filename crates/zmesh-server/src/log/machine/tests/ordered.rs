@@ -291,6 +291,26 @@ fn mirrored_dead_letter_still_blocks_its_key() {
     assert_eq!(queue.status().lag, 0);
 }
 
+/// No timestamp takes part, so a producer's clock cannot make a new record look processed.
+#[test]
+fn offset_that_a_recovery_reuses_is_another_job() {
+    let mut queue = Queue::without_group();
+    queue.append(&[1, 2]);
+    queue.join();
+    let epochs = |queue: &Queue| {
+        let lineage = queue.world.machine.lineage(&name("t"), "g").unwrap();
+        [1, 2, 3].map(|offset| lineage.epoch(offset))
+    };
+    assert_eq!(epochs(&queue), [0, 0, 0]);
+    for (index, expected) in [(100, [0, 1, 1]), (101, [0, 1, 2])] {
+        let command = queue.world.machine.recovered().unwrap();
+        queue.world.machine.apply(index, &command, &mut effects());
+        assert_eq!(epochs(&queue), expected);
+        let topic = queue.world.machine.topics.get_mut(&name("t")).unwrap();
+        std::sync::Arc::make_mut(topic).skip_to(3);
+    }
+}
+
 #[test]
 fn log_without_a_clock_refuses_a_policy_like_an_earlier_release() {
     let mut world = World::new();

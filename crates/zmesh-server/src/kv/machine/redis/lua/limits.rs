@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use mlua::{AppDataRefMut, HookTriggers, Lua, Table, Value, VmState};
+use zmesh_base::memory::Reservation;
 
 use super::super::reply::Error;
 use super::Invocation;
@@ -18,6 +19,8 @@ use super::random::Rand48;
 /// Two attempts must fit into the timeout of a request.
 const TIME_MAX: Duration = Duration::from_secs(2);
 const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// The memory that a script takes without asking the budget, so that small ones run on a busy node.
+const UNCOUNTED_BYTES: usize = 1 << 20;
 /// The largest buffer that a native function builds.
 const BUFFER_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
 /// One instruction can copy or compare many megabytes, so the hook runs often.
@@ -28,6 +31,9 @@ const TIME: Error = Error::new(
 );
 pub(super) const MEMORY: Error = Error::new(
     "ERR the script exceeded its memory limit of 64 MiB: do less at a time (nothing was changed)",
+);
+const NO_BUDGET: Error = Error::new(
+    "BUSY the leader has no free memory for the script: retry, or do less at a time (nothing was changed)",
 );
 pub(super) const STACK: Error =
     Error::new("ERR the script's recursion caused a stack overflow (nothing was changed)");
@@ -49,6 +55,9 @@ pub(super) struct Run {
     stopwatch: Stopwatch,
     trial_end: Option<tokio::time::Instant>,
     switch: Arc<Switch>,
+    /// The script's part of the node's budget, and the size up to which that covers the interpreter.
+    memory: Option<Reservation>,
+    covered: usize,
     pub(super) exceeded: Option<Error>,
     /// The protocol of the replies to its calls.
     pub(super) is_resp3: bool,
@@ -74,16 +83,30 @@ impl Switch {
 }
 
 impl Run {
-    pub(super) fn new(invocation: &Invocation<'_>, switch: Arc<Switch>) -> Self {
+    pub(super) fn new(
+        invocation: &Invocation<'_>,
+        switch: Arc<Switch>,
+        memory: Option<Reservation>,
+        lua: &Lua,
+    ) -> Self {
         switch.0.store(Switch::RUNNING, Ordering::Relaxed);
         Self {
             stopwatch: invocation.stopwatch,
             trial_end: invocation.trial_end,
             switch,
+            memory,
+            covered: lua.used_memory() + UNCOUNTED_BYTES,
             exceeded: None,
             is_resp3: false,
             rng: Rand48(invocation.seed),
         }
+    }
+
+    /// Reserves what the interpreter has grown by. Returns false if that is not free.
+    fn cover(&mut self, used: usize) -> bool {
+        let growth = used.saturating_sub(self.covered);
+        self.covered += growth;
+        growth == 0 || self.memory.as_mut().is_none_or(|memory| memory.try_grow(growth).is_ok())
     }
 }
 
@@ -119,6 +142,8 @@ pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
         run.exceeded.get_or_insert(TIME);
     } else if run.trial_end.is_some_and(|end| tokio::time::Instant::now() > end) {
         run.exceeded.get_or_insert(INTERRUPTED);
+    } else if !run.cover(lua.used_memory()) {
+        run.exceeded.get_or_insert(NO_BUDGET);
     }
     run.exceeded.as_ref().map_or(Ok(()), |limit| Err(mlua::Error::runtime(limit.text())))
 }

@@ -1,0 +1,159 @@
+//! Jobs are applied once through restores, promotions and deletions.
+
+use std::time::Duration;
+
+use zmesh::kv::Error;
+use zmesh::log::groups::{Group, GroupError, GroupOptions, GroupPolicy};
+use zmesh::log::{Record, Start};
+use zmesh::mirror::{self, Mirror, State, What};
+use zmesh_node::kv::command::outbox::GroupId;
+use zmesh_testkit::waiting::until;
+
+use super::operations::{dump, merge};
+use super::{Site, delivered_twice, join};
+
+impl Site {
+    /// Processes the records of `jobs` until the consumer group has no lag. Returns the offsets
+    /// that were delivered, and those that were applied.
+    async fn work(&self) -> (Vec<u64>, Vec<u64>) {
+        let group = self.log.topic("jobs").group("workers");
+        let (mut member, mut delivered, mut applied) = (join(&group, "bob").await, vec![], vec![]);
+        while group.status().await.unwrap().lag > 0 {
+            let job = member.next().await.unwrap();
+            delivered.push(job.offset);
+            if !self.process(&job).await.unwrap().was_processed {
+                applied.push(job.offset);
+            }
+            self.drained().await;
+        }
+        (delivered, applied)
+    }
+
+    /// Makes a job processed, as it is while its acknowledgement has not reached the log.
+    async fn process_unacknowledged(&self, group: &Group, offset: u64) {
+        let lineage = group.topic().lineage("workers").await.unwrap().unwrap();
+        let id = GroupId { topic: "jobs".into(), name: "workers".to_owned(), id: lineage.id };
+        let runs = Vec::from_iter(lineage.runs(offset..offset + 1));
+        self.kv.add_processed(&id, &runs).await.unwrap();
+        self.kv.add("count", 1).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_applies_each_job_once_although_it_renumbers_them() {
+    let (source, target) = (Site::start().await, Site::start().await);
+    let group = source.jobs(&["a"; 5]).await;
+    let mut member = join(&group, "ada").await;
+    source.process(&member.next().await.unwrap()).await.unwrap();
+    let _held = member.next().await.unwrap();
+    source.process(&member.next().await.unwrap()).await.unwrap();
+    source.process_unacknowledged(&group, 3).await;
+    source.drained().await;
+    group.topic().trim(1).await.unwrap();
+    let dump = dump(&source).await;
+    merge(&target, &dump).await;
+    merge(&target, &dump).await;
+    assert_eq!(target.work().await, (vec![0, 2, 3], vec![0, 3]));
+    assert_eq!(target.count().await, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_key_makes_a_restore_repeat_no_record() {
+    let (source, target) = (Site::start().await, Site::start().await);
+    let (topic, policy) = (source.log.topic("jobs"), GroupPolicy::default().ordered_by_key(true));
+    let group = topic.group("workers");
+    group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
+    let records = ["a", "b", "a", "b", "a", "b"].map(|key| Record::with_key(key, key));
+    topic.append_batch(records.into()).await.unwrap();
+    let mut member = join(&group, "ada").await;
+    member.next().await.unwrap().bury().await.unwrap();
+    for _ in 0..2 {
+        member.next().await.unwrap().ack().await.unwrap();
+    }
+    merge(&target, &dump(&source).await).await;
+    target.log.topic("jobs").group("workers").requeue(&[0]).await.unwrap();
+    let (mut delivered, _) = target.work().await;
+    delivered.sort_by_key(|offset| offset % 2);
+    assert_eq!(delivered, [0, 2, 4, 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn promotion_applies_no_job_twice_and_reports_missing_records() {
+    let (source, target) = (Site::start().await, Site::start().await);
+    let group = source.jobs(&["a"; 3]).await;
+    source.process(&join(&group, "ada").await.next().await.unwrap()).await.unwrap();
+    source.drained().await;
+    let all = ["jobs", "receipts"].map(|name| What::Topic(name.to_owned()));
+    let all = Vec::from_iter(all.into_iter().chain([What::Keys("count".to_owned())]));
+    let run = |what: &What| {
+        let mirror = Mirror::new(&source.node, &target.node, what.clone());
+        tokio::spawn(async move { mirror.run().await })
+    };
+    let running = Vec::from_iter(all.iter().map(run));
+    until("the copies", async || {
+        let reports = mirror::reports(&target.node).await.unwrap();
+        (reports.iter().filter(|it| it.state == State::Following).count() == 3).then_some(())
+    })
+    .await;
+    // The keys get ahead of both topics.
+    running[..2].iter().for_each(|task| task.abort());
+    let late = source.log.topic("late").existing();
+    source.kv.txn().then_append(&late, Record::new("waits")).await.unwrap();
+    let revision = source.process(&join(&group, "bob").await.next().await.unwrap()).await;
+    let (revision, wanted) = (revision.unwrap().revision, source.kv.get("count").await.unwrap());
+    until("the keys", async || {
+        let count = target.kv.get("count").await.unwrap()?;
+        (count.value == wanted.as_ref()?.value).then_some(())
+    })
+    .await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    running[2].abort();
+
+    let mut promotions = Vec::new();
+    for what in &all {
+        promotions.push(mirror::promote(&target.node, what).await.unwrap().unwrap());
+    }
+    assert!(promotions[1].unmatched["receipts"].contains(&revision), "{promotions:?}");
+    assert_eq!(promotions[2].waiting_records, 1);
+    target.work().await;
+    assert_eq!(target.count().await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_consumer_group_is_forgotten_and_its_consumers_are_refused() {
+    let site = Site::start().await;
+    let group = site.jobs(&["a"]).await;
+    let kept = site.log.topic("jobs").group("kept");
+    let (late, first, _kept_members) = delivered_twice(&kept).await;
+    let (zombie, current, _members) = delivered_twice(&group).await;
+    for job in [&first, &current] {
+        site.process(job).await.unwrap();
+    }
+    site.drained().await;
+    let bytes = async || site.kv.state().await.unwrap().bytes;
+    let before = bytes().await;
+    group.delete().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(70)).await;
+    assert!(bytes().await < before);
+    for job in [&zombie, &current] {
+        let refused = site.process(job).await.unwrap_err();
+        assert_eq!(refused, Error::Group(GroupError::Stale { offset: 0 }));
+    }
+    assert!(site.process(&late).await.unwrap().was_processed);
+    let job = join(&group, "bob").await.next().await.unwrap();
+    assert!(!site.process(&job).await.unwrap().was_processed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn merge_feeds_only_the_keys_that_it_changes() {
+    let site = Site::start().await;
+    for key in ["a", "b", "c"] {
+        site.kv.set(key, key).await.unwrap();
+    }
+    let dump = dump(&site).await;
+    site.kv.set("b", "changed").await.unwrap();
+    site.kv.create_feed("feed", "", &site.log.topic("changes")).await.unwrap();
+    merge(&site, &dump).await;
+    site.drained().await;
+    assert_eq!(site.values("changes").await, ["b"]);
+}
