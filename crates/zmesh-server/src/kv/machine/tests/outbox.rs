@@ -47,8 +47,8 @@ fn unknown_consumer_group_must_be_checked_once_any_was_forgotten() {
     process(&mut machine, 3, 0, 0);
     process(&mut machine, 4, 0, 0);
     apply(&mut machine, &OutboxCommand::Forget { group: group(4) });
-    assert!(was_processed(&mut machine, 0));
     let revision = machine.revision();
     assert_eq!(process(&mut machine, 4, 0, revision - 1), OutboxResponse::Unchecked { revision });
+    assert!(was_processed(&mut machine, 0));
     assert!(matches!(process(&mut machine, 5, 0, revision), OutboxResponse::Committed { .. }));
 }

@@ -307,7 +307,7 @@ fn offset_that_a_recovery_reuses_is_another_job() {
         queue.world.machine.apply(index, &command, &mut effects());
         assert_eq!(epochs(&queue), expected);
         let topic = queue.world.machine.topics.get_mut(&name("t")).unwrap();
-        std::sync::Arc::make_mut(topic).skip_to(3);
+        Arc::make_mut(topic).skip_to(3);
     }
 }
 
