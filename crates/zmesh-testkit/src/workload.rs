@@ -557,8 +557,9 @@ impl Workload {
                 self.pause(20).await;
             }
             match self.rng.u8(..10) {
-                0 => drop(delivery),
-                1 => delivery.nack(ms(self.rng.u64(0..50))).await?,
+                // The backoff doubles with each attempt, and would outlast the run.
+                0 if tries <= 2 => drop(delivery),
+                0 | 1 => delivery.nack(ms(self.rng.u64(0..50))).await?,
                 _ => {
                     delivery.ack().await?;
                     self.oracle.trace.line(format_args!("c{client}: acknowledged {offset}"));

@@ -74,6 +74,7 @@ fn start_fresh(world: &mut World, dump: Option<Vec<u8>>) -> Result<(), String> {
         all_entries(kv).await
     })?;
     world.site.oracle.set_initial_state(&found);
+    world.site.oracle.keeps_deliveries();
     Ok(())
 }
 
