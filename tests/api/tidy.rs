@@ -28,7 +28,7 @@ const LAYERS: &[&[&str]] = &[
     &["call", "document", "service"],
     &["status", "relay"],
     &["host", "start"],
-    &["dump", "mirror", "port"],
+    &["backup", "dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],
     &["tcp"],
     &["values"],

@@ -8,6 +8,8 @@
 // A wire format is defined in one place, even in a build that has only one of its ends.
 #![cfg_attr(not(feature = "replica"), allow(dead_code, unreachable_pub))]
 
+#[doc(hidden)]
+pub mod backup;
 pub mod call;
 #[cfg(feature = "document")]
 pub mod document;

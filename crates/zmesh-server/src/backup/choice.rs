@@ -1,0 +1,83 @@
+//! Chooses the backup to restore if the operator names none.
+//!
+//! The cluster that replaces a lost one usually has the same configuration, so it starts to write
+//! backups to the same target before it is restored. Those are the newest, and must not be chosen.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use super::manifest::Backup;
+
+/// The result of [`choose`].
+#[derive(Debug, Eq, PartialEq)]
+pub enum Choice<'a> {
+    /// The newest backup of each of several clusters. Only the operator knows which has the data.
+    Ambiguous(Vec<&'a Backup>),
+    /// The newest backup of the only cluster in question.
+    Newest(&'a Backup),
+    /// There is no backup.
+    Nothing,
+}
+
+/// Chooses among `backups`. A cluster whose backups are all empty, and the cluster `unwanted`, are
+/// considered only if there is no other.
+pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> Choice<'_> {
+    let mut clusters = BTreeMap::<Uuid, Vec<&Backup>>::new();
+    for backup in backups {
+        clusters.entry(backup.name.cluster).or_default().push(backup);
+    }
+    let has_data = |all: &[&Backup]| all.iter().any(|it| it.keys > 0 || it.topics > 0);
+    if clusters.values().any(|all| has_data(all)) {
+        clusters.retain(|_, all| has_data(all));
+    }
+    if clusters.len() > 1 {
+        clusters.retain(|cluster, _| Some(*cluster) != unwanted);
+    }
+    // The revision orders a cluster's backups even if a member's clock was wrong.
+    let newest = clusters.into_values().map(|all| all.into_iter());
+    let mut newest: Vec<_> =
+        newest.filter_map(|all| all.max_by_key(|it| (it.revision, it.name))).collect();
+    newest.sort_by_key(|it| it.name);
+    match newest[..] {
+        [] => Choice::Nothing,
+        [only] => Choice::Newest(only),
+        _ => Choice::Ambiguous(newest),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::Name;
+
+    fn backup(cluster: u128, started_ms: u64, revision: u64, keys: u64) -> Backup {
+        let name = Name { started_ms, cluster: Uuid::from_u128(cluster), random: 0 };
+        Backup { name, member: "n1".to_owned(), revision, bytes: 1, keys, topics: 0, records: 0 }
+    }
+
+    #[test]
+    fn replacement_cluster_does_not_shadow_the_lost_one() {
+        let (lost, new) = (backup(1, 20, 9, 5), Some(Uuid::from_u128(2)));
+        let with = |other| [backup(1, 10, 8, 5), lost.clone(), other];
+        assert_eq!(choose(&with(backup(2, 30, 0, 0)), None), Choice::Newest(&lost), "it is empty");
+        let started = with(backup(2, 30, 1, 1));
+        assert_eq!(choose(&started, new), Choice::Newest(&lost), "it is the destination");
+        assert_eq!(choose(&started, None), Choice::Ambiguous(vec![&lost, &started[2]]));
+    }
+
+    #[test]
+    fn only_cluster_is_chosen_even_if_it_is_empty_or_the_destination() {
+        let all = [backup(1, 10, 0, 0)];
+        assert_eq!(choose(&all, Some(Uuid::from_u128(1))), Choice::Newest(&all[0]));
+        assert_eq!(choose(&[], None), Choice::Nothing);
+    }
+
+    #[test]
+    fn backup_with_a_wrong_time_does_not_stay_the_newest() {
+        let all = [backup(1, 10, 9, 5), backup(1, 9_999, 8, 5)];
+        assert_eq!(choose(&all, None), Choice::Newest(&all[0]));
+    }
+}

@@ -1,0 +1,98 @@
+//! Shell: Keeps backups in a directory.
+//!
+//! A file is written as a draft, synced and renamed. Only the owner may read it, because a dump has
+//! every secret that the store has. `object_store` is not used here: it hides its drafts from
+//! listings, so those of a killed process could not be deleted.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+
+use super::name::{Kind, Name, PREFIX};
+use super::storage::{Storage, Upload, if_found};
+
+/// A directory with backups.
+pub(super) struct Directory(pub(super) PathBuf);
+
+/// An open draft, and what it becomes.
+struct Draft<'a> {
+    directory: &'a Directory,
+    file: File,
+    name: Name,
+    kind: Kind,
+}
+
+impl Directory {
+    fn path(&self, name: Name, kind: Kind) -> PathBuf {
+        self.0.join(name.file(kind))
+    }
+
+    fn draft(&self, name: Name, kind: Kind) -> io::Result<Box<dyn Upload + '_>> {
+        let path = self.path(name, Kind::Draft);
+        let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        Ok(Box::new(Draft { directory: self, file, name, kind }))
+    }
+}
+
+impl Storage for Directory {
+    fn prepare(&self) -> io::Result<()> {
+        match DirBuilder::new().recursive(true).mode(0o700).create(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                Err(io::ErrorKind::NotADirectory.into())
+            }
+            created => created,
+        }
+    }
+
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(&self.0)? {
+            let entry = entry?;
+            let name = entry.file_name().into_string().ok().filter(|it| it.starts_with(PREFIX));
+            let Some(name) = name else { continue };
+            // Another member may have just deleted it.
+            let found = if_found(fs::metadata(entry.path()))?;
+            files.extend(found.filter(fs::Metadata::is_file).map(|found| (name, found.len())));
+        }
+        Ok(files)
+    }
+
+    fn read(&self, name: Name, kind: Kind, range: Range<u64>) -> io::Result<Bytes> {
+        let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
+        let mut bytes = vec![0; length];
+        File::open(self.path(name, kind))?.read_exact_at(&mut bytes, range.start)?;
+        Ok(bytes.into())
+    }
+
+    fn upload(&self, name: Name) -> io::Result<Box<dyn Upload + '_>> {
+        self.draft(name, Kind::Dump)
+    }
+
+    fn write_manifest(&self, name: Name, manifest: Bytes) -> io::Result<()> {
+        let mut draft = self.draft(name, Kind::Manifest)?;
+        draft.append(manifest)?;
+        draft.finish()
+    }
+
+    fn delete(&self, name: Name, kind: Kind) -> io::Result<()> {
+        if_found(fs::remove_file(self.path(name, kind))).map(drop)
+    }
+}
+
+impl Upload for Draft<'_> {
+    /// Syncs each part, because one large sync at the end would stall a WAL on the same disk.
+    fn append(&mut self, part: Bytes) -> io::Result<()> {
+        self.file.write_all(&part)?;
+        self.file.sync_data()
+    }
+
+    fn finish(self: Box<Self>) -> io::Result<()> {
+        let Self { directory, name, kind, .. } = *self;
+        fs::rename(directory.path(name, Kind::Draft), directory.path(name, kind))?;
+        File::open(&directory.0)?.sync_all()
+    }
+}

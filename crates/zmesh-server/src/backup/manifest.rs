@@ -1,0 +1,26 @@
+//! The description of a verified backup, which is stored next to its dump as JSON.
+//!
+//! Pure.
+
+use serde::{Deserialize, Serialize};
+
+use super::name::Name;
+
+/// A verified backup. Fields may be added, and unknown ones are ignored.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Backup {
+    /// Its name.
+    pub name: Name,
+    /// The member that took it.
+    pub member: String,
+    /// The revision of the store.
+    pub revision: u64,
+    /// The size of the dump.
+    pub bytes: u64,
+    /// The number of keys.
+    pub keys: u64,
+    /// The number of topics.
+    pub topics: u64,
+    /// The number of records.
+    pub records: u64,
+}

@@ -1,0 +1,110 @@
+//! Shell: Sends the requests of `object_store` with `ureq`, blocking the thread that polls them.
+//!
+//! Responses are read into memory, so a dump must be requested in ranges. The body of an error is
+//! reduced to its code, because servers repeat the access key and the session token in it.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::Body;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+#[expect(deprecated, reason = "mesh links are not post-quantum either")]
+use tokio_rustls::rustls::crypto::ring::default_provider;
+use ureq::Agent;
+use ureq::http::{Method, Request};
+use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+
+/// The maximum size of a response in bytes.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+
+/// An HTTP client with a pool of connections.
+#[derive(Clone, Debug)]
+pub(super) struct Connector(Agent);
+
+type Answer = Result<HttpResponse, HttpError>;
+
+impl Connector {
+    /// Creates a client that trusts the certificates in the file `authorities`, or else the public
+    /// authorities.
+    pub(super) fn new(authorities: Option<&str>, timeout: Duration) -> Result<Self, String> {
+        #[expect(deprecated, reason = "mesh links are not post-quantum either")]
+        let provider = Arc::new(default_provider());
+        let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
+        if let Some(path) = authorities {
+            tls = tls.root_certs(roots(path).map_err(|why| format!("AWS_CA_BUNDLE: {why}"))?);
+        }
+        let config = Agent::config_builder().tls_config(tls.build()).timeout_global(Some(timeout));
+        Ok(Self(config.http_status_as_error(false).max_redirects(0).build().into()))
+    }
+
+    async fn send(&self, request: HttpRequest) -> Answer {
+        let (head, mut body) = request.into_parts();
+        let mut chunks = Vec::new();
+        while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
+        {
+            chunks.extend(frame?.into_data().ok());
+        }
+        let response = match &chunks[..] {
+            [] if ![Method::POST, Method::PUT].contains(&head.method) => {
+                self.0.run(Request::from_parts(head, ()))
+            }
+            [only] => self.0.run(Request::from_parts(head, &only[..])),
+            several => self.0.run(Request::from_parts(head, several.concat())),
+        };
+        let (head, body) = response.map_err(failed)?.into_parts();
+        let body =
+            body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec().map_err(failed)?;
+        let body = if head.status.is_success() { body } else { error_code(&body).into_bytes() };
+        Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl HttpService for Connector {
+    fn call<'a, 'b>(
+        &'a self,
+        request: HttpRequest,
+    ) -> Pin<Box<dyn Future<Output = Answer> + Send + 'b>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        Box::pin(self.send(request))
+    }
+}
+
+fn roots(path: &str) -> Result<RootCerts, String> {
+    let pem = std::fs::read(path).map_err(|error| error.to_string())?;
+    let mut all = Vec::new();
+    for item in parse_pem(&pem) {
+        if let PemItem::Certificate(certificate) = item.map_err(|error| error.to_string())? {
+            all.push(certificate);
+        }
+    }
+    let has_any = !all.is_empty();
+    has_any.then(|| RootCerts::new_with_certs(&all)).ok_or_else(|| "no PEM certificate".to_owned())
+}
+
+fn failed(error: ureq::Error) -> HttpError {
+    // The URL of a request for credentials contains a token.
+    let is_url = matches!(error, ureq::Error::BadUri(_));
+    let message = if is_url { "invalid URL".to_owned() } else { error.to_string() };
+    // `Request` is always retried, which is safe because only one member writes each file.
+    HttpError::new_boxed(HttpErrorKind::Request, message.into())
+}
+
+/// The code in an S3 error document, such as `AccessDenied`.
+fn error_code(body: &[u8]) -> String {
+    let body = String::from_utf8_lossy(body);
+    let (_, rest) = body.split_once("<Code>").unwrap_or_default();
+    rest.chars().take_while(char::is_ascii_alphanumeric).collect()
+}

@@ -1,0 +1,208 @@
+//! Shell: Runs the backups of one member: follows the [schedule](super::schedule), answers requests
+//! for a backup, and announces the state.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+use uuid::Uuid;
+use zmesh_node::backup::{Phase, REQUESTS_MAX, State, serve};
+
+use super::attempt;
+use super::manifest::Backup;
+use super::name::Name;
+use super::schedule::{Others, Schedule, is_anybody_running};
+use super::target::Target;
+use super::worker::Worker;
+use crate::dump::Export;
+use crate::error::ErrorCode;
+use crate::host::Host;
+use crate::id::NodeId;
+use crate::kv::Kv;
+use crate::node::{HandlerError, Node, RegisterError};
+use crate::replica::Progress;
+
+/// The longest time between two decisions.
+const TICK_MAX: Duration = Duration::from_millis(500);
+/// How long the store has to show that it has a quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+/// A backup that is further in the future got its name from a wrong clock. It must not postpone
+/// the next one.
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
+
+/// Receives the outcome of a requested backup.
+type Requester = oneshot::Sender<Result<Bytes, HandlerError>>;
+
+/// The schedule and the retention.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The name of the mesh, for the header of the dumps.
+    pub mesh: String,
+    /// The time between two backups.
+    pub interval: Duration,
+    /// How many backups of this cluster are kept.
+    pub keep: usize,
+    /// How long work on the target may make no progress.
+    pub timeout: Duration,
+}
+
+/// The backups of one member. Dropping this cancels a backup in progress without waiting for it.
+#[derive(Debug)]
+pub struct Backups {
+    node: Node,
+    host: Host,
+    target: Arc<Target>,
+    options: Options,
+    schedule: Schedule,
+    worker: Worker,
+    requests: mpsc::Receiver<Requester>,
+    waiting: Vec<Requester>,
+}
+
+impl Backups {
+    /// Announces that this member takes backups, which it does once [`run`](Self::run) is polled.
+    ///
+    /// # Errors
+    ///
+    /// [`RegisterError::Taken`]: the node already takes backups.
+    pub fn new(
+        node: &Node,
+        host: &Host,
+        target: Target,
+        options: Options,
+    ) -> Result<Self, RegisterError> {
+        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        serve(node, move || forward(sender.clone()))?;
+        let schedule = Schedule::new(node.id().clone(), options.interval);
+        schedule.state(&[]).announce(node);
+        Ok(Self {
+            node: node.clone(),
+            host: host.clone(),
+            target: Arc::new(target),
+            worker: Worker::new(options.timeout),
+            options,
+            schedule,
+            requests,
+            waiting: Vec::new(),
+        })
+    }
+
+    /// Takes backups until the future is dropped.
+    pub async fn run(mut self) -> Infallible {
+        let tick = TICK_MAX.min(self.options.interval / 10);
+        loop {
+            self.step().await;
+            self.waiting.retain(|requester| !requester.is_closed());
+            let has_capacity = self.waiting.len() < REQUESTS_MAX;
+            tokio::select! {
+                Some(requester) = self.requests.recv(), if has_capacity => self.waiting.push(requester),
+                () = tokio::time::sleep(tick) => {}
+            }
+        }
+    }
+
+    async fn step(&mut self) {
+        let Some(cluster) = self.host.store().cluster() else {
+            return self.reply(&Err(io::Error::other("the member has not joined a cluster yet")));
+        };
+        let clock = self.node.clock();
+        let mut others = self.others().await;
+        if self.schedule.needs_survey(clock.now(), &others) {
+            self.survey(cluster, &others).await;
+            others = self.others().await;
+        }
+        let is_turn = self.schedule.is_turn(clock.now(), self.node.wall().unix_ms(), &others);
+        if is_turn || (!self.waiting.is_empty() && !is_anybody_running(&others)) {
+            State { phase: Phase::Running, ..self.schedule.state(&others) }.announce(&self.node);
+            let taken = self.take(cluster).await;
+            let started = taken.as_ref().map(|it| it.name.started_ms).map_err(ToString::to_string);
+            self.schedule.attempted(clock.now(), &others, started);
+            self.schedule.state(&others).announce(&self.node);
+            self.reply(&taken);
+        } else {
+            self.schedule.state(&others).announce(&self.node);
+        }
+    }
+
+    /// The states of the other members. Any node can set a label, so those of others are ignored.
+    async fn others(&self) -> Vec<(NodeId, State)> {
+        let Progress::Running(status) = self.host.store().status().await else { return Vec::new() };
+        let others = status.members.iter().filter(|member| member.node != *self.node.id());
+        let peers = others.filter_map(|member| self.node.peer(member.node.as_str()));
+        peers.filter_map(|peer| Some((peer.node, State::of(&peer.labels)?))).collect()
+    }
+
+    /// Looks for the newest backup in the target.
+    async fn survey(&mut self, cluster: Uuid, others: &Others) {
+        let target = Arc::clone(&self.target);
+        let until_ms = self.node.wall().unix_ms().saturating_add(CLOCK_SKEW_MS_MAX);
+        let found = self.worker.run(move |_| {
+            target.storage.prepare()?;
+            target.newest_ms(cluster, until_ms)
+        });
+        let found = found.await.map_err(|error| {
+            tracing::warn!(location = %self.target.location(), %error, "cannot read the backups");
+            format!("cannot read the target: {error}")
+        });
+        self.schedule.surveyed(self.node.clock().now(), others, found);
+    }
+
+    /// Takes a backup, applies the retention, and logs the outcome.
+    async fn take(&mut self, cluster: Uuid) -> io::Result<Backup> {
+        let (target, keep) = (Arc::clone(&self.target), self.options.keep);
+        let location = target.location().to_string();
+        let backup = self.write(cluster).await;
+        let backup =
+            backup.inspect_err(|error| tracing::warn!(location, %error, "backup failed"))?;
+        let Backup { name, bytes, revision, .. } = backup;
+        tracing::info!(location, %name, bytes, revision, "backup verified");
+        let retired =
+            self.worker.run(move |progress| attempt::retire(&target, name, keep, progress));
+        if let Err(error) = retired.await {
+            tracing::warn!(location, %error, "failed to delete old backups");
+        }
+        Ok(backup)
+    }
+
+    async fn write(&mut self, cluster: Uuid) -> io::Result<Backup> {
+        let [low, high, ..] = self.node.unique_id().to_le_bytes();
+        let random = u16::from_le_bytes([low, high]);
+        let name = Name { started_ms: self.node.wall().unix_ms(), cluster, random };
+        // A member that is cut off must leave the target to the others.
+        let kv = Kv::local(&self.node, self.host.store()).with_timeout(QUORUM_TIMEOUT);
+        kv.state()
+            .await
+            .map_err(|error| io::Error::other(format!("cannot read the store: {error}")))?;
+        let mut export = Export::new(&self.node, self.options.mesh.clone());
+        if self.host.log().is_empty() {
+            export = export.keys_only();
+        }
+        let (target, member) = (Arc::clone(&self.target), self.node.id().to_string());
+        self.worker
+            .run(move |progress| attempt::take(&target, name, member, &export, progress))
+            .await
+    }
+
+    /// Answers the requests that were waiting when the attempt started.
+    fn reply(&mut self, taken: &io::Result<Backup>) {
+        let json = |backup: &Backup| serde_json::to_vec(backup).map_err(|error| error.to_string());
+        let reply = taken.as_ref().map_err(ToString::to_string).and_then(json);
+        let location = self.target.location();
+        for requester in self.waiting.drain(..) {
+            let failed = |why| HandlerError::refused(format!("no backup in {location}: {why}"));
+            drop(requester.send(reply.clone().map(Bytes::from).map_err(failed)));
+        }
+    }
+}
+
+/// Passes a request to the running [`Backups`], and waits for the outcome.
+async fn forward(requests: mpsc::Sender<Requester>) -> Result<Bytes, HandlerError> {
+    let (requester, outcome) = oneshot::channel();
+    // If the receiver is gone, the requester is dropped.
+    drop(requests.send(requester).await);
+    let stopping = || HandlerError::new(ErrorCode::ShuttingDown, "the member is stopping");
+    outcome.await.unwrap_or_else(|_| Err(stopping()))
+}

@@ -1,0 +1,151 @@
+//! Shell: Lists and reads the backups in a target. Every method but [`Target::open`] blocks.
+
+use std::fmt;
+use std::io::{self, BufRead, Read};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use uuid::Uuid;
+
+use super::directory::Directory;
+use super::location::Location;
+use super::manifest::Backup;
+use super::name::{self, Catalog, Files, Kind, Name};
+use super::storage::{Storage, if_found};
+
+/// How many bytes of a dump are read with one request.
+const RANGE_BYTES: u64 = 4 << 20;
+/// A larger file is no manifest.
+const MANIFEST_BYTES_MAX: u64 = 64 << 10;
+
+/// A directory, or a folder in S3, that holds backups.
+pub struct Target {
+    location: Location,
+    pub(super) storage: Box<dyn Storage>,
+}
+
+impl Target {
+    /// Prepares access to `location`, without contacting it. A request to S3 fails after `timeout`.
+    ///
+    /// # Errors
+    ///
+    /// The `AWS_*` variables provide no credentials or are invalid, or this build has no S3.
+    #[cfg_attr(not(feature = "s3"), expect(unused_variables))]
+    pub fn open(location: Location, timeout: Duration) -> io::Result<Self> {
+        let storage: Box<dyn Storage> = match &location {
+            Location::Directory(path) => Box::new(Directory(path.clone())),
+            #[cfg(feature = "s3")]
+            Location::S3 { bucket, prefix } => {
+                Box::new(super::s3::S3::new(bucket, prefix, timeout)?)
+            }
+            #[cfg(not(feature = "s3"))]
+            Location::S3 { .. } => {
+                return Err(io::Error::other("this zmesh was built without the feature `s3`"));
+            }
+        };
+        Ok(Self { location, storage })
+    }
+
+    /// Where the backups are.
+    pub fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// The verified backups of all clusters, oldest first.
+    ///
+    /// # Errors
+    ///
+    /// The target cannot be read.
+    pub fn backups(&self) -> io::Result<Vec<Backup>> {
+        let mut backups = Vec::new();
+        for (name, files) in self.catalog()? {
+            backups.extend(self.describe(name, &files)?);
+        }
+        Ok(backups)
+    }
+
+    /// Streams the dump of a backup.
+    pub fn read(&self, backup: &Backup) -> impl BufRead + use<'_> {
+        self.read_dump(backup.name, backup.bytes)
+    }
+
+    pub(super) fn read_dump(&self, name: Name, bytes: u64) -> impl BufRead + use<'_> {
+        Download { storage: &*self.storage, name, offset: 0, end: bytes, buffer: Bytes::new() }
+    }
+
+    pub(super) fn catalog(&self) -> io::Result<Catalog> {
+        self.storage.list().map(name::catalog)
+    }
+
+    /// The start of the newest backup of `cluster` that is not later than `until_ms`.
+    pub(super) fn newest_ms(&self, cluster: Uuid, until_ms: u64) -> io::Result<Option<u64>> {
+        for (name, files) in self.catalog()?.into_iter().rev() {
+            let is_candidate = name.cluster == cluster && name.started_ms <= until_ms;
+            if is_candidate && self.describe(name, &files)?.is_some() {
+                return Ok(Some(name.started_ms));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads a manifest. `None` if the files are no backup.
+    fn describe(&self, name: Name, files: &Files) -> io::Result<Option<Backup>> {
+        let (Some(&dump), Some(&manifest)) = (files.get(&Kind::Dump), files.get(&Kind::Manifest))
+        else {
+            return Ok(None);
+        };
+        let text = match manifest {
+            1..=MANIFEST_BYTES_MAX => {
+                if_found(self.storage.read(name, Kind::Manifest, 0..manifest))?
+            }
+            _ => Some(Bytes::new()),
+        };
+        // Retention may have deleted it since the listing.
+        let Some(text) = text else { return Ok(None) };
+        let backup = serde_json::from_slice::<Backup>(&text).ok();
+        let backup = backup.filter(|it| it.name == name && it.bytes == dump);
+        if backup.is_none() {
+            tracing::warn!(%name, "ignoring a backup that does not match its manifest");
+        }
+        Ok(backup)
+    }
+}
+
+impl fmt::Debug for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Target").field(&self.location).finish()
+    }
+}
+
+/// A dump that is read one range at a time.
+struct Download<'a> {
+    storage: &'a dyn Storage,
+    name: Name,
+    /// The position after `buffer`.
+    offset: u64,
+    end: u64,
+    buffer: Bytes,
+}
+
+impl BufRead for Download<'_> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.buffer.is_empty() && self.offset < self.end {
+            let end = self.end.min(self.offset + RANGE_BYTES);
+            self.buffer = self.storage.read(self.name, Kind::Dump, self.offset..end)?;
+            self.offset = end;
+        }
+        Ok(&self.buffer)
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.buffer.advance(bytes);
+    }
+}
+
+impl Read for Download<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let count = self.fill_buf()?.read(into)?;
+        self.consume(count);
+        Ok(count)
+    }
+}
