@@ -19,6 +19,7 @@ use failure::{Exit, Failure};
 use interrupt::interrupted;
 use output::Output;
 
+mod backup;
 mod bench;
 mod call;
 mod check;
@@ -216,8 +217,11 @@ enum Command {
     Recover(recover::Args),
     /// Export the cluster's keys and topics to a text file.
     Dump(dump::Args),
-    /// Import a dump into a cluster.
+    /// Import a dump or a scheduled backup into a cluster.
     Restore(restore::Args),
+    /// List the scheduled backups, or take one now.
+    #[command(subcommand)]
+    Backup(backup::Command),
     /// Validate or print a configuration.
     #[command(subcommand)]
     Config(config::Command),
@@ -337,6 +341,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         | Command::Call(_)
         | Command::Request(_)
         | Command::Restore(_)
+        | Command::Backup(_)
         | Command::Status(_)
         | Command::Subscribe(_)
         | Command::Tick(_)
@@ -360,6 +365,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Peers(args) => wait(peers::run(args, context)),
         Command::Dump(args) => wait(dump::run(args, context)),
         Command::Restore(args) => wait(restore::run(args, context)),
+        Command::Backup(command) => wait(backup::run(command, context)),
         Command::Publish(args) => wait(publish::run(args, context)),
         Command::Recover(args) => recover::run(args, context),
         Command::Repair(args) => repair::run(args, context),

@@ -33,8 +33,8 @@ mod values;
 
 pub use file::FILE_BYTES_MAX;
 pub use settings::{
-    GatewaySettings, HeartbeatSettings, LimitsSettings, LogSettings, MemorySettings, NodeSettings,
-    PortsSettings, ReplicaSettings, Settings, TcpSettings,
+    BackupSettings, GatewaySettings, HeartbeatSettings, LimitsSettings, LogSettings,
+    MemorySettings, NodeSettings, PortsSettings, ReplicaSettings, Settings, TcpSettings,
 };
 pub use values::{InvalidSync, LogFormat, Sync};
 
@@ -69,6 +69,7 @@ pub struct Config {
     settings: Settings,
     memory: MemorySettings,
     ports: PortsSettings,
+    backup: BackupSettings,
     origins: Origins,
 }
 
@@ -225,6 +226,7 @@ pub struct Written {
     settings: Settings,
     memory: MemorySettings,
     ports: PortsSettings,
+    backup: BackupSettings,
     origins: Origins,
 }
 
@@ -238,6 +240,7 @@ impl Written {
         let command = <LogSettings as clap::Args>::augment_args(command);
         let command = <MemorySettings as clap::Args>::augment_args(command);
         let command = <PortsSettings as clap::Args>::augment_args(command);
+        let command = <BackupSettings as clap::Args>::augment_args(command);
         for (group, keys) in Settings::KEYS {
             for key in *keys {
                 let arg = command.get_arguments().find(|arg| arg.get_id() == key);
@@ -271,6 +274,12 @@ impl Written {
         Self { ports, ..self }
     }
 
+    /// Replaces the settings of scheduled backups.
+    #[must_use]
+    pub fn with_backup(self, backup: BackupSettings) -> Self {
+        Self { backup, ..self }
+    }
+
     /// Reads a configuration file.
     ///
     /// # Errors
@@ -298,6 +307,7 @@ impl Written {
             settings: self.settings.or(other.settings),
             memory: self.memory.or(other.memory),
             ports: self.ports.or(other.ports),
+            backup: self.backup.or(other.backup),
             origins,
         }
     }
@@ -339,6 +349,11 @@ impl Config {
     /// Returns the settings of the messaging ports.
     pub fn ports(&self) -> &PortsSettings {
         &self.ports
+    }
+
+    /// Returns the settings of scheduled backups.
+    pub fn backup(&self) -> &BackupSettings {
+        &self.backup
     }
 
     /// Checks that the data directory is a directory or does not exist yet.

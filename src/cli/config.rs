@@ -3,7 +3,9 @@
 
 use std::path::PathBuf;
 
-use zmesh::config::{Config, MemorySettings, PortsSettings, Settings, Size, Written};
+use zmesh::config::{
+    BackupSettings, Config, MemorySettings, PortsSettings, Settings, Size, Written,
+};
 
 use super::failure::Failure;
 use super::{Context, logging};
@@ -20,6 +22,8 @@ pub(super) struct ConfigArgs {
     memory: MemorySettings,
     #[command(flatten)]
     ports: PortsSettings,
+    #[command(flatten)]
+    backup: BackupSettings,
 }
 
 impl ConfigArgs {
@@ -30,6 +34,7 @@ impl ConfigArgs {
         settings.log = context.log.clone();
         let written = Written::from_args(settings, context.command_matches());
         let written = written.with_memory(self.memory.clone()).with_ports(self.ports.clone());
+        let written = written.with_backup(self.backup.clone());
         let config = match &self.config {
             Some(path) => written.or(Written::read(path)?).resolve()?,
             None => written.resolve()?,

@@ -26,7 +26,7 @@ use super::{Connect, Context, interrupted};
 pub(super) const QUORUM: &str =
     "see `zmesh status --all`: more than half of the members must be up";
 /// How long to wait for a quorum before the work starts.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of the write buffer in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 

@@ -1,7 +1,7 @@
-//! `zmesh restore`: imports a dump into a cluster.
+//! `zmesh restore`: imports a dump or a scheduled backup into a cluster.
 //!
 //! The whole dump is validated, and checked against the cluster, before anything is written. A pipe
-//! can be read only once, so its contents are spooled to an unnamed temporary file.
+//! can be read only once, so its contents are spooled to an unnamed temporary file, as is a download.
 
 use std::env;
 use std::fs::File;
@@ -12,12 +12,13 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use zmesh::dump::{Counts, DumpError, Import, ImportError, Reader};
 use zmesh::{Effect, ErrorCode, kv};
+use zmesh_server::backup::{Backup, Location, Name, Target};
 
 use super::client::Client;
 use super::dump::{QUORUM, has_log, require_quorum, summarize, with_deadline};
 use super::failure::{Exit, Failure};
 use super::progress::Progress;
-use super::{Connect, Context};
+use super::{Connect, Context, backup};
 
 /// The suggested next step after an interrupted restore.
 const AGAIN: &str = "run the command again with --merge to resume";
@@ -36,9 +37,13 @@ const BUFFER_BYTES: usize = 1 << 20;
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("timeout", |arg| arg.default_value("1h")))]
 pub(super) struct Args {
-    /// Dump file, or `-` for standard input. It is fully validated before anything is written;
-    /// piped input is spooled to TMPDIR, or /var/tmp by default.
+    /// Dump file, `-` for standard input, or a backup target: a directory or s3://BUCKET/PREFIX.
+    /// The dump is fully validated before anything is written; piped input and downloads are
+    /// spooled to TMPDIR, or /var/tmp by default.
     file: PathBuf,
+    /// The backup in the target, as `zmesh backup list` names it [default: the newest].
+    #[arg(long, value_name = "NAME")]
+    backup: Option<Name>,
     /// Restore into a non-empty cluster. Each key in the dump replaces the whole key of that name.
     /// A non-empty topic must match the start of the dump's topic, as after an interrupted restore,
     /// and receives the remaining records.
@@ -48,18 +53,40 @@ pub(super) struct Args {
     connect: Connect,
 }
 
+impl Args {
+    /// The argument, if it is a backup target rather than a dump.
+    fn target(&self) -> Option<&str> {
+        let text = self.file.to_str().filter(|text| *text != "-")?;
+        let is_url = text.contains(":/") && !self.file.exists();
+        (is_url || self.file.is_dir() || self.backup.is_some()).then_some(text)
+    }
+}
+
 /// Runs `zmesh restore`.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (source, counts) = Source::checked(&args.file, context)?;
+    let found = match args.target() {
+        Some(target) => Some(backup::find(target, args.backup, args.merge, &args.connect).await?),
+        None => None,
+    };
+    let (source, counts) = match &found {
+        Some((target, backup)) => Source::of_backup(target, backup, context)?,
+        None => Source::checked(&args.file, context)?,
+    };
+    let name = found.map(|(_, backup)| backup.name);
     let client = Client::connect(&args.connect).await?;
     let restored = restore(&client, args, &source, counts, context).await;
     client.close().await;
     let removed = restored?;
     if context.out.is_json() {
         let omitted = json!({ "removed_records": removed });
-        return context.out.json(&json!({ "restored": counts, "omitted": omitted }));
+        let mut json = json!({ "restored": counts, "omitted": omitted });
+        if let Some(name) = name {
+            json["backup"] = json!(name);
+        }
+        return context.out.json(&json);
     }
     let summary = summarize(&Counts { records: counts.records.saturating_sub(removed), ..counts });
+    let summary = summary + &name.map(|name| format!(" from {name}")).unwrap_or_default();
     context.out.text(&match removed {
         0 => format!("restored {summary}"),
         _ => format!(
@@ -174,20 +201,49 @@ impl Source {
         };
         let mut file = opened.map_err(cannot)?;
         let found = file.metadata().map_err(cannot)?;
-        let mut progress = Progress::at_terminal(context.out);
-        let mut on_progress = |bytes| progress.set("bytes checked", bytes, found.len().max(bytes));
-        if found.is_file() {
-            let start = file.stream_position().map_err(cannot)?;
-            let counts = check(&name, &file, &mut on_progress)?;
-            return Ok((Self { name, file, start }, counts));
+        if !found.is_file() {
+            return Self::spooled(name, file, 0, context);
         }
+        let start = file.stream_position().map_err(cannot)?;
+        let counts = check(&name, &file, found.len(), context)?;
+        Ok((Self { name, file, start }, counts))
+    }
+
+    /// Validates the dump of a backup.
+    fn of_backup(
+        target: &Target,
+        backup: &Backup,
+        context: &Context,
+    ) -> Result<(Self, Counts), Failure> {
+        let (location, file) = (target.location(), backup.name.dump_file());
+        let checked = match location {
+            Location::Directory(folder) => Self::checked(&folder.join(file), context),
+            Location::S3 { .. } => Self::spooled(
+                format!("{location}{file}"),
+                target.read(backup),
+                backup.bytes,
+                context,
+            ),
+        };
+        checked.map_err(|failure| match failure.exit() == Exit::Corrupt {
+            true => failure.next("choose another from `zmesh backup list` with --backup NAME"),
+            false => failure,
+        })
+    }
+
+    /// Validates a dump of about `bytes` bytes while it copies it to a temporary file.
+    fn spooled(
+        name: String,
+        from: impl Read,
+        bytes: u64,
+        context: &Context,
+    ) -> Result<(Self, Counts), Failure> {
         let folder = spool_dir();
         let spool = tempfile::tempfile_in(&folder).map_err(|error| {
             let message = format!("cannot spool {name} to {}: {error}", folder.display());
             Failure::new(Exit::Refused, message).next(NO_SPACE)
         })?;
-        let counts =
-            check(&name, Tee { from: file, to: &spool, folder: &folder }, &mut on_progress)?;
+        let counts = check(&name, Tee { from, to: &spool, folder: &folder }, bytes, context)?;
         Ok((Self { name, file: spool, start: 0 }, counts))
     }
 
@@ -205,14 +261,12 @@ fn spool_dir() -> PathBuf {
     env::var_os("TMPDIR").map(PathBuf::from).or_else(on_disk).unwrap_or_else(env::temp_dir)
 }
 
-fn check(
-    name: &str,
-    input: impl Read,
-    on_progress: &mut dyn FnMut(u64),
-) -> Result<Counts, Failure> {
+fn check(name: &str, input: impl Read, total: u64, context: &Context) -> Result<Counts, Failure> {
+    let mut progress = Progress::at_terminal(context.out);
+    let mut on_progress = |bytes| progress.set("bytes checked", bytes, total.max(bytes));
     let input = BufReader::with_capacity(BUFFER_BYTES, input);
     let mut reader = Reader::new(input).map_err(|error| refused(name, 1, &error))?;
-    reader.check(on_progress).map_err(|error| refused(name, reader.lines(), &error))
+    reader.check(&mut on_progress).map_err(|error| refused(name, reader.lines(), &error))
 }
 
 /// Converts an error that prevents the restore from starting.
@@ -240,13 +294,13 @@ fn refused(name: &str, line: u64, error: &DumpError) -> Failure {
 }
 
 /// A reader that also writes all data to a spool file.
-struct Tee<'a> {
-    from: File,
+struct Tee<'a, R> {
+    from: R,
     to: &'a File,
     folder: &'a Path,
 }
 
-impl Read for Tee<'_> {
+impl<R: Read> Read for Tee<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(buffer)?;
         self.to.write_all(&buffer[..count]).map_err(|error| {

@@ -50,6 +50,7 @@ use super::ports::Ports;
 use super::{Context, logging, print, process, version};
 use memory::Plan;
 
+mod backups;
 mod memory;
 mod store_ceiling;
 
@@ -132,6 +133,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let id = config.node_id();
     let exporter = start_diagnostics(&config, &id, context)?;
     let mut stop = Stop::new(args.exit_with_parent.then(io::stdin))?;
+    let backup_target = backups::target(&config)?;
     check_descriptors();
     if config.node.keys.is_some() {
         keyring::forbid_core_dumps();
@@ -154,6 +156,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let ports = Ports::start(&node, host.as_ref(), &config, &build(&config))?;
     let addresses = ports.addresses();
     let store = host.as_ref().map(Host::store).zip(ceiling);
+    let backups = backups::start(&node, host.as_ref(), backup_target, &config)?;
     let running = async {
         store_ceiling::check(&node, store).await?;
         serve(&node, host.as_ref(), &config, args.print.as_deref(), context.out, &addresses)?;
@@ -168,6 +171,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         ended = ended(&node, host.as_ref(), config.replica.as_ref()) => Err(ended),
         ended = running => ended,
         never = store_ceiling::maintain(&node, store) => match never {},
+        never = backups => match never {},
     };
     ports.stop().await;
     if ended.is_ok() {

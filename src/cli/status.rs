@@ -84,6 +84,8 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
         unlinked.iter().map(|unlinked| (&status.node, unlinked))
     };
     unlinked::print(rows.iter().flat_map(missing), out)?;
+    let backups = super::backup::remarks(rows.iter().map(|row| &row.status));
+    backups.iter().try_for_each(|remark| out.text(remark))?;
     // All members of a site hold the same store, so only the most advanced one reports on it.
     let mut stores: Vec<_> =
         rows.iter().filter_map(|row| Some((row.status.running()?, row.store?))).collect();

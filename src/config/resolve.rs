@@ -12,6 +12,7 @@ use super::{
     LogConfig, Origin, Origins, Period, Size, Written,
 };
 
+mod backup;
 mod gateway;
 mod nats;
 pub(super) mod node;
@@ -24,7 +25,7 @@ const PINGS_PER_GHOST_TIMEOUT_MIN: u32 = 2;
 type Result<T> = std::result::Result<T, ConfigError>;
 
 pub(super) fn resolve(written: Written) -> Result<Config> {
-    let Written { mut settings, mut memory, mut ports, origins } = written;
+    let Written { mut settings, mut memory, mut ports, mut backup, origins } = written;
     let mut resolver = Resolver { origins, warnings: Vec::new() };
     let node = resolver.node(&mut settings.node, settings.replica.data_dir.as_deref())?;
     let heartbeat = resolver.heartbeat(&mut settings.heartbeat)?;
@@ -37,6 +38,7 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
     resolver.nats(&mut ports, &node, settings.limits.payload_max())?;
     settings.log.complete(&resolver.origins)?;
     let log = LogConfig { level: settings.log.level(), format: settings.log.format() };
+    resolver.backup(&mut backup, replica.is_some())?;
     let Resolver { origins, warnings } = resolver;
     Ok(Config {
         node,
@@ -49,6 +51,7 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
         settings,
         memory,
         ports,
+        backup,
         origins,
     })
 }

@@ -7,6 +7,7 @@
 
 use super::print::PrintedSetting;
 
+mod backup;
 mod gateway;
 mod heartbeat;
 mod limits;
@@ -17,6 +18,7 @@ mod ports;
 mod replica;
 mod tcp;
 
+pub use backup::BackupSettings;
 pub use gateway::GatewaySettings;
 pub use heartbeat::HeartbeatSettings;
 pub use limits::LimitsSettings;
@@ -27,8 +29,8 @@ pub use ports::PortsSettings;
 pub use replica::ReplicaSettings;
 pub use tcp::TcpSettings;
 
-/// All settings except [`MemorySettings`] and [`PortsSettings`], from one source or merged from
-/// several.
+/// All settings except [`BackupSettings`], [`MemorySettings`] and [`PortsSettings`], from one
+/// source or merged from several.
 ///
 /// # Examples
 ///
@@ -75,6 +77,7 @@ impl Settings {
         LimitsSettings::KEYS,
         MemorySettings::KEYS,
         ReplicaSettings::KEYS,
+        BackupSettings::KEYS,
         GatewaySettings::KEYS,
         TcpSettings::KEYS,
         PortsSettings::KEYS,
@@ -99,6 +102,7 @@ impl Settings {
         &self,
         memory: &MemorySettings,
         ports: &PortsSettings,
+        backup: &BackupSettings,
     ) -> Vec<(&'static str, Vec<PrintedSetting>)> {
         vec![
             self.node.values(),
@@ -106,6 +110,7 @@ impl Settings {
             self.limits.values(),
             memory.values(),
             self.replica.values(),
+            backup.values(),
             self.gateway.values(),
             self.tcp.values(),
             ports.values(),
@@ -123,6 +128,7 @@ pub(super) struct Tables {
     limits: LimitsSettings,
     memory: MemorySettings,
     replica: ReplicaSettings,
+    backup: BackupSettings,
     gateway: GatewaySettings,
     tcp: TcpSettings,
     ports: PortsSettings,
@@ -130,8 +136,9 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    pub(super) fn split(self) -> (Settings, MemorySettings, PortsSettings) {
-        let Self { node, heartbeat, limits, memory, replica, gateway, tcp, ports, log } = self;
-        (Settings { node, heartbeat, limits, replica, gateway, tcp, log }, memory, ports)
+    pub(super) fn split(self) -> (Settings, MemorySettings, PortsSettings, BackupSettings) {
+        let Self { node, heartbeat, limits, memory, replica, backup, gateway, tcp, ports, log } =
+            self;
+        (Settings { node, heartbeat, limits, replica, gateway, tcp, log }, memory, ports, backup)
     }
 }

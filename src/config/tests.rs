@@ -274,8 +274,9 @@ fn help_names_the_default_of_each_setting() {
     let command = <LogSettings as clap::Args>::augment_args(command);
     let command = <MemorySettings as clap::Args>::augment_args(command);
     let command = <PortsSettings as clap::Args>::augment_args(command);
+    let command = <BackupSettings as clap::Args>::augment_args(command);
     let config = resolve(&format!("{REPLICA}[gateway]\nhttp = \"127.0.0.1:1\"")).unwrap();
-    for (group, values) in config.settings.values(&config.memory, &config.ports) {
+    for (group, values) in config.settings.values(&config.memory, &config.ports, &config.backup) {
         for (key, value) in values {
             let arg = command.get_arguments().find(|arg| arg.get_id() == key).unwrap();
             let help = arg.get_help().unwrap().to_string();
