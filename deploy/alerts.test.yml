@@ -4,6 +4,27 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      # A member that cannot read the target does not fire the alert.
+      - {series: 'zmesh_backup_age_seconds{job="fresh", instance="a"}', values: '0+60x60'}
+      - {series: 'zmesh_backup_age_seconds{job="fresh", instance="b"}', values: 'Inf+0x60'}
+      - {series: 'zmesh_backup_age_seconds{job="never", instance="a"}', values: 'Inf+0x60'}
+      - {series: 'zmesh_backup_age_seconds{job="stale", instance="a"}', values: '3600+60x60'}
+      - {series: 'zmesh_backup_interval_seconds{job="fresh", instance="a"}', values: '3600x60'}
+      - {series: 'zmesh_backup_interval_seconds{job="never", instance="a"}', values: '3600x60'}
+      - {series: 'zmesh_backup_interval_seconds{job="stale", instance="a"}', values: '3600x60'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: ZmeshBackupOverdue, exp_alerts: []}
+      - eval_time: 50m
+        alertname: ZmeshBackupOverdue
+        exp_alerts:
+          - exp_labels: {severity: critical, job: never}
+            exp_annotations: &backup
+              summary: "There is no recent verified backup"
+              next: "Find the cause with zmesh status --all, then take one: zmesh backup now."
+          - exp_labels: {severity: critical, job: stale}
+            exp_annotations: *backup
+  - interval: 1m
+    input_series:
       - {series: 'up{job="zmesh", instance="a"}', values: '1 1 0 0 0 0'}
       - {series: 'zmesh_replica_has_leader{job="zmesh", instance="a", service="kv"}', values: '1 0 0 0 0 0'}
       - {series: 'zmesh_replica_has_leader{job="zmesh", instance="b", service="kv"}', values: '1 1 0 0 0 0'}

@@ -103,6 +103,13 @@ groups:
         annotations:
           summary: "{{ $labels.service }} on {{ $labels.instance }} has corrupt or diverged data"
           next: "Compare the members with zmesh check, and replace the faulty one."
+      - alert: ZmeshBackupOverdue
+        expr: min by (job) (zmesh_backup_age_seconds) > 1.5 * min by (job) (zmesh_backup_interval_seconds)
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "There is no recent verified backup"
+          next: "Find the cause with zmesh status --all, then take one: zmesh backup now."
       - alert: ZmeshLosses
         expr: sum by (job, instance, cause) (rate(zmesh_drops_total[5m])) > 1
         for: 10m

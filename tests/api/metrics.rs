@@ -31,6 +31,7 @@ async fn metrics_reference_is_current() {
     topic.append(Record::new("one")).await.unwrap();
     topic.cursor("reader").store(0).await.unwrap();
     topic.group("workers").create(Start::First, GroupOptions::default()).await.unwrap();
+    cluster.node(0).set_system_label("_backup", Some("idle 1000 0 0".to_owned()));
     let build = status::ask(cluster.client(), cluster.node(0).id(), DEADLINE).await.unwrap().build;
     let ports: Vec<_> = (0..3).map(|member| open_ports(&cluster, member, build.clone())).collect();
 
@@ -72,6 +73,7 @@ async fn exchange(address: SocketAddr, request: &str) -> String {
 fn declared() -> impl Iterator<Item = &'static str> {
     let sources = [
         include_str!("../../crates/zmesh-ports/src/http/metrics.rs"),
+        include_str!("../../crates/zmesh-ports/src/http/metrics/backups.rs"),
         include_str!("../../crates/zmesh-ports/src/http/metrics/memory.rs"),
         include_str!("../../crates/zmesh-ports/src/http/metrics/messaging.rs"),
         include_str!("../../crates/zmesh-ports/src/http/metrics/mirrors.rs"),

@@ -4,6 +4,7 @@
 //! short-lived. At most a thousand topics, a thousand consumer groups and a thousand cursors are
 //! reported.
 
+mod backups;
 mod consumers;
 mod memory;
 mod messaging;
@@ -72,6 +73,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     if let Some(host) = &mesh.host {
         outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
     }
+    backups::backups(&mesh.node, &mut text);
     durations(mesh, &mut text);
     requests(mesh, traffic, &mut text);
     tcp(&mesh.tcp.lock(), &mut text);

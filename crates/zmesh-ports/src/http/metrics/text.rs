@@ -133,6 +133,7 @@ impl Metric<'_> {
         self.text.push_str(if labels.count() == 0 { " " } else { "} " });
         let _infallible = match value {
             Number::Whole(value) => writeln!(self.text, "{value}"),
+            Number::Real(f64::INFINITY) => writeln!(self.text, "+Inf"),
             Number::Real(value) => writeln!(self.text, "{value:?}"),
         };
     }
