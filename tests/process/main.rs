@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
 mod axis;
+mod backup;
 mod cli;
 mod clients;
 mod cluster;
