@@ -62,6 +62,7 @@
 //! | edit a shared document | [`document::Document`] |
 //! | run replicas | [`host::Host`], or for a custom state machine: [`replica::Replica`] |
 //! | add, promote and remove members from any node | [`replica::Admin`] |
+//! | manage identities and permissions | [`access::Access`], `zmesh access` |
 //! | back up and restore everything | [`dump`], `zmesh dump` |
 //! | mirror a topic or keys to another cluster | [`mirror`], `zmesh mirror` |
 //! | query another node's status | [`status::ask`] |
@@ -117,7 +118,7 @@ pub use zmesh_node::node::{
     NodeStatus, On, Outcome, Peer, PeerView, RegisterError, Request, RequestAll, RequestError,
     Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked, WaitError, route,
 };
-pub use zmesh_node::{call, publish, replica, site, status};
+pub use zmesh_node::{access, call, publish, replica, site, status};
 #[cfg(feature = "http")]
 pub use zmesh_ports::http as gateway;
 #[cfg(feature = "tcp")]

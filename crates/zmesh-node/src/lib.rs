@@ -8,9 +8,11 @@
 // A wire format is defined in one place, even in a build that has only one of its ends.
 #![cfg_attr(not(feature = "replica"), allow(dead_code, unreachable_pub))]
 
+pub mod access;
 pub mod call;
 #[cfg(feature = "document")]
 pub mod document;
+mod guard;
 pub mod kv;
 pub mod log;
 pub mod node;

@@ -477,6 +477,11 @@ impl Node {
         self.handle.shared.clock
     }
 
+    /// The node's policy, and its accounts of denials and rates.
+    pub(crate) fn guard(&self) -> &Arc<crate::guard::Guard> {
+        &self.handle.shared.guard
+    }
+
     /// The wall clock of this node.
     #[doc(hidden)]
     pub fn wall(&self) -> &Wall {

@@ -22,6 +22,7 @@ use crate::replica::{AckLevel, Acknowledged, Acks, Applied, Client, ClientError,
 mod capacity;
 mod lock;
 mod outbox;
+mod policy;
 mod query;
 mod read;
 mod revision;

@@ -34,6 +34,8 @@ pub mod extension;
 mod kind;
 #[doc(hidden)]
 pub mod outbox;
+#[doc(hidden)]
+pub mod policy;
 mod query;
 mod range;
 mod response;

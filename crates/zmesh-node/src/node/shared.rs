@@ -21,6 +21,7 @@ use super::route::{Choice, Filter};
 use super::unfinished::Unfinished;
 use super::window::Windows;
 use super::worker;
+use crate::guard::Guard;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::handlers::Verb;
 use crate::time::histogram::Histogram;
@@ -51,6 +52,7 @@ impl Ticket {
 /// The state shared by a node's handles and its driver.
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
+    pub(crate) guard: Arc<Guard>,
     pub(super) lifecycle: Lifecycle,
     state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
@@ -104,6 +106,7 @@ impl Shared {
     ) -> Self {
         Self {
             clock,
+            guard: Arc::new(Guard::new(clock)),
             lifecycle: Lifecycle::new(runtime),
             state: Mutex::new(State {
                 core,

@@ -62,7 +62,11 @@ impl Kv {
         if is_unknown { self.send(reader, fallback).await } else { Ok((node, applied)) }
     }
 
-    async fn send(&self, reader: Reader<'_>, query: Bytes) -> Result<(NodeId, Applied), Error> {
+    pub(super) async fn send(
+        &self,
+        reader: Reader<'_>,
+        query: Bytes,
+    ) -> Result<(NodeId, Applied), Error> {
         // Linearizable reads are the common case, so the others do not enlarge their future.
         Ok(match reader {
             Reader::Leader => self.client.query(query).await,

@@ -1,0 +1,170 @@
+//! Identities and permissions: one policy for the mesh and every port.
+//!
+//! The store keeps the policy, and every node with keys or ports follows it. Administrators edit it
+//! through [`Access`].
+
+// Shell: the handle talks to the store.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use tokio::sync::watch;
+pub use zmesh_protocol::access::{
+    AUDIT_TOPIC, Account, ByteQuota, Cause, Change, Decision, Definition, Denied, Identity,
+    InvalidPolicy, JoinToken, POLICY_BYTES_MAX, Policy, Quota, Redemption, Rejected, Rights, Rule,
+    Scope, Span, Token, TokenHash, Verb, Who,
+};
+
+use crate::id::NodeId;
+use crate::kv::Kv;
+use crate::kv::command::policy::PolicyCommand;
+use crate::node::Node;
+
+mod error;
+
+pub use error::Error;
+
+/// The random bytes of a bearer token.
+const TOKEN_BYTES: usize = 32;
+
+/// A handle to the access policy of a node's mesh. Clones are cheap.
+///
+/// # Examples
+///
+/// ```
+/// # async fn example(node: zmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
+/// use zmesh::access::{Account, Change};
+/// use zmesh::keys::Role;
+///
+/// let access = node.access();
+/// access
+///     .change([
+///         Change::AddIdentity("billing".parse()?, Account::new(Role::Client)),
+///         Change::Grant("billing write invoices/".parse()?),
+///         Change::Enforce(true),
+///     ])
+///     .await?;
+/// let token = access.issue_token("billing".parse()?, None).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Access {
+    node: Node,
+    timeout: Duration,
+}
+
+impl Node {
+    /// Returns a handle to the access policy.
+    pub fn access(&self) -> Access {
+        Access { node: self.clone(), timeout: Duration::from_secs(5) }
+    }
+}
+
+impl Access {
+    /// Sets the timeout of operations on the store, including retries [default: 5 s].
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// The policy that this node applies now. It works without a quorum.
+    pub fn policy(&self) -> Arc<Policy> {
+        self.node.guard().policy()
+    }
+
+    /// Follows the policy. It also changes, with the same revision, when a credential expires.
+    #[doc(hidden)]
+    pub fn changes(&self) -> watch::Receiver<Arc<Policy>> {
+        self.node.guard().changes()
+    }
+
+    /// Records a denial in the metrics, the log output and the audit topic.
+    #[doc(hidden)]
+    pub fn denied(&self, denied: &Denied) {
+        self.node.guard().denied(denied);
+    }
+
+    /// Counts an operation against the rate quotas, and records a denial.
+    #[doc(hidden)]
+    #[inline]
+    pub fn charge(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
+        self.node.guard().charge(rights, verb, name)
+    }
+
+    /// Checks an operation against `rights` and the rate quotas, and records a denial.
+    ///
+    /// # Errors
+    ///
+    /// [`Denied`]: the caller must not perform the operation.
+    #[inline]
+    pub fn admit(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
+        self.node.guard().admit(rights, verb, name)
+    }
+
+    /// Reads the latest policy from the store's leader.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Store`]; a read has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn read(&self) -> Result<Definition, Error> {
+        Ok(self.kv().policy(None).await?)
+    }
+
+    /// Applies all changes or none, and returns the policy's revision. It needs the role `admin` or
+    /// `peer`, and works in a full store. Nodes apply the new revision within a second.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Rejected`]: a change does not fit the policy. Nothing was changed.
+    /// - [`Error::Store`]: see [`Error::effect`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn change(&self, changes: impl IntoIterator<Item = Change>) -> Result<u64, Error> {
+        let command = PolicyCommand { by: self.author(), changes: changes.into_iter().collect() };
+        Ok(self.kv().change_policy(&command).await??)
+    }
+
+    /// Generates a bearer token for an identity. The store keeps only its hash, so it cannot be
+    /// shown again.
+    ///
+    /// # Errors
+    ///
+    /// As [`change`](Self::change).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future may leave a token in the policy that nobody has.
+    pub async fn issue_token(
+        &self,
+        name: NodeId,
+        until: Option<SystemTime>,
+    ) -> Result<String, Error> {
+        let mut random = [0_u8; TOKEN_BYTES];
+        getrandom::fill(&mut random).map_err(|error| Error::NoRandomness(error.to_string()))?;
+        let token = format!("zmt_{}", random.map(|byte| format!("{byte:02x}")).concat());
+        let hash = TokenHash::of(token.as_bytes());
+        self.change([Change::AddToken(name, hash, Token::new(until))]).await?;
+        Ok(token)
+    }
+
+    fn kv(&self) -> Kv {
+        Kv::new(&self.node).with_timeout(self.timeout)
+    }
+
+    /// How the audit topic names this node as the author of a change.
+    fn author(&self) -> String {
+        let Some(key) = self.node.keys().map(|keys| keys.public()) else {
+            return self.node.id().to_string();
+        };
+        match self.policy().identify_key(&key) {
+            Some(identity) => identity.name().to_string(),
+            None => format!("{} with key {key}", self.node.id()),
+        }
+    }
+}

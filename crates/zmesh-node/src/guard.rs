@@ -1,0 +1,92 @@
+//! Shell: What every part of a node shares to enforce the policy: the current policy, the rate
+//! quotas and the record of denials.
+//!
+//! It does not know the node, so the core's shell can use it. Its locks are leaves: it calls
+//! nothing while it holds one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use zmesh_protocol::access::{Denied, Meter, Policy, Rights, Verb};
+
+use crate::time::Clock;
+
+mod denials;
+
+pub(crate) use denials::Denials;
+
+#[derive(Debug)]
+pub(crate) struct Guard {
+    clock: Clock,
+    policy: watch::Sender<Arc<Policy>>,
+    meter: Mutex<Meter>,
+    denied: AtomicU64,
+    unreported: Mutex<Denials>,
+    has_unreported: Notify,
+}
+
+impl Guard {
+    pub(crate) fn new(clock: Clock) -> Self {
+        Self {
+            clock,
+            policy: watch::Sender::new(Arc::default()),
+            meter: Mutex::default(),
+            denied: AtomicU64::new(0),
+            unreported: Mutex::default(),
+            has_unreported: Notify::new(),
+        }
+    }
+
+    pub(crate) fn policy(&self) -> Arc<Policy> {
+        Arc::clone(&self.policy.borrow())
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<Arc<Policy>> {
+        self.policy.subscribe()
+    }
+
+    /// Publishes a policy that the core already has.
+    pub(crate) fn publish(&self, policy: Arc<Policy>) {
+        self.policy.send_replace(policy);
+    }
+
+    /// Counts a denial, and queues it for the log output and the audit topic.
+    #[cold]
+    pub(crate) fn denied(&self, denied: &Denied) {
+        self.denied.fetch_add(1, Ordering::Relaxed);
+        if self.unreported.lock().add(denied) {
+            self.has_unreported.notify_one();
+        }
+    }
+
+    /// Counts an operation against the rate quotas, and records a denial. Without such a quota, it
+    /// takes no lock.
+    #[inline]
+    pub(crate) fn charge(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
+        if !rights.has_rate_quota() {
+            return Ok(());
+        }
+        let charged = self.meter.lock().charge(self.clock.now(), rights, verb, name);
+        charged.inspect_err(|denied| self.denied(denied))
+    }
+
+    /// Checks the right, charges the rate quotas, and records a denial.
+    #[inline]
+    pub(crate) fn admit(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
+        rights.check(verb, name).inspect_err(|denied| self.denied(denied))?;
+        self.charge(rights, verb, name)
+    }
+
+    /// The number of denials since the node started.
+    pub(crate) fn denied_total(&self) -> u64 {
+        self.denied.load(Ordering::Relaxed)
+    }
+
+    /// Waits for denials, and takes those since the last call.
+    pub(crate) async fn take_denials(&self) -> Denials {
+        self.has_unreported.notified().await;
+        std::mem::take(&mut *self.unreported.lock())
+    }
+}

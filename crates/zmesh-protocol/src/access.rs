@@ -1,0 +1,35 @@
+//! The access policy: who the identities of a mesh are, and what each of them may do.
+//!
+//! A [`Definition`] is what the store keeps, and a [`Change`] edits it. A [`Policy`] is a
+//! definition compiled for decisions. It gives each [`Identity`] its [`Rights`].
+//!
+//! Pure: time and randomness are passed in. Invariant: rules only allow, so adding a rule never
+//! takes a right away.
+
+mod change;
+mod definition;
+mod denied;
+mod identity;
+mod meter;
+mod policy;
+mod prefixes;
+mod quota;
+mod ranges;
+mod rights;
+mod rule;
+mod subjects;
+mod text;
+mod token;
+
+pub use change::{Change, Redemption, Rejected};
+pub use definition::{Account, Definition, JoinToken, POLICY_BYTES_MAX, Token};
+pub use denied::{Cause, Denied};
+pub use identity::{Identity, Who};
+pub use meter::Meter;
+pub use policy::{Decision, Policy};
+pub use quota::{ByteQuota, Quota, Scope};
+pub use ranges::Span;
+pub use rights::{AUDIT_TOPIC, Rights};
+pub use rule::{Rule, Verb};
+pub use text::InvalidPolicy;
+pub use token::TokenHash;

@@ -1,0 +1,299 @@
+//! The changes that administrators make to a policy.
+//!
+//! Pure and deterministic: the store's state machine applies these, so a change to their effect
+//! needs a new feature level. Invariant: a list of changes applies entirely or not at all.
+
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+
+use super::definition::{Account, Definition, JoinToken, POLICY_BYTES_MAX, Token, has_expired};
+use super::quota::Quota;
+use super::rule::Rule;
+use super::text;
+use super::token::TokenHash;
+use crate::id::NodeId;
+use crate::keys::{PublicKey, Role};
+
+/// What a full policy keeps free, so that it can still be tightened.
+const RESERVE_BYTES: usize = 64 << 10;
+/// How many temporary keys an identity keeps. The owner of a dropped key joins again.
+const TEMPORARY_KEYS_MAX: usize = 256;
+/// How many keys join tokens can give one identity.
+const KEYS_MAX: usize = 1_024;
+
+/// One edit of a [`Definition`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Change {
+    /// Adds an identity. One that exists keeps its keys and tokens, and gets everything else from
+    /// the account.
+    AddIdentity(NodeId, Account),
+    /// Adds a join token, or replaces its properties.
+    AddJoinToken(JoinToken),
+    /// Adds a bearer token to an identity.
+    AddToken(NodeId, TokenHash, Token),
+    /// Adds an identity with one key, unless the policy knows the name or the key.
+    Enroll {
+        /// The name.
+        name: NodeId,
+        /// The role.
+        #[serde(deserialize_with = "text::role")]
+        role: Role,
+        /// The key.
+        #[serde(deserialize_with = "text::key")]
+        key: PublicKey,
+    },
+    /// Turns enforcement on or off.
+    Enforce(bool),
+    /// Rejects all changes of the list unless the policy has this revision.
+    Expect(u64),
+    /// Adds a rule.
+    Grant(Rule),
+    /// Uses a join token to add an identity. Repeating it changes nothing, and succeeds.
+    Redeem(Redemption),
+    /// Revokes the credentials of an identity, and frees its name. Its rules remain.
+    RemoveIdentity(NodeId),
+    /// Replaces everything but the revision.
+    Replace(Definition),
+    /// Revokes an identity with its keys and tokens. No join token can claim its name.
+    RevokeIdentity(NodeId),
+    /// Revokes the join token with this key. Identities that it has added remain.
+    RevokeJoinToken(#[serde(deserialize_with = "text::key")] PublicKey),
+    /// Revokes a key, whether or not an identity has it.
+    RevokeKey(#[serde(deserialize_with = "text::key")] PublicKey),
+    /// Revokes the bearer token with this [id](TokenHash::id).
+    RevokeToken(String),
+    /// Sets or removes the quota of a scope.
+    SetQuota(Quota),
+    /// Removes a rule.
+    Withdraw(Rule),
+}
+
+/// The use of a join token.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct Redemption {
+    /// The token's key, which the newcomer has proved to own.
+    #[serde(deserialize_with = "text::key")]
+    pub token: PublicKey,
+    /// The name of the identity.
+    pub name: NodeId,
+    /// Its role, which is at most that of the token.
+    #[serde(deserialize_with = "text::role")]
+    pub role: Role,
+    /// The newcomer's own key.
+    #[serde(deserialize_with = "text::key")]
+    pub key: PublicKey,
+    /// Whether the key is [temporary](Account::temporary_keys).
+    pub temporary: bool,
+}
+
+/// Why a list of changes was rejected. Nothing has changed.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Rejected {
+    /// The policy does not have the expected revision, but this one.
+    #[error("the policy has changed meanwhile, and is at revision {0}; read it again")]
+    Conflict(u64),
+    /// The result would be inconsistent.
+    #[error("{0}")]
+    Invalid(String),
+    /// The name belongs to another identity, or the join token is for another name.
+    #[error("the name {0} is taken, or the join token is for another name")]
+    Name(NodeId),
+    /// There is no such identity, token or rule.
+    #[error("the policy has no {0}")]
+    NotFound(String),
+    /// The join token has expired.
+    #[error("the join token has expired; ask for a new one")]
+    TokenExpired,
+    /// The join token is unknown or revoked.
+    #[error("the join token is unknown or revoked; ask for a new one")]
+    TokenUnknown,
+    /// The single-use join token has been used.
+    #[error("the join token has already been used; ask for a new one")]
+    TokenUsed,
+    /// The policy would exceed [`POLICY_BYTES_MAX`].
+    #[error("the policy is limited to {POLICY_BYTES_MAX} bytes; remove identities or rules")]
+    TooLarge,
+}
+
+impl Definition {
+    /// Returns the definition after `changes`. It has the next revision, unless nothing changed.
+    ///
+    /// # Errors
+    ///
+    /// [`Rejected`]: one of the changes is not possible.
+    pub fn changed(&self, changes: &[Change], now: SystemTime) -> Result<Self, Rejected> {
+        let mut next = self.clone();
+        changes.iter().try_for_each(|change| next.apply(change, now))?;
+        if next == *self {
+            return Ok(next);
+        }
+        next.revision = self.revision.saturating_add(1);
+        next.join_tokens.retain(|token| !token.has_expired(now));
+        for account in next.identities.values_mut() {
+            account.temporary_keys.retain(|key| account.keys.contains(key));
+            account.tokens.retain(|_, token| !has_expired(token.until, now));
+        }
+        next.validate().map_err(|invalid| Rejected::Invalid(invalid.0))?;
+        let reserve = if changes.iter().all(Change::may_use_reserve) { 0 } else { RESERVE_BYTES };
+        match next.encode().len() + reserve > POLICY_BYTES_MAX {
+            true => Err(Rejected::TooLarge),
+            false => Ok(next),
+        }
+    }
+
+    fn apply(&mut self, change: &Change, now: SystemTime) -> Result<(), Rejected> {
+        match change {
+            Change::AddIdentity(name, account) => self.add_identity(name, account.clone()),
+            Change::AddJoinToken(token) => match self.join_token(&token.key) {
+                Some(at) => self.join_tokens[at] = token.clone(),
+                None => self.join_tokens.push(token.clone()),
+            },
+            Change::AddToken(name, hash, token) => {
+                let account = self.account(name)?;
+                if account.role_at(now) == Role::Revoked {
+                    return Err(Rejected::Invalid(format!("{name} is revoked or has expired")));
+                }
+                account.tokens.insert(*hash, *token);
+            }
+            Change::Enforce(enforced) => self.enforced = *enforced,
+            Change::Enroll { name, role, key } => {
+                if !self.identities.contains_key(name) && !self.knows(key) {
+                    self.add_identity(name, Account { keys: [*key].into(), ..Account::new(*role) });
+                }
+            }
+            Change::Expect(revision) if *revision == self.revision => {}
+            Change::Expect(_) => return Err(Rejected::Conflict(self.revision)),
+            Change::Grant(rule) => {
+                self.rules.insert(rule.clone());
+            }
+            Change::Redeem(redemption) => self.redeem(redemption, now)?,
+            Change::RemoveIdentity(name) => {
+                self.revoke(name)?;
+                self.identities.remove(name);
+            }
+            Change::Replace(other) => *self = Self { revision: self.revision, ..other.clone() },
+            Change::RevokeIdentity(name) => self.revoke(name)?,
+            Change::RevokeJoinToken(key) => {
+                let at = self.join_token(key).ok_or(Rejected::TokenUnknown)?;
+                self.join_tokens.remove(at);
+            }
+            Change::RevokeKey(key) => {
+                self.identities.values_mut().for_each(|it| it.keys.retain(|other| other != key));
+                self.revoked_keys.insert(*key);
+            }
+            Change::RevokeToken(id) => self.revoke_token(id)?,
+            Change::SetQuota(quota) => {
+                self.quotas.retain(|other| other.scope != quota.scope);
+                if quota.bytes.is_some() || quota.rate.is_some() {
+                    self.quotas.push(quota.clone());
+                }
+                self.quotas.sort_by(|a, b| a.scope.cmp(&b.scope));
+            }
+            Change::Withdraw(rule) => {
+                if !self.rules.remove(rule) {
+                    return Err(Rejected::NotFound(format!("rule `{rule}`")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn account(&mut self, name: &NodeId) -> Result<&mut Account, Rejected> {
+        self.identities.get_mut(name).ok_or_else(|| Rejected::NotFound(format!("identity {name}")))
+    }
+
+    fn revoke(&mut self, name: &NodeId) -> Result<(), Rejected> {
+        let before = std::mem::replace(self.account(name)?, Account::new(Role::Revoked));
+        self.revoked_keys.extend(before.keys);
+        Ok(())
+    }
+
+    fn add_identity(&mut self, name: &NodeId, mut account: Account) {
+        if let Some(before) = self.identities.remove(name) {
+            account.keys.extend(before.keys);
+            account.temporary_keys = before.temporary_keys;
+            account.tokens.extend(before.tokens);
+        }
+        self.identities.insert(name.clone(), account);
+    }
+
+    fn revoke_token(&mut self, id: &str) -> Result<(), Rejected> {
+        let has_it = |it: &&mut Account| it.tokens.keys().any(|hash| hash.id() == id);
+        let owner = self.identities.values_mut().find(has_it);
+        let owner = owner.ok_or_else(|| Rejected::NotFound(format!("token {id:?}")))?;
+        owner.tokens.retain(|hash, _| hash.id() != id);
+        Ok(())
+    }
+
+    fn redeem(&mut self, redemption: &Redemption, now: SystemTime) -> Result<(), Rejected> {
+        let Redemption { token, name, role, key, temporary } = redemption;
+        let before = self.identities.get(name);
+        if before.is_some_and(|it| it.keys.contains(key) && it.role_at(now) != Role::Revoked) {
+            return Ok(());
+        }
+        let at = self.join_token(token).ok_or(Rejected::TokenUnknown)?;
+        let token = &self.join_tokens[at];
+        if token.has_expired(now) {
+            return Err(Rejected::TokenExpired);
+        }
+        if token.redeemed_by.is_some_and(|user| user != *key) {
+            return Err(Rejected::TokenUsed);
+        }
+        if self.knows(key) {
+            return Err(Rejected::Invalid(format!(
+                "the key {key} is revoked, or has another owner"
+            )));
+        }
+        if *role > token.role || *role == Role::Revoked {
+            return Err(Rejected::Invalid(format!("the join token is not for the role {role}")));
+        }
+        let may_share = |it: &Account| {
+            *role != Role::Peer && it.role_at(now) == *role && it.keys.len() < KEYS_MAX
+        };
+        let is_other_name = token.name.as_ref().is_some_and(|only| only != name);
+        if is_other_name || !before.is_none_or(may_share) {
+            return Err(Rejected::Name(name.clone()));
+        }
+        let new = Account { discoverable: token.discoverable, ..Account::new(*role) };
+        let redeemed_by = token.single_use.then_some(*key);
+        self.join_tokens[at].redeemed_by = redeemed_by;
+        let account = self.identities.entry(name.clone()).or_insert(new);
+        account.keys.insert(*key);
+        account.temporary_keys.extend(temporary.then_some(*key));
+        if account.temporary_keys.len() > TEMPORARY_KEYS_MAX {
+            account.keys.remove(&account.temporary_keys.remove(0));
+        }
+        Ok(())
+    }
+
+    fn join_token(&self, key: &PublicKey) -> Option<usize> {
+        self.join_tokens.iter().position(|token| token.key == *key)
+    }
+
+    /// Whether a key is revoked, or belongs to an identity or a join token.
+    fn knows(&self, key: &PublicKey) -> bool {
+        self.revoked_keys.contains(key)
+            || self.identities.values().any(|account| account.keys.contains(key))
+            || self.join_tokens.iter().any(|token| token.key == *key || token.guest == Some(*key))
+    }
+}
+
+impl Change {
+    const fn may_use_reserve(&self) -> bool {
+        !matches!(
+            self,
+            Self::AddIdentity(..)
+                | Self::AddJoinToken(..)
+                | Self::AddToken(..)
+                | Self::Grant(_)
+                | Self::Enroll { .. }
+                | Self::Redeem(_)
+        )
+    }
+}

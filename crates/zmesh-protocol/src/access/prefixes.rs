@@ -1,0 +1,33 @@
+//! A map in which a name finds the entries of all its prefixes.
+//!
+//! Pure. A lookup tries each length that a prefix has, and not each prefix.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug)]
+pub(super) struct Prefixes<T> {
+    entries: BTreeMap<Box<[u8]>, T>,
+    lengths: BTreeSet<usize>,
+}
+
+impl<T> Prefixes<T> {
+    pub(super) fn insert(&mut self, prefix: &str, value: T) {
+        self.lengths.insert(prefix.len());
+        self.entries.insert(prefix.as_bytes().into(), value);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The entries whose prefixes `name` has, longest first.
+    pub(super) fn of<'a>(&'a self, name: &[u8]) -> impl Iterator<Item = &'a T> {
+        self.lengths.iter().rev().filter_map(move |length| self.entries.get(name.get(..*length)?))
+    }
+}
+
+impl<T> Default for Prefixes<T> {
+    fn default() -> Self {
+        Self { entries: BTreeMap::new(), lengths: BTreeSet::new() }
+    }
+}
