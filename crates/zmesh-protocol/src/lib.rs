@@ -5,6 +5,7 @@
 pub mod access;
 #[doc(hidden)]
 pub mod codec;
+pub mod join;
 pub mod link;
 pub mod protocol;
 

@@ -14,11 +14,19 @@ use std::str::FromStr;
 
 mod allow;
 mod file;
+mod secret;
 #[cfg(feature = "write-keys")]
 mod write;
 
 pub use allow::{ALLOW_LIST_BYTES_MAX, AllowList, Allowed, InvalidAllowList, Role};
+#[doc(hidden)]
+pub use file::read_secret_text;
 pub use file::{KeyFileError, read_allow_list, read_key_pair, read_sound_allow_list};
+#[doc(hidden)]
+pub use secret::{Proof, Secret};
+#[cfg(feature = "write-keys")]
+#[doc(hidden)]
+pub use write::write_private;
 #[cfg(feature = "write-keys")]
 pub use write::{put_in_allow_list, write_key_pair};
 
@@ -79,6 +87,12 @@ impl FromStr for PublicKey {
 impl serde::Serialize for PublicKey {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for PublicKey {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
 }
 

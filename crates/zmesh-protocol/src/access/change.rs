@@ -150,10 +150,7 @@ impl Definition {
     fn apply(&mut self, change: &Change, now: SystemTime) -> Result<(), Rejected> {
         match change {
             Change::AddIdentity(name, account) => self.add_identity(name, account.clone()),
-            Change::AddJoinToken(token) => match self.join_token(&token.key) {
-                Some(at) => self.join_tokens[at] = token.clone(),
-                None => self.join_tokens.push(token.clone()),
-            },
+            Change::AddJoinToken(token) => self.add_join_token(token, now)?,
             Change::AddToken(name, hash, token) => {
                 let account = self.account(name)?;
                 if account.role_at(now) == Role::Revoked {
@@ -218,6 +215,7 @@ impl Definition {
         if let Some(before) = self.identities.remove(name) {
             account.keys.extend(before.keys);
             account.temporary_keys = before.temporary_keys;
+            account.joined = before.joined;
             account.tokens.extend(before.tokens);
         }
         self.identities.insert(name.clone(), account);
@@ -228,6 +226,19 @@ impl Definition {
         let owner = self.identities.values_mut().find(has_it);
         let owner = owner.ok_or_else(|| Rejected::NotFound(format!("token {id:?}")))?;
         owner.tokens.retain(|hash, _| hash.id() != id);
+        Ok(())
+    }
+
+    fn add_join_token(&mut self, token: &JoinToken, now: SystemTime) -> Result<(), Rejected> {
+        if let Some(name) = &token.name
+            && self.identities.get(name).is_some_and(|it| !it.is_open_to(token.role, now))
+        {
+            return Err(Rejected::Name(name.clone()));
+        }
+        match self.join_token(&token.key) {
+            Some(at) => self.join_tokens[at] = token.clone(),
+            None => self.join_tokens.push(token.clone()),
+        }
         Ok(())
     }
 
@@ -253,17 +264,21 @@ impl Definition {
         if *role > token.role || *role == Role::Revoked {
             return Err(Rejected::Invalid(format!("the join token is not for the role {role}")));
         }
-        let may_share = |it: &Account| {
-            *role != Role::Peer && it.role_at(now) == *role && it.keys.len() < KEYS_MAX
+        let is_its_name = match *role == Role::Peer {
+            true => token.name.as_ref().is_none_or(|only| only == name),
+            false => token.program() == (name.clone(), *role),
         };
-        let is_other_name = token.name.as_ref().is_some_and(|only| only != name);
-        if is_other_name || !before.is_none_or(may_share) {
+        if !is_its_name || !before.is_none_or(|it| it.is_open_to(*role, now)) {
             return Err(Rejected::Name(name.clone()));
+        }
+        if before.is_some_and(|it| it.keys.len() >= KEYS_MAX) {
+            return Err(Rejected::Invalid(format!("{name} has {KEYS_MAX} keys; revoke some")));
         }
         let new = Account { discoverable: token.discoverable, ..Account::new(*role) };
         let redeemed_by = token.single_use.then_some(*key);
         self.join_tokens[at].redeemed_by = redeemed_by;
         let account = self.identities.entry(name.clone()).or_insert(new);
+        account.joined = true;
         account.keys.insert(*key);
         account.temporary_keys.extend(temporary.then_some(*key));
         if account.temporary_keys.len() > TEMPORARY_KEYS_MAX {

@@ -57,6 +57,9 @@ pub struct Account {
     /// Those of the keys that belong to programs which make a new key at each start, oldest first.
     #[serde(default, deserialize_with = "text::keys", skip_serializing_if = "Vec::is_empty")]
     pub temporary_keys: Vec<PublicKey>,
+    /// Whether join tokens have given it keys, so that later tokens for its name may too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub joined: bool,
     /// The bearer tokens with which it uses ports.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<TokenHash, Token>,
@@ -95,7 +98,8 @@ pub struct JoinToken {
     /// The highest role of the new identity.
     #[serde(deserialize_with = "text::role")]
     pub role: Role,
-    /// The name of the new identity; `None` if the holder chooses it.
+    /// The name of the new identity. Without one, a peer chooses its own; see also
+    /// [`program`](Self::program).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<NodeId>,
     /// Whether the new identity is [discoverable](Account::discoverable).
@@ -174,11 +178,19 @@ impl Account {
             role,
             keys: BTreeSet::new(),
             temporary_keys: Vec::new(),
+            joined: false,
             tokens: BTreeMap::new(),
             until: None,
             discoverable: false,
             speaks_for: BTreeSet::new(),
         }
+    }
+
+    /// Whether a join token for its name and `role` may add a key. No token gives access to an
+    /// identity whose credentials come from elsewhere, or to a peer that has joined.
+    pub(super) fn is_open_to(&self, role: Role, now: SystemTime) -> bool {
+        let is_unused = self.keys.is_empty() && self.tokens.is_empty();
+        self.role_at(now) == role && (is_unused || self.joined && role != Role::Peer)
     }
 
     /// The role at a time: [`Role::Revoked`] once the account has expired.
@@ -206,6 +218,24 @@ impl JoinToken {
             until: None,
             single_use: false,
             redeemed_by: None,
+        }
+    }
+
+    /// The first 12 digits of the key, by which operators refer to the token.
+    pub fn id(&self) -> String {
+        self.key.to_string().chars().take(12).collect()
+    }
+
+    /// The name and role of the programs and commands that use the token. They cannot choose the
+    /// name, because it selects their rules. With a token for peers, they are clients.
+    #[expect(clippy::missing_panics_doc, reason = "the name is short, and its characters valid")]
+    pub fn program(&self) -> (NodeId, Role) {
+        let unnamed = || NodeId::new(&format!("token-{}", self.id())).expect("a valid name");
+        match self.role {
+            Role::Peer => (unnamed(), Role::Client),
+            role @ (Role::Admin | Role::Client | Role::Revoked) => {
+                (self.name.clone().unwrap_or_else(unnamed), role)
+            }
         }
     }
 

@@ -161,6 +161,16 @@ impl Policy {
         self.definition.join_tokens.iter().filter(|token| !token.has_expired(self.now))
     }
 
+    /// The [guest keys](JoinToken::guest) of those tokens, with the identities that they act as.
+    pub fn guests(&self) -> impl Iterator<Item = (PublicKey, Identity)> {
+        self.join_tokens().filter_map(|token| {
+            let (name, role) = token.program();
+            let account = self.definition.identities.get(&name);
+            let is_open = account.is_none_or(|account| account.is_open_to(role, self.now));
+            Some((token.guest.filter(|_| is_open)?, Identity::new(name, role)))
+        })
+    }
+
     /// What an identity may do. This does not allocate, except for the first time for its rules.
     pub fn rights(&self, identity: &Identity) -> Rights {
         let limit = match identity.role() {

@@ -155,6 +155,12 @@ impl Discovery {
         dialed.map(|(address, _)| address)
     }
 
+    /// Whether this address is dialed, or will be.
+    #[doc(hidden)]
+    pub fn has(&self, address: &Address) -> bool {
+        self.targets.contains_key(address)
+    }
+
     /// Whether this address is a seed that does not lead back to this node.
     pub fn is_seed(&self, address: &Address) -> bool {
         self.targets.get(address).is_some_and(Target::is_wanted)

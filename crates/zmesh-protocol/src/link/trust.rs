@@ -38,10 +38,8 @@ impl Trust {
             }
             (Self::Open { .. }, None) | (Self::Told, Some(_)) => Ok(()),
             (Self::Listed(_) | Self::Told, None) => error(NotDialedReason::Keyless),
-            (Self::Listed(list), Some(key)) => match list.role(&key) {
-                Role::Peer => Ok(()),
-                Role::Admin | Role::Client | Role::Revoked => error(NotDialedReason::NotAPeer),
-            },
+            (Self::Listed(list), Some(key)) if list.is_dialed(&key) => Ok(()),
+            (Self::Listed(_), Some(_)) => error(NotDialedReason::NotAPeer),
         }
     }
 

@@ -53,6 +53,26 @@ pub fn features(greeting: &[u8]) -> u64 {
     decode_known::<Features>(greeting).map_or(0, |greeting| greeting.7)
 }
 
+/// Encodes gossip with a second list: nodes that are dialed, but must not be trusted as peers.
+/// Earlier builds, which would trust them, skip it.
+#[doc(hidden)]
+pub fn encode_gossip(peers: &[&KnownPeer], discoverable: &[&KnownPeer]) -> Vec<u8> {
+    match discoverable.is_empty() {
+        true => to_array(&(peers,)),
+        false => to_array(&(peers, discoverable)),
+    }
+}
+
+/// The second list of [`encode_gossip`], if the payload has one.
+#[doc(hidden)]
+pub fn discoverable(gossip: &[u8]) -> Vec<KnownPeer> {
+    let lists = decode_known::<(IgnoredAny, Vec<KnownPeer>)>(gossip);
+    let mut nodes = lists.map(|(_, nodes)| nodes).unwrap_or_default();
+    nodes.retain(|node| check_incarnation(node.incarnation).is_ok());
+    nodes.truncate(KNOWN_PEERS_MAX);
+    nodes
+}
+
 /// A system message, by the kind of its envelope.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum System {

@@ -15,7 +15,9 @@ use crate::id::NodeId;
 pub const ALLOW_LIST_BYTES_MAX: usize = 8 << 20;
 
 /// What the owner of a key may do. Each role includes the permissions of the preceding ones.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Serialize)]
+#[derive(
+    Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Deserialize, serde::Serialize,
+)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -91,12 +93,74 @@ pub struct AllowList {
     keys: BTreeMap<PublicKey, Allowed>,
     /// For each relaying node, the names it may relay for; a trailing `*` makes a name a prefix.
     speakers: BTreeMap<NodeId, BTreeSet<Box<str>>>,
+    /// The keys that are listed only because an address or a join token names them.
+    implied: BTreeSet<PublicKey>,
+    /// The keys that are dialed and gossiped although they lack the peer role.
+    discoverable: BTreeSet<PublicKey>,
+    /// The keys of join tokens. They have no role, and may only present their token.
+    applicants: BTreeSet<PublicKey>,
 }
 
 impl AllowList {
     /// Adds `key`, or replaces its entry.
     pub fn insert(&mut self, key: PublicKey, allowed: Allowed) {
+        self.implied.remove(&key);
         self.keys.insert(key, allowed);
+    }
+
+    /// Adds a key that an address or a join token names, unless it has an entry. The access policy
+    /// overrides such a key, unlike an inserted one.
+    #[doc(hidden)]
+    pub fn imply(&mut self, key: PublicKey, allowed: Allowed) {
+        if let Entry::Vacant(free) = self.keys.entry(key) {
+            free.insert(allowed);
+            self.implied.insert(key);
+        }
+    }
+
+    /// [Implies](Self::imply) every key of `other`.
+    #[doc(hidden)]
+    pub fn imply_all(&mut self, other: &Self) {
+        other.iter().for_each(|(key, allowed)| self.imply(*key, allowed.clone()));
+    }
+
+    /// Whether `key` has an entry that is not merely [implied](Self::imply).
+    #[doc(hidden)]
+    pub fn is_explicit(&self, key: &PublicKey) -> bool {
+        self.keys.contains_key(key) && !self.implied.contains(key)
+    }
+
+    /// Lets nodes dial `key` and gossip its address, as long as it has a role.
+    #[doc(hidden)]
+    pub fn make_discoverable(&mut self, key: PublicKey) {
+        self.discoverable.insert(key);
+    }
+
+    /// Whether nodes dial `key`: it is a peer's, or [discoverable](Self::make_discoverable).
+    #[doc(hidden)]
+    pub fn is_dialed(&self, key: &PublicKey) -> bool {
+        match self.role(key) {
+            Role::Peer => true,
+            Role::Admin | Role::Client => self.discoverable.contains(key),
+            Role::Revoked => false,
+        }
+    }
+
+    /// Lets the key of a join token connect in order to present the token.
+    #[doc(hidden)]
+    pub fn add_applicant(&mut self, key: PublicKey) {
+        self.applicants.insert(key);
+    }
+
+    /// Whether `key` belongs to a join token. An entry for the key, even a revocation, wins.
+    #[doc(hidden)]
+    pub fn is_applicant(&self, key: &PublicKey) -> bool {
+        self.applicants.contains(key) && !self.keys.contains_key(key)
+    }
+
+    /// Whether a listener completes the handshake with the owner of `key`.
+    pub(crate) fn admits(&self, key: &PublicKey) -> bool {
+        self.role(key) > Role::Revoked || self.is_applicant(key)
     }
 
     /// The entry for `key`.
@@ -153,9 +217,9 @@ impl AllowList {
     #[must_use]
     pub fn at(&self, now: SystemTime) -> Self {
         let good = |allowed: &Allowed| allowed.until.is_none_or(|until| now < until);
-        let keys = self.keys.iter().filter(|(_, allowed)| good(allowed));
-        let keys = keys.map(|(key, allowed)| (*key, allowed.clone())).collect();
-        Self { keys, speakers: self.speakers.clone() }
+        let mut current = self.clone();
+        current.keys.retain(|_, allowed| good(allowed));
+        current
     }
 
     /// Parses a list that may contain invalid lines. Returns the list and an error for each invalid

@@ -12,6 +12,8 @@ use crate::text;
 
 /// An upper bound on the size of a key file.
 const KEY_FILE_BYTES_MAX: u64 = 4 << 10;
+/// An upper bound on the size of a join token or a cluster secret.
+const SECRET_FILE_BYTES_MAX: u64 = 16 << 10;
 
 /// Reads a key pair.
 ///
@@ -28,6 +30,17 @@ pub fn read_key_pair(path: &Path) -> Result<KeyPair, KeyFileError> {
     let bytes = Zeroizing::new(read_bytes(&mut file, path, KEY_FILE_BYTES_MAX)?);
     let text = Zeroizing::new(text::decode_any(&bytes));
     parse_pair(&text).map_err(|reason| error(reason.to_owned()))
+}
+
+/// Reads a file with one token or secret. Its mode is not checked, because orchestrators choose it.
+///
+/// # Errors
+///
+/// [`KeyFileError`]: the file cannot be read.
+pub fn read_secret_text(path: &Path) -> Result<Zeroizing<String>, KeyFileError> {
+    let mut file = File::open(path).map_err(|source| KeyFileError::io(path, source))?;
+    let bytes = Zeroizing::new(read_bytes(&mut file, path, SECRET_FILE_BYTES_MAX)?);
+    Ok(Zeroizing::new(text::decode_any(&bytes)))
 }
 
 fn parse_pair(text: &str) -> Result<KeyPair, &'static str> {

@@ -30,6 +30,15 @@ pub fn write_key_pair(path: &Path, pair: &KeyPair) -> Result<(), KeyFileError> {
     replace(path, text.as_bytes(), false)
 }
 
+/// Creates or replaces a file that only its owner can read.
+///
+/// # Errors
+///
+/// [`KeyFileError`]: the file cannot be written.
+pub fn write_private(path: &Path, text: &str) -> Result<(), KeyFileError> {
+    replace(path, text.as_bytes(), true)
+}
+
 /// Adds or replaces the entries for these keys in an allow-list, creating the file if it is
 /// missing. Other lines and comments are preserved, but the file is rewritten as UTF-8 with Unix
 /// line endings.

@@ -52,7 +52,7 @@ use super::{
     Report, Route, RoutingId, SendError, Transport,
 };
 
-use crate::keys::{AllowList, KeyPair, Role as KeyRole};
+use crate::keys::{AllowList, KeyPair};
 
 /// Interval between timeout checks of all connections.
 const TICK: Duration = Duration::from_millis(500);
@@ -271,7 +271,7 @@ impl NativeTransport {
                 Step::Again
             }
             Ok(Some(Item::Proved(key, name))) => {
-                let allowed = self.allowed.role(&key) > KeyRole::Revoked;
+                let allowed = self.allowed.admits(&key);
                 if !allowed {
                     self.refusals.of_key(&connection.socket_addr(), key, &self.allowed);
                 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use super::readiness::{Watched, retry_on_intr};
-use crate::keys::{AllowList, PublicKey, Role};
+use crate::keys::{AllowList, PublicKey};
 use crate::transport::refusal_log::RefusalLog;
 
 /// The well-known ZAP endpoint.
@@ -75,7 +75,7 @@ impl Zap {
             return Err("CURVE only");
         }
         let key = PublicKey::from_bytes(key).map_err(|_| "not a key")?;
-        match self.allowed.role(&key) > Role::Revoked {
+        match self.allowed.admits(&key) {
             true => Ok(key),
             false => {
                 let address = String::from_utf8_lossy(address);
