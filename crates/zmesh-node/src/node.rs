@@ -37,7 +37,9 @@ pub(crate) mod reach;
 mod register;
 mod registry;
 mod remote;
+mod rights;
 pub mod route;
+mod sender;
 mod sending;
 pub(crate) mod served;
 mod shared;
@@ -83,6 +85,7 @@ pub(crate) use self::peers::{
 pub(crate) use self::register::SERVED_MAX;
 pub use self::register::{HandlerId, On, RegisterError};
 pub(crate) use self::remote::for_other_sites;
+pub(crate) use self::sender::{Behalf, OwnRights, Sender};
 pub(crate) use self::shared::InFlight;
 pub use self::status::{Counters, NodeStatus};
 pub(crate) use self::tally::Counted;
@@ -141,6 +144,8 @@ pub struct Node {
     handle: Arc<Handle>,
     /// Headers added to every message sent through this handle.
     headers: Headers,
+    /// Whom this handle acts for, besides the node.
+    behalf: Option<Behalf>,
 }
 
 struct Handle {
@@ -230,7 +235,7 @@ impl Node {
     /// ```
     #[must_use]
     pub fn with_headers(&self, headers: Headers) -> Self {
-        Self { handle: Arc::clone(&self.handle), headers }
+        Self { handle: Arc::clone(&self.handle), headers, behalf: self.behalf.clone() }
     }
 
     /// Returns a handle that does not keep the node running, and neither do its clones or the
@@ -253,7 +258,7 @@ impl Node {
     #[must_use]
     pub fn weak(&self) -> Self {
         let handle = Arc::clone(self.handle.weak.as_ref().unwrap_or(&self.handle));
-        Self { handle, headers: self.headers.clone() }
+        Self { handle, headers: self.headers.clone(), behalf: self.behalf.clone() }
     }
 
     // ---- requests --------------------------------------------------------------------------
@@ -538,7 +543,7 @@ impl Node {
 
 impl WeakNode {
     pub(crate) fn upgrade(&self) -> Option<Node> {
-        self.0.upgrade().map(|handle| Node { handle, headers: Headers::new() })
+        self.0.upgrade().map(|handle| Node { handle, headers: Headers::new(), behalf: None })
     }
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::core::Message;
 use super::error::InvalidMessage;
+use super::sender::Behalf;
 use crate::protocol::envelope::Format;
 use crate::protocol::headers::Headers;
 use crate::protocol::payload;
@@ -16,22 +17,23 @@ pub(crate) struct Body {
     pub(crate) headers: Headers,
     /// Whether the message may only be sent to a node that supports headers.
     pub(crate) needs_headers: bool,
+    pub(crate) behalf: Option<Behalf>,
 }
 
 /// A body that can be sent, or the reason why it is invalid.
 pub(crate) type Encoded = Result<Body, InvalidMessage>;
 
 impl Body {
-    pub(crate) fn message_pack<P>(value: &P, headers: Headers) -> Encoded
+    pub(crate) fn message_pack<P>(value: &P, headers: Headers, behalf: Option<Behalf>) -> Encoded
     where
         P: serde::Serialize + ?Sized,
     {
         let payload = payload::encode(value)?.into();
-        Ok(Self { format: Format::MessagePack, payload, headers, needs_headers: false })
+        Ok(Self { format: Format::MessagePack, payload, headers, needs_headers: false, behalf })
     }
 
-    pub(crate) fn raw(payload: Bytes, headers: Headers) -> Self {
-        Self { format: Format::Raw, payload, headers, needs_headers: false }
+    pub(crate) fn raw(payload: Bytes, headers: Headers, behalf: Option<Behalf>) -> Self {
+        Self { format: Format::Raw, payload, headers, needs_headers: false, behalf }
     }
 
     /// Sets a header.
@@ -46,9 +48,9 @@ impl Body {
     }
 
     pub(crate) fn message<'a>(&'a self, subject: &'a str, system: bool) -> Message<'a> {
-        let Self { format, payload, headers, needs_headers } = self;
-        let (format, needs_headers) = (*format, *needs_headers);
-        Message { subject, format, payload, headers, needs_headers, system }
+        let Self { format, payload, headers, needs_headers, behalf } = self;
+        let (format, needs_headers, behalf) = (*format, *needs_headers, behalf.as_ref());
+        Message { subject, format, payload, headers, needs_headers, system, wraps: None, behalf }
     }
 }
 

@@ -407,7 +407,7 @@ impl Builder {
             weak,
         };
         let handle = Arc::new(handle(Some(Arc::new(handle(None)))));
-        let node = Node { handle, headers: Headers::new() };
+        let node = Node { handle, headers: Headers::new(), behalf: None };
         runtime.spawn(Driver::new(node.weak(), transport, self.queue, busy_poll, finish));
         Ok(node)
     }

@@ -7,7 +7,6 @@ use tokio::sync::oneshot;
 
 use super::Node;
 use super::body::Body;
-use super::core::Message;
 use super::error::RequestError;
 use super::handler::Middleware;
 use super::served::{Addressee, CALL_SUBJECT, Update};
@@ -31,7 +30,7 @@ impl Node {
         });
         let wrapped = wrapped.transpose().map_err(RequestError::Invalid)?;
         if let Some(payload) = &wrapped {
-            message = Message { subject: CALL_SUBJECT, payload, system: true, ..message };
+            message = message.wrapped(CALL_SUBJECT, payload);
         }
         let (shared, (caller, receiver)) = (Arc::clone(&self.handle.shared), oneshot::channel());
         let ticket = Ticket::Caller(caller);

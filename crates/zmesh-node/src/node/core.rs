@@ -13,17 +13,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_protocol::access::{Denied, Policy};
 
 use super::drop_log::RefuseLog;
 use super::error::{HandlerError, RequestError, TickError};
 use super::event::{Event, Source};
 use super::peers::Peers;
 use super::route::Chooser;
+use super::sender::{Behalf, Sender};
 use super::status::Counters;
 use super::unlinked::Failures;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId, RequestId};
-use crate::keys::{AllowList, PublicKey, Role};
+use crate::keys::{AllowList, PublicKey};
 use crate::link::dialer::{self, Dialer};
 use crate::link::discovery::{self, Discovery};
 use crate::link::greeting::{Heartbeat, Identity};
@@ -66,6 +68,8 @@ pub(crate) enum Output<T> {
     Answer(ReplyTo, Result<(Format, Bytes), HandlerError>),
     /// Dispatch a request or a tick to the handlers.
     Deliver(Delivery),
+    /// Record that the policy did not allow a message of this node.
+    Denied(Denied),
     /// Open a link. A whole site depends on an uplink, so it reconnects eagerly.
     Dial { link: LinkId, address: Address, routing_id: RoutingId, is_uplink: bool },
     /// Report an event to the subscribers.
@@ -74,14 +78,15 @@ pub(crate) enum Output<T> {
     HangUp(LinkId),
     /// Complete a request.
     Resolve(T, Result<Reply, RequestError>),
+    /// Check again whatever outlasts a message, under this policy and the current allow-list.
+    RightsChanged(Arc<Policy>),
 }
 
 /// A request or a tick for the handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct Delivery {
     pub(crate) peer: NodeId,
-    /// The sender's role.
-    pub(crate) role: Role,
+    pub(crate) sender: Sender,
     pub(crate) route: Route,
     /// [`RequestId::NONE`] for a tick.
     pub(crate) request: RequestId,
@@ -129,13 +134,35 @@ pub(crate) struct Message<'a> {
     pub(crate) needs_headers: bool,
     /// Whether the caller is system code, which may use subjects that start with `_`.
     pub(crate) system: bool,
+    /// The subject of the application's message that this system message carries.
+    pub(crate) wraps: Option<&'a str>,
+    pub(crate) behalf: Option<&'a Behalf>,
 }
 
 impl<'a> Message<'a> {
     /// A system message of raw bytes, without headers.
     pub(crate) fn of_system(subject: &'a str, payload: &'a [u8]) -> Self {
         let (format, headers, needs_headers) = (Format::Raw, &NO_HEADERS, false);
-        Self { subject, format, payload, headers, needs_headers, system: true }
+        Self {
+            subject,
+            format,
+            payload,
+            headers,
+            needs_headers,
+            system: true,
+            wraps: None,
+            behalf: None,
+        }
+    }
+
+    /// A system message that carries this one.
+    pub(crate) fn wrapped(self, subject: &'a str, payload: &'a [u8]) -> Self {
+        Self { subject, payload, system: true, wraps: self.application_subject(), ..self }
+    }
+
+    /// The subject that the access policy applies to.
+    fn application_subject(self) -> Option<&'a str> {
+        if self.system { self.wraps } else { Some(self.subject) }
     }
 }
 
@@ -172,6 +199,7 @@ mod loopback;
 mod names;
 mod outside;
 mod recipients;
+mod senders;
 mod stalls;
 mod unlinked;
 mod wiring;
@@ -190,6 +218,10 @@ pub(crate) struct Core<T> {
     reply_budget: Option<Budget>,
     /// The authenticated keys of peers that dialed us, if the node has keys.
     keys: BTreeMap<RoutingId, PublicKey>,
+    policy: Arc<Policy>,
+    senders: senders::Senders,
+    /// Reused for the nodes that match a filter, but may not serve the subject.
+    barred: Vec<NodeId>,
     /// Responses to routes that have not joined: refusals and `HelloAgain`.
     stray_sends: VecDeque<(Route, Queued)>,
     peers: Peers,
@@ -254,6 +286,9 @@ impl<T> Core<T> {
             queues: SendQueues::default(),
             reply_budget: None,
             keys: BTreeMap::new(),
+            policy: Arc::default(),
+            senders: senders::Senders::default(),
+            barred: Vec::new(),
             stray_sends: VecDeque::new(),
             peers: Peers::default(),
             loopback: loopback::Loopback::default(),
@@ -298,6 +333,11 @@ impl<T> Core<T> {
         timeout: Duration,
         ticket: T,
     ) -> Result<RequestId, (T, RequestError)> {
+        let headers = match self.admit(to, message) {
+            Ok(headers) => headers,
+            Err(invalid) => return Err((ticket, RequestError::Invalid(invalid))),
+        };
+        let message = Message { headers: headers.as_ref().unwrap_or(message.headers), ..message };
         if self.is_itself(to) {
             return self.request_itself(now, message, timeout, ticket);
         }
@@ -375,6 +415,8 @@ impl<T> Core<T> {
         if self.stopped {
             return Err(TickError::Stopped);
         }
+        let headers = self.admit(to, message).map_err(TickError::Invalid)?;
+        let message = Message { headers: headers.as_ref().unwrap_or(message.headers), ..message };
         if self.is_itself(to) {
             return self.tick_itself(message);
         }

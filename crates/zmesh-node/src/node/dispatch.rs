@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_protocol::access::{self, Policy};
 
 use self::job::{Job, Receipt, Running, finish, reply};
 use self::lane::{Arrivals, Lane};
@@ -27,6 +28,7 @@ use super::error::HandlerError;
 use super::handler::{Call, Middleware, Outcome};
 use super::handler_queue::{HandlerQueue, Held, Limits, Payloads, Pushed, Waiting};
 use super::registry::{Handler, Order, SHARED_QUEUE};
+use super::sender::Sender;
 use super::served::CALL_SUBJECT;
 use super::shared::{Shared, Ticket};
 use super::shortcut::{self, Finish};
@@ -73,6 +75,8 @@ pub(crate) struct Dispatcher {
     /// The weak handle that handlers get.
     node: Node,
     finish: Finish,
+    /// The policy for the handlers that serve on behalf of others.
+    pub(super) policy: Arc<Policy>,
     queues: BTreeMap<QueueId, Arc<HandlerQueue<Queued>>>,
     /// The queue that was used last. The next message probably uses it too, which saves a lookup.
     recent: Option<Queue>,
@@ -101,6 +105,7 @@ impl Dispatcher {
             payload_bytes_max: node.payload_bytes_max(),
             node,
             finish: Arc::new(move |to, outcome| finish(&of_node, to, outcome)),
+            policy: Arc::default(),
             queues: BTreeMap::new(),
             recent: None,
             payloads: Payloads::new(limits),
@@ -142,8 +147,15 @@ impl Dispatcher {
             return self.outcomes.push((reply_to, Err(HandlerError::draining())));
         }
         let reply_to = delivery.reply_to();
+        // Before the lookup, so that the error does not reveal which subjects are served.
+        if !delivery.subject.is_system()
+            && let Err(error) = self.admit(&delivery.sender, &delivery.subject)
+        {
+            let outcome = (reply_to.request != RequestId::NONE).then_some((reply_to, Err(error)));
+            return self.outcomes.extend(outcome);
+        }
         let middleware = self.find(verb, delivery.subject.as_str());
-        if self.found.iter().any(|handler| handler.needs > delivery.role) {
+        if self.found.iter().any(|handler| handler.needs > delivery.sender.role()) {
             self.found.clear();
             return self.forbidden(reply_to, &delivery);
         }
@@ -197,6 +209,20 @@ impl Dispatcher {
         true
     }
 
+    /// Checks that a sender may call a subject, and charges its rate quota.
+    #[inline]
+    fn admit(&self, sender: &Sender, subject: &Subject) -> Result<(), HandlerError> {
+        Ok(self.shared.guard.admit(sender.rights(), access::Verb::Call, subject.as_bytes())?)
+    }
+
+    /// Whether a handler that serves on behalf of others still may.
+    #[inline]
+    fn may_serve(&self, handler: &Handler, subject: &str) -> bool {
+        let Some(behalf) = &handler.behalf else { return true };
+        let checked = behalf.rights(&self.policy).check(access::Verb::Serve, subject);
+        checked.inspect_err(|denied| self.shared.guard.denied(denied)).is_ok()
+    }
+
     /// Puts the handlers for a message into `found`, and returns their middleware.
     fn find(&mut self, verb: Verb, subject: &str) -> Option<Arc<[Arc<dyn Middleware>]>> {
         let registry = self.shared.registry.read();
@@ -206,10 +232,13 @@ impl Dispatcher {
             false => (&registry.handlers, Some(&registry.middleware)),
         };
         let clone = |(_, handler): (_, &Handler)| handler.clone();
+        let mut found = std::mem::take(&mut self.found);
         match verb {
-            Verb::Request => self.found.extend(table.request_handler(subject).map(clone)),
-            Verb::Tick => table.tick_handlers(subject).for_each(|it| self.found.push(clone(it))),
+            Verb::Request => found.extend(table.request_handler(subject).map(clone)),
+            Verb::Tick => table.tick_handlers(subject).for_each(|it| found.push(clone(it))),
         }
+        found.retain(|handler| self.may_serve(handler, subject));
+        self.found = found;
         middleware.filter(|all| !all.is_empty()).cloned()
     }
 
@@ -223,8 +252,8 @@ impl Dispatcher {
     }
 
     fn forbidden(&mut self, reply_to: ReplyTo, delivery: &Delivery) {
-        let Delivery { peer, role, subject, .. } = delivery;
-        let subject = subject.as_str();
+        let Delivery { peer, sender, subject, .. } = delivery;
+        let (role, subject) = (sender.role(), subject.as_str());
         tracing::debug!(%peer, %role, subject, "refused a message that the sender's role does not permit");
         self.shared.with(|core, _| core.counters_mut().reject("role"));
         if reply_to.request != RequestId::NONE {

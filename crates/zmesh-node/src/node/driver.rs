@@ -154,6 +154,7 @@ impl Driver {
                     self.delivered = true;
                     self.dispatcher.deliver(delivery);
                 }
+                Output::Denied(denied) => self.shared.guard.denied(&denied),
                 Output::Dial { link, address, routing_id, is_uplink } => {
                     let dialed = match is_uplink {
                         true => self.transport.dial_eagerly(link, &address, routing_id),
@@ -169,6 +170,10 @@ impl Driver {
                 Output::Resolve(ticket, result) => {
                     self.resolved = true;
                     ticket.resolve(result);
+                }
+                Output::RightsChanged(policy) => {
+                    self.dispatcher.policy = policy;
+                    self.shared.rights_changed.send_replace(());
                 }
             }
         }
@@ -379,6 +384,8 @@ impl Drop for Driver {
                 Output::Event(event) => self.publish(event),
                 Output::Resolve(ticket, result) => ticket.resolve(result),
                 Output::Allow(_)
+                | Output::Denied(_)
+                | Output::RightsChanged(_)
                 | Output::Answer(..)
                 | Output::Deliver(_)
                 | Output::Dial { .. }

@@ -4,6 +4,8 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
+use zmesh_protocol::access::Denied;
+
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::link::trust::NotDialed;
@@ -223,12 +225,17 @@ pub enum InvalidMessage {
         /// The limit of this node.
         max: usize,
     },
+    /// This node's copy of the access policy does not allow the message, or does not allow its
+    /// recipient to serve the subject.
+    #[error(transparent)]
+    Denied(#[from] Denied),
 }
 
 impl InvalidMessage {
     /// The stable code of this error.
     pub fn code(&self) -> ErrorCode {
         match self {
+            Self::Denied(denied) => denied.code(),
             Self::Header(_) => ErrorCode::InvalidEnvelope,
             Self::Payload(_) => ErrorCode::InvalidPayload,
             Self::SystemSubject(_) | Self::Subject(_) => ErrorCode::InvalidSubject,
@@ -290,6 +297,12 @@ impl HandlerError {
     /// Creates a failure. The caller must assume that the handler may have had an effect.
     pub fn failed(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::HandlerError, message)
+    }
+}
+
+impl From<Denied> for HandlerError {
+    fn from(denied: Denied) -> Self {
+        Self::new(denied.code(), denied.to_string())
     }
 }
 

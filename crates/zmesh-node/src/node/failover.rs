@@ -42,7 +42,9 @@ impl Failover {
                 true => RequestError::Stopped,
                 false => RequestError::NoNodesMatchFilter,
             };
-            while let Some(node) = core.choose(now, filter, choice, tried, with_self) {
+            while let Some(node) =
+                core.choose(now, filter, message.subject, choice, tried, with_self)
+            {
                 let (caller, receiver) = oneshot::channel();
                 let (ticket, left) = (Ticket::Caller(caller), self.deadline.saturating_since(now));
                 let sent = core.request(now, node.as_str(), message, left, ticket);

@@ -9,10 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_protocol::access::{Identity, Rights};
 
 use super::context::Context;
 use super::core::Delivery;
 use super::error::HandlerError;
+use super::sender::Sender;
 use super::{Handle, Node};
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
@@ -37,6 +39,7 @@ pub type Outcome = Result<Answer, HandlerError>;
 #[derive(Clone)]
 pub struct Peer {
     pub(crate) node: NodeId,
+    sender: Sender,
     pub(crate) subject: Subject,
     pub(crate) deadline: Option<Time>,
     headers: Headers,
@@ -55,6 +58,25 @@ impl Peer {
         &self.node
     }
 
+    /// The sender's authenticated identity: the owner of its key, or whom a gateway with the role
+    /// `peer` or `admin` sent the message [on behalf of](Node::on_behalf_of). Unlike the
+    /// [id](Self::id), the sender cannot choose it.
+    ///
+    /// `None` if the sender is this node, if this node has no keys, or if it has no allow-list and
+    /// the policy does not name the sender's key.
+    pub fn identity(&self) -> Option<&Identity> {
+        self.sender.identity()
+    }
+
+    /// What the sender was allowed to do when the message arrived.
+    pub fn rights(&self) -> &Rights {
+        self.sender.rights()
+    }
+
+    pub(crate) fn sender(&self) -> &Sender {
+        &self.sender
+    }
+
     /// The link on which the reply is sent.
     pub(crate) fn route(&self) -> Route {
         self.route
@@ -62,7 +84,7 @@ impl Peer {
 
     /// A [weak](Node::weak) handle to the node that received the message.
     pub fn node(&self) -> Node {
-        Node { handle: Arc::clone(&self.receiver), headers: Headers::new() }
+        Node { handle: Arc::clone(&self.receiver), headers: Headers::new(), behalf: None }
     }
 
     /// The actual subject of the message, not the pattern that matched it.
@@ -157,6 +179,7 @@ impl Call {
     pub(crate) fn new(receiver: &Node, verb: Verb, delivery: Delivery) -> Self {
         let peer = Peer {
             node: delivery.peer,
+            sender: delivery.sender,
             subject: delivery.subject,
             deadline: delivery.deadline,
             headers: delivery.headers,

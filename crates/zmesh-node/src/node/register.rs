@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_protocol::access::{self, Denied};
 
 use super::Node;
 use super::error::HandlerError;
@@ -368,6 +369,11 @@ impl On<'_> {
         if pattern.as_str().starts_with('_') && !self.system {
             return Err(RegisterError::System { pattern: pattern.as_str().to_owned() });
         }
+        let behalf = self.node.acts_for().filter(|_| !self.system).cloned();
+        if behalf.is_some() {
+            let subjects = if self.is_regex { ">" } else { pattern.as_str() };
+            self.node.check_own(access::Verb::Serve, subjects)?;
+        }
         let mut order = self.order;
         if self.has_own_queue {
             let mut registry = self.node.handle.shared.registry.write();
@@ -376,7 +382,7 @@ impl On<'_> {
             let refuses = !order.is_by_peer && order.keep == Keep::Oldest;
             order.backlog = self.backlog.unwrap_or(if refuses { 0 } else { usize::MAX });
         }
-        Ok((pattern, Handler { call, shortcut: self.shortcut, order, needs: self.needs }))
+        Ok((pattern, Handler { call, shortcut: self.shortcut, order, needs: self.needs, behalf }))
     }
 }
 
@@ -402,6 +408,10 @@ pub enum RegisterError {
         /// A description of the limit.
         limit: &'static str,
     },
+    /// The identity [on whose behalf](Node::on_behalf_of) the handler is registered may not serve
+    /// every subject of the pattern.
+    #[error(transparent)]
+    Denied(#[from] Denied),
 }
 
 impl fmt::Debug for On<'_> {

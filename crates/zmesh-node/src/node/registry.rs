@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::handler::{HandlerFn, Middleware};
 use super::handler_queue::Keep;
+use super::sender::Behalf;
 use super::served::Served;
 use super::shortcut::Shortcut;
 use crate::keys::Role;
@@ -33,6 +34,8 @@ pub(crate) struct Handler {
     pub(crate) order: Order,
     /// The minimum role of the sender.
     pub(crate) needs: Role,
+    /// Whom the handler serves for. It gets only the subjects that they may serve.
+    pub(crate) behalf: Option<Behalf>,
 }
 
 /// The ordering and queueing policy of a handler.

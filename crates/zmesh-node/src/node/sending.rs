@@ -121,18 +121,18 @@ impl Node {
         headers: Headers,
     ) -> Request<Bytes> {
         let target = Target::Node(to.as_ref().into());
-        let body = Ok(Body::raw(payload, headers));
+        let body = Ok(Body::raw(payload, headers, self.behalf.clone()));
         Request { system: true, ..self.new_request(target, subject, body, calls::bytes) }
     }
 
     /// Encodes a payload as MessagePack and adds this handle's headers.
     pub(crate) fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
-        Body::message_pack(payload, self.headers.clone())
+        Body::message_pack(payload, self.headers.clone(), self.behalf.clone())
     }
 
     /// Builds a body from raw bytes and this handle's headers.
     pub(crate) fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
-        Ok(Body::raw(payload.into(), self.headers.clone()))
+        Ok(Body::raw(payload.into(), self.headers.clone(), self.behalf.clone()))
     }
 
     pub(super) fn new_request<R>(
@@ -214,7 +214,7 @@ impl Node {
         let with_self = shared.counts(filter, Some(choice), Verb::Tick, subject);
         let (mut tried, mut refused) = (Vec::new(), TickError::NoNodesMatchFilter);
         let choose = |tried: &[NodeId]| {
-            shared.with(|core, now| core.choose(now, filter, choice, tried, with_self))
+            shared.with(|core, now| core.choose(now, filter, subject, choice, tried, with_self))
         };
         while let Some(node) = choose(&tried) {
             match self.send_tick(node.as_str(), subject, payload, false) {
@@ -282,7 +282,7 @@ impl Node {
 
     fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
         let with_self = self.handle.shared.counts(filter, None, verb, subject);
-        self.handle.shared.with(|core, now| core.choose_all(now, filter, with_self))
+        self.handle.shared.with(|core, now| core.choose_all(now, filter, subject, with_self))
     }
 
     /// Sends a tick to a system subject.
@@ -292,7 +292,7 @@ impl Node {
         subject: &str,
         payload: Bytes,
     ) -> Result<(), TickError> {
-        self.send_tick(to.as_ref(), subject, &Ok(Body::raw(payload, Headers::new())), true)
+        self.send_tick(to.as_ref(), subject, &Ok(Body::raw(payload, Headers::new(), None)), true)
     }
 
     /// Like [`system_tick`](Self::system_tick), but only if the peer currently has this label;

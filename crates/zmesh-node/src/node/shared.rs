@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot, watch};
 
 use super::burst::{BURST_BYTES_MAX, Burst};
 use super::core::{Core, Message, Reply};
@@ -58,6 +58,8 @@ pub(crate) struct Shared {
     pub(crate) registry: RwLock<Registry>,
     /// Notified when the servers in the registry change.
     pub(super) served_changed: Notify,
+    /// Signals a change of the policy or the allow-list.
+    pub(super) rights_changed: watch::Sender<()>,
     pub(crate) events: broadcast::Sender<Event>,
     /// The transport's counters, as of the last turn.
     pub(crate) transport: Mutex<transport::Counters>,
@@ -117,6 +119,7 @@ impl Shared {
             }),
             registry: RwLock::default(),
             served_changed: Notify::new(),
+            rights_changed: watch::Sender::new(()),
             events: broadcast::Sender::new(events_max),
             transport: Mutex::default(),
             unfinished: Arc::default(),

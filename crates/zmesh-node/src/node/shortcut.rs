@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::core::{Delivery, ReplyTo};
 use super::error::HandlerError;
 use super::handler::Outcome;
+use super::sender::Sender;
 use crate::protocol::envelope::Format;
 use crate::time::Time;
 use crate::transport::Route;
@@ -46,6 +47,10 @@ pub(super) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Delivery) -
 impl Offer<'_> {
     pub(crate) fn payload(&self) -> &Bytes {
         &self.delivery.payload
+    }
+
+    pub(crate) fn sender(&self) -> &Sender {
+        &self.delivery.sender
     }
 
     /// The deadline of the request.

@@ -54,7 +54,7 @@ impl Node {
             shared: Arc::clone(&self.handle.shared),
             to: to.as_ref().into(),
             subject: subject.into(),
-            body: Body::message_pack(payload, self.headers.clone()),
+            body: self.message_pack(payload),
             timeout: self.handle.request_timeout,
         }
     }
@@ -135,7 +135,7 @@ async fn send_flow_controlled(
     // The semaphore is never closed.
     let mut permit = permits.await.ok();
     let subject = [FLOW_CONTROL_PREFIX, message.subject].concat();
-    let message = Message { subject: &subject, system: true, ..message };
+    let message = message.wrapped(&subject, message.payload);
     shared
         .until(|core, now| {
             let ticket = Ticket::Permit(permit.take());

@@ -85,6 +85,18 @@ impl Headers {
         Ok(())
     }
 
+    /// Returns the headers without the one with this lower-case name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(&self, name: &str) -> Self {
+        let mut bytes = Vec::new();
+        for (name, value) in self.iter().filter(|(other, _)| *other != name) {
+            let is_put = put(&mut bytes, name, value).is_ok();
+            debug_assert!(is_put, "it was encoded before");
+        }
+        Self((!bytes.is_empty()).then(|| bytes.into()))
+    }
+
     /// The value of a header.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)

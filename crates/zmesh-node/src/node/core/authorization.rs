@@ -36,6 +36,7 @@ impl<T> Core<T> {
         }
         self.settings.trust = Trust::Listed(Arc::clone(&list));
         self.outputs.push_back(Output::Allow(list));
+        self.rights_changed();
         self.discovery.handle(now, discovery::Input::Trust(self.settings.trust.clone()));
         self.drain_discovery(now);
         for (route, node) in self.misnamed() {
@@ -75,7 +76,7 @@ impl<T> Core<T> {
     }
 
     /// The key of the peer on a route.
-    fn key(&self, route: Route) -> Option<PublicKey> {
+    pub(super) fn key(&self, route: Route) -> Option<PublicKey> {
         match route {
             Route::Downstream(route) => self.keys.get(&route).copied(),
             Route::Upstream(link) => self.dialers.get(&link)?.address.key(),

@@ -8,11 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::senders::without_behalf;
 use super::{Caller, Core, Delivery, Duration, Message, Output, ReplyTo, Waiting};
 use crate::error::{Effect, ErrorCode};
 use crate::id::{NodeId, RequestId};
-use crate::keys::Role;
-use crate::link::trust::Trust;
 use crate::node::error::{HandlerError, InvalidMessage, RequestError};
 use crate::node::event::Event;
 use crate::node::forward::{
@@ -78,7 +77,7 @@ pub(super) struct FirstHop {
 impl FirstHop {
     pub(super) fn message<'a>(&'a self, message: Message<'a>) -> Message<'a> {
         match &self.wrapped {
-            Some(payload) => Message { subject: FORWARD_SUBJECT, payload, system: true, ..message },
+            Some(payload) => message.wrapped(FORWARD_SUBJECT, payload),
             None => message,
         }
     }
@@ -87,6 +86,10 @@ impl FirstHop {
 impl<T> Core<T> {
     /// Updates the routes to remote nodes; `None` removes a route.
     pub(crate) fn set_remote(&mut self, changes: Vec<(NodeId, Option<Remote>)>) {
+        if self.policy.is_enforced() {
+            // The identity of a remote node depends on the neighbour that speaks for it.
+            self.peers.revise();
+        }
         for (node, remote) in changes {
             if self.is_itself(node.as_str()) {
                 continue;
@@ -147,7 +150,7 @@ impl<T> Core<T> {
         route: Route,
         neighbour: &NodeId,
         envelope: Envelope,
-        headers: Headers,
+        mut headers: Headers,
         deadline: Option<Time>,
     ) {
         let to = ReplyTo { route, request: envelope.request, system: true };
@@ -186,9 +189,10 @@ impl<T> Core<T> {
             let code = ErrorCode::PayloadTooLarge;
             return self.not_forwarded(now, to, Some(&forward), code, &message);
         }
+        let sender = self.sender(route, Some(&forward.from), &mut headers);
         self.outputs.push_back(Output::Deliver(Delivery {
             peer: forward.from,
-            role: self.role_of_remote(),
+            sender,
             route,
             request: to.request,
             subject: forward.subject,
@@ -217,6 +221,11 @@ impl<T> Core<T> {
         let peer = peer.clone();
         if route == to.route || forward.hops == 0 {
             return no_route("is not reachable: routing loop");
+        }
+        let ends = [(to.route, &forward.from), (route, name)];
+        if let Some((_, node)) = ends.iter().find(|(route, node)| !self.vouches_for(*route, node)) {
+            let message = format!("{node} must use the name of its identity to reach other sites");
+            return Err((ErrorCode::Refused, message));
         }
         if incarnation != forward.incarnation {
             return no_route("has restarted");
@@ -265,7 +274,8 @@ impl<T> Core<T> {
         let from = self.settings.identity.node.clone();
         let (subject, tail) = (subject.clone(), tail.clone());
         let spread = Spread { hops: HOPS_MAX, from, subject, to, tail };
-        let full = self.send_spread(now, None, spread, headers);
+        let stripped = without_behalf(headers);
+        let full = self.send_spread(now, None, spread, stripped.as_ref().unwrap_or(headers));
         self.counters.ticks_refused_full += full.len() as u64;
         full
     }
@@ -284,7 +294,11 @@ impl<T> Core<T> {
                 Some((_, route, incarnation))
                     if Some(route) != inbound
                         && incarnation == receiver.incarnation
-                        && self.leads_to(&receiver.node) =>
+                        && self.leads_to(&receiver.node)
+                        && inbound.is_none_or(|inbound| {
+                            self.vouches_for(inbound, &from)
+                                && self.vouches_for(route, &receiver.node)
+                        }) =>
                 {
                     by_route.entry(route).or_default().push(receiver);
                 }
@@ -336,15 +350,17 @@ impl<T> Core<T> {
                 self.counters.reject("not_forwarded");
                 continue;
             }
+            let mut headers = headers.clone();
+            let sender = self.sender(route, Some(&spread.from), &mut headers);
             self.outputs.push_back(Output::Deliver(Delivery {
                 peer: spread.from.clone(),
-                role: self.role_of_remote(),
+                sender,
                 route,
                 request: RequestId::NONE,
                 subject: spread.subject.clone(),
                 format: Format::Raw,
                 payload: spread.payload(&receiver),
-                headers: headers.clone(),
+                headers,
                 deadline: None,
             }));
         }
@@ -427,15 +443,6 @@ impl<T> Core<T> {
     fn leads_to(&self, node: &NodeId) -> bool {
         self.peers.route(node.as_str()).is_some()
             || self.peers.via(node).is_some_and(|via| self.may_speak_for(via, node))
-    }
-
-    /// The role of a remote node. Only other nodes have verified its key, so with an allow-list it
-    /// is treated as a client.
-    fn role_of_remote(&self) -> Role {
-        match &self.settings.trust {
-            Trust::Open { .. } | Trust::Told => Role::Peer,
-            Trust::Listed(_) => Role::Client,
-        }
     }
 }
 

@@ -233,7 +233,7 @@ impl<T> Core<T> {
         now: Time,
         route: Route,
         envelope: Envelope,
-        headers: Headers,
+        mut headers: Headers,
         lateness: Duration,
     ) {
         let for_us = envelope.to == self.settings.identity.incarnation;
@@ -281,9 +281,10 @@ impl<T> Core<T> {
             CANCEL_SUBJECT if self.cancel_forwarded(now, route, &envelope.payload) => return,
             _ => {}
         }
+        let sender = self.sender(route, None, &mut headers);
         self.outputs.push_back(Output::Deliver(Delivery {
             peer,
-            role: self.role(route),
+            sender,
             route,
             request: envelope.request,
             subject: envelope.subject,

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use super::{Caller, Core, Delivery, Message, Output, Reply, Waiting};
 use crate::error::ErrorCode;
 use crate::id::RequestId;
-use crate::keys::Role;
 use crate::node::error::{RequestError, TickError};
 use crate::protocol::envelope::{Kind, Subject};
 use crate::time::Time;
@@ -95,15 +94,17 @@ impl<T> Core<T> {
         message: Message<'_>,
     ) {
         self.loopback.waiting_bytes += message.payload.len();
+        let mut headers = message.headers.clone();
+        let sender = self.sender(LOOPBACK, None, &mut headers);
         self.outputs.push_back(Output::Deliver(Delivery {
             peer: self.settings.identity.node.clone(),
-            role: Role::Peer,
+            sender,
             route: LOOPBACK,
             request,
             subject: Subject::new(message.subject).unwrap_or_default(),
             format: message.format,
             payload: Bytes::copy_from_slice(message.payload),
-            headers: message.headers.clone(),
+            headers,
             deadline,
         }));
     }

@@ -1,5 +1,7 @@
 //! Selects the recipients of a message for any or all nodes that match a filter.
 
+use zmesh_protocol::access::Verb;
+
 use super::{Core, Message};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
@@ -19,14 +21,18 @@ fn is_draining(labels: &Labels) -> bool {
 
 impl<T> Core<T> {
     /// Picks one matching node that is not in `tried`. `with_self` makes this node a candidate.
+    ///
+    /// If no matching node may serve the subject, returns one of them, so that sending reports why.
     pub(crate) fn choose(
         &mut self,
         now: Time,
         filter: &Filter,
+        subject: &str,
         choice: &Choice,
         tried: &[NodeId],
         with_self: bool,
     ) -> Option<NodeId> {
+        self.find_barred(filter, subject);
         let identity = &self.settings.identity;
         let itself = Candidate {
             node: &identity.node,
@@ -39,6 +45,7 @@ impl<T> Core<T> {
             .filter(|itself| with_self && !is_draining(itself.labels) && filter.accepts(itself));
         let candidates = || {
             let peers = self.peers.matching(filter).filter(|peer| !is_draining(peer.labels));
+            let peers = peers.filter(|peer| self.barred.binary_search(peer.node).is_err());
             peers.chain(itself).filter(|candidate| !tried.contains(candidate.node))
         };
         let zone = identity.labels.get(ZONE_LABEL);
@@ -55,20 +62,27 @@ impl<T> Core<T> {
         let candidates = candidates()
             .filter(|candidate| nearest.is_none_or(|nearest| distance(candidate) == nearest));
         let chosen = self.chooser.choose(choice, candidates).cloned();
-        if chosen.is_none() && tried.is_empty() {
+        if chosen.is_some() || !tried.is_empty() {
+            return chosen;
+        }
+        if self.barred.is_empty() {
             self.report_no_match(now);
         }
-        chosen
+        self.barred.first().cloned()
     }
 
-    /// All matching nodes, in the order of their ids.
+    /// All matching nodes that may serve the subject, in the order of their ids. If there are none,
+    /// returns one that may not, so that sending reports why.
     pub(crate) fn choose_all(
         &mut self,
         now: Time,
         filter: &Filter,
+        subject: &str,
         with_self: bool,
     ) -> Vec<NodeId> {
+        self.find_barred(filter, subject);
         let peers = self.peers.matching(filter).filter(|peer| !is_draining(peer.labels));
+        let peers = peers.filter(|peer| self.barred.binary_search(peer.node).is_err());
         let mut chosen: Vec<NodeId> = peers.map(|peer| peer.node.clone()).collect();
         let identity = &self.settings.identity;
         let (node, labels) = (&identity.node, &identity.labels);
@@ -78,9 +92,27 @@ impl<T> Core<T> {
             chosen.insert(place, node.clone());
         }
         if chosen.is_empty() {
+            chosen.extend(self.barred.first().cloned());
+        }
+        if chosen.is_empty() {
             self.report_no_match(now);
         }
         chosen
+    }
+
+    /// Sets `barred` to the matching nodes that may not serve the subject, in the order of their ids.
+    fn find_barred(&mut self, filter: &Filter, subject: &str) {
+        self.barred.clear();
+        if !self.policy.is_enforced() {
+            return;
+        }
+        let mut barred = std::mem::take(&mut self.barred);
+        let is_barred = |node: &&NodeId| {
+            let restricted = self.restricted(node.as_str());
+            restricted.is_some_and(|it| !it.rights().allows(Verb::Serve, subject))
+        };
+        barred.extend(self.peers.matching(filter).map(|peer| peer.node).filter(is_barred).cloned());
+        self.barred = barred;
     }
 
     /// Every joined peer that matches, in the order of their ids.

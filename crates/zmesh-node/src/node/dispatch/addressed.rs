@@ -17,7 +17,7 @@ impl Dispatcher {
             Ok(found) => found,
             Err(error) => return self.outcomes.push((reply_to, Err(error))),
         };
-        if handler.needs > delivery.role {
+        if handler.needs > delivery.sender.role() {
             return self.forbidden(reply_to, &delivery);
         }
         let mut call = Call::new(&self.node, Verb::Request, delivery);
@@ -42,9 +42,12 @@ impl Dispatcher {
             let message = format!("payload of {bytes} bytes is over the limit of {max}");
             return Err(HandlerError::new(ErrorCode::PayloadTooLarge, message));
         }
+        self.admit(&delivery.sender, &subject)?;
         let registry = self.shared.registry.read();
-        let server = registry.served.handler(to.offer).filter(|(pattern, _)| {
-            to.incarnation == self.node.incarnation() && pattern.matches(subject.as_str())
+        let server = registry.served.handler(to.offer).filter(|(pattern, handler)| {
+            to.incarnation == self.node.incarnation()
+                && pattern.matches(subject.as_str())
+                && self.may_serve(handler, subject.as_str())
         });
         let Some((_, handler)) = server else {
             return Err(HandlerError::declined(format!("no handler for {}", subject.as_str())));

@@ -51,7 +51,7 @@ fn peers_on_the_list_join_and_find_each_other() {
     assert_eq!(world.peers(2), ["a", "b"]);
     world.request(0, 2, 1.0, 7).unwrap();
     world.settle();
-    assert_eq!(world.nodes[2].deliveries[0].role, Role::Peer);
+    assert_eq!(world.nodes[2].deliveries[0].sender.role(), Role::Peer);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn clients_get_no_peer_privileges() {
     assert!(world.nodes[1].core.discovery.dialed().next().is_none(), "a client is never dialed");
     world.request(0, 1, 1.0, 1).unwrap();
     world.settle();
-    assert_eq!(world.nodes[1].deliveries[0].role, Role::Client);
+    assert_eq!(world.nodes[1].deliveries[0].sender.role(), Role::Client);
     // The client's gossip is ignored too: only the client knows c.
     let known = crate::protocol::system::KnownPeers {
         peers: vec![crate::protocol::system::KnownPeer {

@@ -100,11 +100,11 @@ fn request_to_unknown_peer_fails_immediately_and_sends_nothing() {
     assert_eq!(world.counters(0).sent, before);
     world.take_events(0);
     let (now, none) = (world.now, Filter::label("role", "none"));
-    let chosen = world.nodes[0].core.choose(now, &none, &Choice::Random, &[], false);
+    let chosen = world.nodes[0].core.choose(now, &none, "a", &Choice::Random, &[], false);
     assert_eq!(chosen, None);
     world.settle();
     assert_eq!(world.take_events(0), ["error: NO_NODES_MATCH_FILTER"]);
-    assert!(world.nodes[0].core.choose_all(now, &none, false).is_empty());
+    assert!(world.nodes[0].core.choose_all(now, &none, "a", false).is_empty());
     world.settle();
     assert_eq!(world.take_events(0), ["error: NO_NODES_MATCH_FILTER"]);
 }

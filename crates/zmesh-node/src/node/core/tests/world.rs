@@ -250,6 +250,7 @@ impl World {
                     let (code, message) = (error.code, error.message);
                     sim.core.reply_error(self.now, to.route, to.request, code, &message);
                 }
+                Output::Denied(_) | Output::RightsChanged(_) => {}
                 Output::Dial { link, address, routing_id, .. } => {
                     sim.dials.push(Dial { link, address, routing_id, connections: 0 });
                 }
