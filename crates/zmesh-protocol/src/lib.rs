@@ -2,8 +2,10 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
+pub mod access;
 #[doc(hidden)]
 pub mod codec;
+pub mod join;
 pub mod link;
 pub mod protocol;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot, watch};
 
 use super::burst::{BURST_BYTES_MAX, Burst};
 use super::core::{Core, Message, Reply};
@@ -21,6 +21,7 @@ use super::route::{Choice, Filter};
 use super::unfinished::Unfinished;
 use super::window::Windows;
 use super::worker;
+use crate::guard::Guard;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::handlers::Verb;
 use crate::time::histogram::Histogram;
@@ -51,11 +52,14 @@ impl Ticket {
 /// The state shared by a node's handles and its driver.
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
+    pub(crate) guard: Arc<Guard>,
     pub(super) lifecycle: Lifecycle,
     state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
     /// Notified when the servers in the registry change.
     pub(super) served_changed: Notify,
+    /// Signals a change of the policy or the allow-list.
+    pub(super) rights_changed: watch::Sender<()>,
     pub(crate) events: broadcast::Sender<Event>,
     /// The transport's counters, as of the last turn.
     pub(crate) transport: Mutex<transport::Counters>,
@@ -104,6 +108,7 @@ impl Shared {
     ) -> Self {
         Self {
             clock,
+            guard: Arc::new(Guard::new(clock)),
             lifecycle: Lifecycle::new(runtime),
             state: Mutex::new(State {
                 core,
@@ -114,6 +119,7 @@ impl Shared {
             }),
             registry: RwLock::default(),
             served_changed: Notify::new(),
+            rights_changed: watch::Sender::new(()),
             events: broadcast::Sender::new(events_max),
             transport: Mutex::default(),
             unfinished: Arc::default(),
