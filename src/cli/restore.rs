@@ -1,7 +1,7 @@
 //! `zmesh restore`: imports a dump or a scheduled backup into a cluster.
 //!
 //! The whole dump is validated, and checked against the cluster, before anything is written. A pipe
-//! can be read only once, so its contents are spooled to an unnamed temporary file, as is a download.
+//! or a download is read only once, so its contents are spooled to an unnamed temporary file.
 
 use std::env;
 use std::fs::File;
