@@ -8,7 +8,8 @@ use super::*;
 use crate::log::consumers::extended::{ExtendedCommand, LEVEL, POLICIES_QUERY, decode_policies};
 use crate::log::consumers::{DeadLetter, Delivered, GroupCommand, GroupOptions, GroupPolicy};
 use crate::log::consumers::{GroupQuery, GroupResponse, GroupStatus, Settlement, Start, Verdict};
-use crate::log::control::{Action, GroupPosition};
+use crate::log::control::Action;
+use crate::log::position::GroupPosition;
 
 /// The topic `t` with the ordered consumer group `g`.
 struct Queue {
@@ -273,7 +274,8 @@ fn mirrored_dead_letter_still_blocks_its_key() {
     queue.world.apply(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 1 });
     let (id, dead) = (queue.world.view("t").id, vec![DeadLetter { offset: 0, tries: 1 }]);
     let (options, policy) = (GroupOptions::default(), ordered());
-    let position = GroupPosition { name: g(), options, policy, floor: 2, dead, finished: 0 };
+    let position =
+        GroupPosition { name: g(), options, policy, next: 2, dead, ..Default::default() };
     control(&mut queue, id, Action::Group(position));
     queue.finish(1);
     assert_eq!(queue.next_scan(), None);
@@ -287,6 +289,26 @@ fn mirrored_dead_letter_still_blocks_its_key() {
     queue.clear_dead(true);
     queue.drain();
     assert_eq!(queue.status().lag, 0);
+}
+
+/// No timestamp takes part, so a producer's clock cannot make a new record look processed.
+#[test]
+fn offset_that_a_recovery_reuses_is_another_job() {
+    let mut queue = Queue::without_group();
+    queue.append(&[1, 2]);
+    queue.join();
+    let epochs = |queue: &Queue| {
+        let lineage = queue.world.machine.lineage(&name("t"), "g").unwrap();
+        [1, 2, 3].map(|offset| lineage.epoch(offset))
+    };
+    assert_eq!(epochs(&queue), [0, 0, 0]);
+    for (index, expected) in [(100, [0, 1, 1]), (101, [0, 1, 2])] {
+        let command = queue.world.machine.recovered().unwrap();
+        queue.world.machine.apply(index, &command, &mut effects());
+        assert_eq!(epochs(&queue), expected);
+        let topic = queue.world.machine.topics.get_mut(&name("t")).unwrap();
+        std::sync::Arc::make_mut(topic).skip_to(3);
+    }
 }
 
 #[test]
