@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_protocol::access::Identity;
 
 use super::command::edit::Expiry;
 use super::command::extension::LEVEL;
@@ -146,6 +147,13 @@ impl Kv {
     /// applies it only once. See [`Client::once`].
     pub fn once(&self, key: IdempotencyKey) -> Self {
         Self { client: self.client.once(key), ..self.clone() }
+    }
+
+    /// Returns a handle whose operations the replicas check under `identity`. See
+    /// [`Client::on_behalf_of`].
+    #[must_use]
+    pub fn on_behalf_of(&self, identity: Identity) -> Self {
+        Self { client: self.client.on_behalf_of(identity), ..self.clone() }
     }
 
     /// Sets the acknowledgement level for this handle's writes [default: [`Acks::Quorum`]]. Each

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use zmesh_protocol::access::Identity;
 
 use super::command::answer::{Answer, InvalidAnswer, TopicView};
 use super::command::query::Query;
@@ -78,6 +79,8 @@ pub struct Log {
     /// One client per Raft group, created on first use.
     clients: Arc<Mutex<Vec<Option<Client>>>>,
     lookups: Arc<relayed::Lookups>,
+    /// The identity under which operations are checked, if not that of the node.
+    behalf: Option<Identity>,
 }
 
 impl Log {
@@ -93,6 +96,7 @@ impl Log {
             groups: Arc::default(),
             clients: Arc::default(),
             lookups: Arc::default(),
+            behalf: None,
         }
     }
 
@@ -144,6 +148,13 @@ impl Log {
     #[doc(hidden)]
     pub fn with_min_insync(self, min_insync: u8) -> Self {
         Self { acks: Acks::All { min_insync }, ..self }
+    }
+
+    /// Returns a handle whose operations the replicas check under `identity`. See
+    /// [`Client::on_behalf_of`].
+    #[must_use]
+    pub fn on_behalf_of(&self, identity: Identity) -> Self {
+        Self { behalf: Some(identity), lookups: Arc::default(), ..self.clone() }
     }
 
     /// Returns a handle to a topic, which need not exist. If the name is invalid, every operation
@@ -246,7 +257,9 @@ impl Log {
             let local = self.local.get(at).cloned();
             Client::with_local_replica(&self.node, service(group), local)
         });
-        client.clone().with_timeout(self.timeout).with_acks(self.acks)
+        let client =
+            self.behalf.clone().map_or_else(|| client.clone(), |it| client.on_behalf_of(it));
+        client.with_timeout(self.timeout).with_acks(self.acks)
     }
 
     async fn client_of(&self, topic: &str) -> Result<Client, Error> {

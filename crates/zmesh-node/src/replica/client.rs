@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use uuid::Uuid;
+use zmesh_protocol::access::Identity;
 
 use super::ack::{Acknowledged, Acks};
 use super::error::ClientError;
@@ -52,6 +53,8 @@ use sequence::Sequencer;
 
 /// Maximum number of entries in [`Shared::numbers`]. The lowest numbers are evicted first.
 const NUMBERS_KNOWN_MAX: usize = 1_024;
+/// Maximum number of entries in [`Shared::delegated`].
+const DELEGATED_MAX: usize = 1_024;
 
 /// A handle to a replicated service of the mesh. Clones are cheap and share a session.
 ///
@@ -132,6 +135,8 @@ struct Shared {
     parallel: Mutex<Parallel>,
     /// Held while a session is being opened.
     opening: tokio::sync::Mutex<()>,
+    /// The state of the clients that act on behalf of others.
+    delegated: Mutex<BTreeMap<Identity, Arc<Self>>>,
 }
 
 impl Client {
@@ -214,6 +219,22 @@ impl Client {
     /// ```
     pub fn once(&self, key: IdempotencyKey) -> Self {
         Self { key: Some(key), ..self.clone() }
+    }
+
+    /// Returns a client whose operations the replicas check under `identity`. Unless this node has
+    /// the role `admin` or `peer`, it needs the right as well. All clients that are derived from
+    /// this one for the same identity share a session.
+    #[must_use]
+    pub fn on_behalf_of(&self, identity: Identity) -> Self {
+        let mut delegated = self.shared.delegated.lock();
+        if delegated.len() >= DELEGATED_MAX && !delegated.contains_key(&identity) {
+            delegated.pop_first();
+        }
+        let shared = Arc::clone(delegated.entry(identity.clone()).or_insert_with(|| {
+            let binding = self.cluster.map(ClusterBinding::in_cluster).unwrap_or_default();
+            Arc::new(Shared { binding: Mutex::new(binding), ..Shared::default() })
+        }));
+        Self { node: self.node.on_behalf_of(identity), shared, ..self.clone() }
     }
 
     /// Reverses [`once`](Self::once), for an idempotent operation that takes several writes.
