@@ -52,6 +52,7 @@ pub(crate) mod index;
 mod kept;
 mod message;
 mod publisher;
+mod screening;
 mod sending;
 mod service;
 mod start;
@@ -87,7 +88,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: the message is invalid, or the node has stopped.
+    /// [`PublishError`]: the message is invalid or not allowed, or the node has stopped.
     ///
     /// # Cancel safety
     ///

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
+use zmesh_protocol::access::Verb;
+
 use super::directory::{Chosen, Query, Tried};
 use super::inboxes::Inbox;
 use super::reply::{Answer, Reply};
@@ -110,7 +112,8 @@ impl Attempts {
                 Found::Later(_) | Found::Nobody => return Err(self.exhausted()),
             };
             let streams = self.options.is_stream && server.offer.is_some();
-            let inbox = streams.then(|| self.service.inboxes.open(&self.node, &server.node));
+            let inbox =
+                streams.then(|| self.service.inboxes.open(&self.node, &server.node, subject));
             let addressee = server.offer.map(|offer| Addressee {
                 incarnation: server.incarnation,
                 offer,
@@ -231,7 +234,9 @@ impl Attempts {
         if self.node.is_stopped() {
             return Err(RequestError::Stopped);
         }
-        self.node.check(&self.options.subject, &self.body.payload).map_err(RequestError::Invalid)
+        let subject = &self.options.subject;
+        self.node.check(subject, &self.body.payload).map_err(RequestError::Invalid)?;
+        self.node.check_own(Verb::Call, subject).map_err(|it| RequestError::Invalid(it.into()))
     }
 
     /// The error of a call that has no server left.

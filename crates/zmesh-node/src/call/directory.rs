@@ -12,8 +12,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_protocol::access::Verb;
+
 use super::watchers::Exchange;
 use crate::id::{Incarnation, NodeId};
+use crate::node::Sender;
 use crate::node::reach::{Distance, Reach};
 use crate::node::route::sticky_weight;
 use crate::node::served::{Entry, Update};
@@ -33,6 +36,8 @@ pub(super) struct Directory {
     /// Makes this node's order of equal servers differ from that of other nodes.
     seed: u64,
     nodes: BTreeMap<NodeId, Known>,
+    /// The nodes that the access policy limits.
+    restricted: BTreeMap<NodeId, Sender>,
     index: Index<(NodeId, u64)>,
     servers: usize,
     /// The number of choices so far.
@@ -77,7 +82,8 @@ pub(super) struct Chosen {
     pub(super) incarnation: Incarnation,
     /// The id by which the server is addressed; `None` if the subject is enough.
     pub(super) offer: Option<u64>,
-    pub(super) is_fallback: bool,
+    /// Whether it is chosen only for lack of a better one.
+    pub(super) is_last_resort: bool,
     _load: Arc<()>,
 }
 
@@ -93,6 +99,8 @@ pub(super) struct Tried {
 /// The priority of a server; the lowest is chosen. The fields are in order of importance.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Rank {
+    /// The node may not serve the subject. The attempt is not sent, and its error says why.
+    is_denied: bool,
     is_fallback: bool,
     /// The number of more specific patterns that match.
     generality: usize,
@@ -117,7 +125,13 @@ pub(super) enum Unapplied {
 
 impl Directory {
     pub(super) fn new(own: NodeId, seed: u64) -> Self {
-        Self { own, seed, nodes: BTreeMap::new(), index: Index::default(), servers: 0, turns: 0 }
+        let (nodes, restricted) = (BTreeMap::new(), BTreeMap::new());
+        Self { own, seed, nodes, restricted, index: Index::default(), servers: 0, turns: 0 }
+    }
+
+    /// Sets the nodes that the access policy limits.
+    pub(super) fn restrict(&mut self, restricted: BTreeMap<NodeId, Sender>) {
+        self.restricted = restricted;
     }
 
     /// Updates the set of reachable nodes, which includes this one.
@@ -227,13 +241,13 @@ impl Directory {
     }
 
     pub(super) fn is_served(&self, query: Query<'_>) -> bool {
-        self.candidates(query).next().is_some()
+        self.candidates(query).any(|(rank, _)| !rank.is_denied)
     }
 
     /// Chooses the server for the next attempt of a call.
     pub(super) fn choose(&mut self, query: Query<'_>) -> Option<Chosen> {
         let best = self.candidates(query).min().filter(|(rank, _)| !rank.is_tried);
-        let (node, id) = best?.1.clone();
+        let (rank, (node, id)) = best.map(|(rank, key)| (rank, key.clone()))?;
         let known = self.nodes.get_mut(&node)?;
         let server = known.servers.get_mut(&id)?;
         self.turns += 1;
@@ -242,7 +256,7 @@ impl Directory {
             node,
             incarnation: known.reach.incarnation,
             offer: server.entry.is_addressed.then_some(id),
-            is_fallback: server.entry.terms.is_fallback,
+            is_last_resort: rank.is_fallback || rank.is_denied,
             _load: Arc::clone(&server.load),
         })
     }
@@ -270,7 +284,15 @@ impl Directory {
         if is_excluded || has_withdrawn || tried.is_some_and(|tried| !tried.is_busy) {
             return None;
         }
+        let restricted = self.restricted.get(node);
+        let is_denied =
+            restricted.is_some_and(|it| !it.rights().allows(Verb::Serve, query.subject));
+        // The error of a server that was tried is the one to report.
+        if is_denied && !query.tried.is_empty() {
+            return None;
+        }
         Some(Rank {
+            is_denied,
             is_fallback: entry.terms.is_fallback,
             generality,
             is_tried: tried.is_some(),

@@ -10,18 +10,24 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use zmesh_protocol::access::{Denied, Verb};
 
 use crate::id::NodeId;
-use crate::node::Node;
+use crate::node::{Node, Peer};
 
 /// A batch, and the credit that is sent when it is taken.
 type Batch = (Bytes, oneshot::Sender<()>);
 
 /// The open streams of one calling node, by server and stream id.
 #[derive(Clone, Default)]
-pub(super) struct Inboxes(Arc<Mutex<BTreeMap<Key, mpsc::Sender<Batch>>>>);
+pub(super) struct Inboxes(Arc<Mutex<BTreeMap<Key, Open>>>);
 
 type Key = (NodeId, u64);
+
+struct Open {
+    subject: Box<str>,
+    batches: mpsc::Sender<Batch>,
+}
 
 /// Receives the batches of one stream, until it is dropped.
 pub(super) struct Inbox {
@@ -31,24 +37,27 @@ pub(super) struct Inbox {
 }
 
 impl Inboxes {
-    pub(super) fn open(&self, node: &Node, server: &NodeId) -> Inbox {
+    pub(super) fn open(&self, node: &Node, server: &NodeId, subject: &str) -> Inbox {
         let key = (server.clone(), node.random_nonzero());
         let (sender, batches) = mpsc::channel(1);
-        self.0.lock().insert(key.clone(), sender);
+        self.0.lock().insert(key.clone(), Open { subject: subject.into(), batches: sender });
         Inbox { inboxes: self.clone(), key, batches }
     }
 
     /// Delivers a batch, and returns the receiver of its credit. Returns `None` if the stream has
-    /// ended or the server had no credit.
+    /// ended or the server had no credit, and fails if it may not serve the subject any more.
     pub(super) fn deliver(
         &self,
-        server: &NodeId,
+        server: &Peer,
         stream: u64,
         batch: Bytes,
-    ) -> Option<oneshot::Receiver<()>> {
+    ) -> Result<Option<oneshot::Receiver<()>>, Denied> {
+        let streams = self.0.lock();
+        let Some(open) = streams.get(&(server.id().clone(), stream)) else { return Ok(None) };
+        let checked = server.rights().check(Verb::Serve, &*open.subject);
+        checked.inspect_err(|denied| server.node().guard().denied(denied))?;
         let (credit, granted) = oneshot::channel();
-        self.0.lock().get(&(server.clone(), stream))?.try_send((batch, credit)).ok()?;
-        Some(granted)
+        Ok(open.batches.try_send((batch, credit)).is_ok().then_some(granted))
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use zmesh_protocol::access::Verb;
 
 use super::reply::Answer;
 use super::wire::{self, REPLIES};
@@ -115,11 +116,16 @@ where
                 },
             }
         };
+        let node = caller.node();
+        let may_call =
+            || node.resolve(caller.sender()).rights().check(Verb::Call, caller.subject());
         tokio::select! {
             biased;
             never = producing => never,
             outcome = sending => outcome,
             () = caller.cancelled() => Err(ended()),
+            // The handler has run, so the code of a denial, "not applied", would be wrong.
+            denied = node.until_denied(may_call) => Err(interrupted(&denied)),
         }
     }
 }
@@ -153,7 +159,7 @@ async fn send_batch(caller: &Peer, batch: Bytes) -> Result<(), HandlerError> {
         let Err(error) = request.timeout(Duration::MAX).await else { return Ok(()) };
         let is_unsent = matches!(error.code(), Busy | NodeNotFound | ProtocolNotReady | WouldBlock);
         if !is_unsent || node.clock().now() >= until {
-            return Err(HandlerError::failed(format!("the stream was interrupted: {error}")));
+            return Err(interrupted(&error));
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -166,6 +172,10 @@ pub(super) fn check_size(answer: &Answer, max: usize) -> Result<(), HandlerError
         return Ok(());
     }
     Err(HandlerError::failed(format!("reply of {bytes} bytes is over the limit of {max}")))
+}
+
+fn interrupted(cause: &impl fmt::Display) -> HandlerError {
+    HandlerError::failed(format!("the stream was interrupted: {cause}"))
 }
 
 fn ended() -> HandlerError {

@@ -76,10 +76,10 @@ pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
     on(REPLIES).request_raw(|call| {
         let service = Service::of(&call.peer.node());
         let granted = wire::decode_batch(call.payload)
-            .map(|(stream, batch)| service.inboxes.deliver(call.peer.id(), stream, batch));
+            .map(|(stream, batch)| service.inboxes.deliver(&call.peer, stream, batch));
         async move {
             let ended = || HandlerError::refused("the caller reads no more replies");
-            granted.map_err(malformed)?.ok_or_else(ended)?.await.map_err(|_| ended())?;
+            granted.map_err(malformed)??.ok_or_else(ended)?.await.map_err(|_| ended())?;
             Ok(Bytes::new())
         }
     })?;
@@ -124,7 +124,7 @@ impl Service {
         }
         // The task keeps the directory current. A server that has just left fails without effect.
         let chosen = match state.directory.choose(query) {
-            Some(chosen) if !chosen.is_fallback || !may_wait => return Found::Server(chosen),
+            Some(chosen) if !chosen.is_last_resort || !may_wait => return Found::Server(chosen),
             chosen => chosen,
         };
         state.refresh(node, now);
@@ -265,11 +265,12 @@ impl Service {
     fn wake(self: &Arc<Self>, node: &Node, state: &mut State) {
         match std::mem::replace(&mut state.has_task, true) {
             true => self.work.notify_one(),
-            false => drop(node.spawn(Arc::clone(self).run(node.weak(), node.events()))),
+            false => drop(node.spawn(Arc::clone(self).run(node.weak().itself(), node.events()))),
         }
     }
 
     async fn run(self: Arc<Self>, node: Node, mut events: Events) {
+        let mut rights = node.rights_changes();
         while !node.is_stopped() {
             let until = self.step(&node);
             let sleep = async {
@@ -289,6 +290,7 @@ impl Service {
                 },
                 () = self.work.notified() => {}
                 () = node.served_changed() => {}
+                _ = rights.changed() => {}
                 () = sleep => {}
             }
         }
@@ -323,11 +325,14 @@ impl State {
             return;
         }
         self.reachable = BTreeMap::from([(node.id().clone(), node.own_reach())]);
-        self.seen = Some(node.for_each_reachable(|peer, _, reach| {
+        let mut restricted = BTreeMap::new();
+        self.seen = Some(node.for_each_reachable(|peer, _, reach, sender| {
+            restricted.extend(sender.map(|sender| (peer.clone(), sender)));
             if !reach.lacks_calls {
                 self.reachable.insert(peer.clone(), reach);
             }
         }));
+        self.directory.restrict(restricted);
         if self.follows_since.is_some() {
             self.directory.reachable(now, &self.reachable);
         }

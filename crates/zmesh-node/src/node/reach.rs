@@ -6,6 +6,7 @@ use super::Node;
 use super::core::DRAINING_LABEL;
 use super::peers::{CALLS_WORD, PUBLISH_LABEL, UPLINK_LABEL};
 use super::route::ZONE_LABEL;
+use super::sender::Sender;
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::system::Labels;
 
@@ -28,9 +29,12 @@ pub(crate) struct Reach {
 }
 
 impl Node {
-    /// Calls `see` for each linked or remote node, and returns the
-    /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    pub(crate) fn for_each_reachable(&self, mut see: impl FnMut(&NodeId, &Labels, Reach)) -> u64 {
+    /// Calls `see` for each linked or remote node, with its rights if the policy limits it. Returns
+    /// the [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
+    pub(crate) fn for_each_reachable(
+        &self,
+        mut see: impl FnMut(&NodeId, &Labels, Reach, Option<Sender>),
+    ) -> u64 {
         self.handle.shared.read(|core| {
             let zone = core.identity().labels.get(ZONE_LABEL);
             let site = core.neighbours().filter(|link| link.uplink.is_none());
@@ -45,7 +49,8 @@ impl Node {
                 let is_draining = labels.contains_key(DRAINING_LABEL);
                 let words = labels.get(PUBLISH_LABEL).map(|value| value.split(' '));
                 let lacks_calls = words.is_some_and(|mut words| !words.any(|it| it == CALLS_WORD));
-                see(node, labels, Reach { incarnation, distance, is_draining, lacks_calls });
+                let reach = Reach { incarnation, distance, is_draining, lacks_calls };
+                see(node, labels, reach, core.restricted(node.as_str()));
             }
             core.peers().revision()
         })

@@ -7,6 +7,8 @@
 //! The bridges of one protocol also reach each other through *mailboxes*: subjects that no wildcard
 //! matches. Each has one for its node, and one that all share.
 //!
+//! A bridge has the rights of its node. The port checks those of its clients.
+//!
 //! Lock order: publisher, `patterns`, subscriber.
 
 use std::collections::BTreeMap;
@@ -17,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use zmesh_protocol::access::Verb;
 
 use super::error::{PublishError, SubscribeError};
 use super::inbox::OnSlow;
@@ -89,6 +92,9 @@ impl Bridge {
         group: Option<&str>,
     ) -> Result<(PatternId, Revision), SubscribeError> {
         check(pattern)?;
+        if !Self::is_mailbox(pattern) {
+            self.node.check_own(Verb::Subscribe, pattern)?;
+        }
         if let Some(bytes) = group.map(str::len).filter(|it| !(1..=GROUP_BYTES_MAX).contains(it)) {
             return Err(SubscribeError::Group { bytes });
         }
@@ -137,7 +143,7 @@ impl Bridge {
         headers: Headers,
         excluded: &[PatternId],
     ) -> Result<usize, PublishError> {
-        self.node.check(subject, &payload)?;
+        self.node.admit_publication(subject, &payload)?;
         self.emit(subject, payload, headers, excluded).await
     }
 

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use zmesh_protocol::access::Denied;
+
 use super::publisher::SUBSCRIPTIONS_MAX;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
@@ -142,6 +144,9 @@ pub enum SubscribeError {
     /// A pattern cannot be added to a subscription that reads a topic.
     #[error("a subscription with a history has one pattern: use wildcards, or subscribe again")]
     HasHistory,
+    /// This node's copy of the access policy has no rule that covers the whole pattern.
+    #[error(transparent)]
+    Denied(#[from] Denied),
 }
 
 impl From<SubscribeError> for HandlerError {
@@ -154,6 +159,7 @@ impl SubscribeError {
     /// The stable code of this error.
     pub fn code(&self) -> ErrorCode {
         match self {
+            Self::Denied(denied) => denied.code(),
             Self::Group { .. } | Self::Pattern(_) | Self::System { .. } => {
                 ErrorCode::InvalidSubject
             }

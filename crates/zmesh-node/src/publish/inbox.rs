@@ -58,6 +58,15 @@ pub(super) struct Feed {
     pub(super) id: u64,
 }
 
+/// Why a message that has arrived is not delivered.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Rejection {
+    /// Its publisher may not send it, so the subscriber has missed nothing.
+    Denied,
+    /// It might have been allowed at another time.
+    Lost,
+}
+
 /// The queued messages and losses of one subscription.
 #[derive(Debug)]
 pub(super) struct Inbox {
@@ -168,6 +177,34 @@ impl Inbox {
         let early = Early { since: now, dropped: counts.dropped, message };
         if let Some(twice) = source.early.insert(counts.sent, early) {
             source.early_bytes -= size(&twice.message);
+        }
+        self.advance(now, feed);
+    }
+
+    /// Passes over a message that must not be delivered. One that is out of order is reported like
+    /// any message that does not arrive.
+    pub(super) fn reject(
+        &mut self,
+        now: Time,
+        node: &NodeId,
+        feed: Feed,
+        counts: Counts,
+        rejection: Rejection,
+    ) {
+        if self.ended.is_some() {
+            return;
+        }
+        let source = self.source(feed, node);
+        // A publisher without the right must not advance the feed of another.
+        if source.node != *node {
+            return;
+        }
+        source.announce(counts);
+        if counts.sent.checked_sub(1) == Some(source.counts.sent) {
+            (source.counts.sent, source.incomplete) = (counts.sent, None);
+            source.lost += 1;
+            self.changed.insert(feed, node.clone());
+            self.push_missing(node.clone(), u64::from(rejection == Rejection::Lost));
         }
         self.advance(now, feed);
     }

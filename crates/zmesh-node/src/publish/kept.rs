@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, ready};
 
+use zmesh_protocol::access::{Denied, Verb};
+
 use super::error::SubscribeError;
 use super::message::{Loss, Message, PatternId};
 use super::subscriber::Options;
@@ -35,6 +37,7 @@ pub enum History {
 /// Reads the messages of a topic.
 #[derive(Debug)]
 pub(super) struct Reader {
+    node: Node,
     topic: Topic,
     pattern: Pattern,
     /// Messages from this incarnation are skipped.
@@ -44,6 +47,8 @@ pub(super) struct Reader {
     /// `None` while a read is pending.
     tail: Option<Tail>,
     waiting: Pending<(Tail, Result<Stored, Error>)>,
+    /// Completes when the policy no longer allows the pattern.
+    denial: Pending<Denied>,
     has_ended: bool,
 }
 
@@ -65,12 +70,14 @@ impl Reader {
         history: History,
     ) -> Result<Self, SubscribeError> {
         let mut reader = Self {
+            node: node.weak(),
             topic,
             pattern: Pattern::new(&options.pattern)?,
             excluded: (!options.echo).then(|| node.incarnation()),
             first: VecDeque::new(),
             tail: None,
             waiting: Pending::default(),
+            denial: Pending::default(),
             has_ended: false,
         };
         let start = match history {
@@ -132,6 +139,13 @@ impl Reader {
 
     /// The next message or loss; `None` after a permanent error.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message, Loss>>> {
+        if !self.has_ended
+            && let Poll::Ready(denied) = self.poll_denial(cx)
+        {
+            (self.has_ended, self.first, self.waiting) =
+                (true, VecDeque::new(), Pending::default());
+            return Poll::Ready(Some(Err(Loss::Denied(denied))));
+        }
         loop {
             if let Some(message) = self.first.pop_front() {
                 return Poll::Ready(Some(Ok(message)));
@@ -167,6 +181,16 @@ impl Reader {
                 }
             }
         }
+    }
+
+    fn poll_denial(&mut self, cx: &mut Context<'_>) -> Poll<Denied> {
+        self.denial.poll(cx, || {
+            let (node, pattern) = (self.node.clone(), self.pattern.clone());
+            async move {
+                let rights = || node.own_rights().of(node.acts_for());
+                node.until_denied(|| rights().check(Verb::Subscribe, pattern.as_str())).await
+            }
+        })
     }
 
     /// The message in a record, if it matches the subscription.

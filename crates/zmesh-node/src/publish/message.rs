@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use zmesh_protocol::access::Denied;
 
 use crate::error::ErrorCode;
 use crate::id::NodeId;
@@ -129,6 +130,9 @@ pub enum Loss {
         /// The number of queued messages, which are dropped.
         waiting: usize,
     },
+    /// The access policy no longer allows a pattern of the subscription, which has ended.
+    #[error(transparent)]
+    Denied(Denied),
 }
 
 fn missed(from: &NodeId, count: u64) -> String {
@@ -149,6 +153,7 @@ impl Loss {
     /// The stable code of this error.
     pub fn code(&self) -> ErrorCode {
         match self {
+            Self::Denied(denied) => denied.code(),
             Self::Log(error) => error.code(),
             Self::Missed { .. } | Self::Removed { .. } | Self::TooSlow { .. } => ErrorCode::TooSlow,
         }

@@ -11,21 +11,25 @@
 //!
 //! Pure: time enters as `now`.
 //!
-//! Invariant: `index` has exactly the subscriptions of all peers.
+//! Invariant: `index` has exactly the allowed subscriptions of all peers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
+
+use zmesh_protocol::access::{Denied, Verb};
 
 use super::counters::Publications;
 use super::index::Index;
 use super::wire::{Answer, Continuity, Counts, Interest, Progress, TARGETS_MAX, Wanted};
 use crate::id::{Incarnation, NodeId};
+use crate::node::Sender;
 use crate::node::reach::Distance;
 use crate::protocol::handlers::{InvalidPattern, Pattern};
 use crate::time::{Time, earliest};
 
 mod bursts;
 mod groups;
+mod rights;
 
 pub(super) use bursts::Audience;
 
@@ -48,7 +52,10 @@ pub(super) struct Publisher {
     /// Linked nodes whose subscriptions are expected, and until when messages wait for them.
     expected: BTreeMap<NodeId, Time>,
     index: Index<Key>,
-    /// Subscriptions in the index.
+    /// The linked nodes that the access policy limits.
+    restricted: BTreeMap<NodeId, Sender>,
+    denials: Vec<Denied>,
+    /// The number of subscriptions of all peers.
     served: usize,
     /// Makes this publisher's order of a queue group's members differ from that of others.
     seed: u64,
@@ -76,6 +83,8 @@ struct Peer {
     revision: u64,
     supports_bursts: bool,
     distance: Distance,
+    /// Whose rights the subscriptions were checked against.
+    subscriber: Sender,
     /// When the link was lost.
     disconnected: Option<Time>,
     subscriptions: BTreeMap<u64, Subscription>,
@@ -86,6 +95,7 @@ struct Subscription {
     pattern: Box<str>,
     group: Box<str>,
     echo: bool,
+    is_allowed: bool,
     counts: Counts,
     progress: Progress,
     credit: Option<Credit>,
@@ -249,6 +259,7 @@ impl Publisher {
             revision: 0,
             supports_bursts: interest.supports_bursts,
             distance,
+            subscriber: Sender::default(),
             disconnected: None,
             subscriptions: BTreeMap::new(),
         });
@@ -262,6 +273,7 @@ impl Publisher {
         };
         let idle = self.last_published.map(|at| now.saturating_since(at));
         let continuity = Continuity { epoch: peer.epoch, idle };
+        self.check_subscriptions(node);
         // The final counts show a draining subscriber which messages are still in transit.
         let removed = removed.into_iter().filter_map(|id| Some((id, self.unsubscribe(node, id)?)));
         let mut counts: Vec<_> = removed.collect();
@@ -295,8 +307,13 @@ impl Publisher {
         let Some(peer) = self.peers.get_mut(node) else { return (id, wanted.counts) };
         let known = peer.subscriptions.entry(id).or_insert_with(|| {
             self.served += 1;
-            self.index.insert(pattern, (node.clone(), id));
-            Subscription::new(wanted)
+            let checked = peer.subscriber.rights().check(Verb::Subscribe, pattern.as_str());
+            let subscription = Subscription::new(wanted, checked.is_ok());
+            match checked {
+                Ok(()) => self.index.insert(pattern, (node.clone(), id)),
+                Err(denied) => self.denials.push(denied),
+            }
+            subscription
         });
         (id, known.counts)
     }
@@ -412,7 +429,7 @@ impl Publisher {
     /// The counts of a subscription after this message, if it can be sent.
     fn next_counts(&self, (node, id): &Key, offer: &Offer) -> Option<Counts> {
         let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
-        let subscription = peer.subscriptions.get(id)?;
+        let subscription = peer.subscriptions.get(id).filter(|it| it.is_allowed)?;
         let has_capacity =
             subscription.credit.as_ref().is_none_or(|it| it.has_capacity(offer.bytes));
         let Counts { sent, dropped } = subscription.counts;
@@ -469,7 +486,7 @@ impl Publisher {
     /// disconnected.
     fn block_timeout(&self, (node, id): &Key) -> Option<Duration> {
         let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
-        let credit = peer.subscriptions.get(id)?.credit.as_ref()?;
+        let credit = peer.subscriptions.get(id).filter(|it| it.is_allowed)?.credit.as_ref()?;
         (!credit.stalled).then_some(credit.wait)
     }
 
@@ -504,10 +521,11 @@ impl Publisher {
         })
     }
 
-    /// Every subscription, by node.
+    /// Every allowed subscription, by node.
     pub(super) fn subscribers(&self) -> Vec<SubscriberView> {
         let all = self.peers.iter().flat_map(|(node, peer)| {
-            peer.subscriptions.values().map(move |subscription| (node, peer, subscription))
+            let allowed = peer.subscriptions.values().filter(|it| it.is_allowed);
+            allowed.map(move |subscription| (node, peer, subscription))
         });
         all.map(|(node, peer, subscription)| SubscriberView {
             node: node.clone(),
@@ -525,7 +543,7 @@ impl Publisher {
 const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Subscription {
-    fn new(wanted: Wanted) -> Self {
+    fn new(wanted: Wanted, is_allowed: bool) -> Self {
         let credit = (wanted.wait_ms > 0).then(|| Credit {
             wait: Duration::from_millis(wanted.wait_ms.into()),
             messages_max: usize::try_from(wanted.messages_max).unwrap_or(usize::MAX).max(1),
@@ -536,7 +554,7 @@ impl Subscription {
         });
         let progress = Progress { id: wanted.id, taken: wanted.counts.sent, lost: 0 };
         let Wanted { pattern, group, echo, counts, .. } = wanted;
-        Self { pattern, group, echo, counts, progress, credit, turn: 0, unclaimed: 0 }
+        Self { pattern, group, echo, is_allowed, counts, progress, credit, turn: 0, unclaimed: 0 }
     }
 
     fn sent(&mut self, counts: Counts, bytes: usize) {

@@ -67,13 +67,13 @@ impl Publish {
         let Self { node, subject, body, via, topic } = self;
         let Body { format, payload, headers, .. } = body?;
         let mut content = Content { format, subject: subject?, payload, headers };
-        let check = |content: &Content| node.check(content.subject.as_str(), &content.payload);
+        let admit = |it: &Content| node.admit_publication(it.subject.as_str(), &it.payload);
         let service = Service::of(&node);
         // The append and the relay wait for other nodes, so a drain must know of the message.
         let _pending = (topic.is_some() || via.is_some()).then(|| service.pending());
         // Futures that the burst path does not need are boxed, to keep this future small.
-        if let Some(topic) = topic {
-            check(&content)?;
+        if let Some(topic) = &topic {
+            admit(&content)?;
             Box::pin(topic.append(kept::record(&node, &content))).await?;
         }
         let span = Span::publication(content.subject.as_str(), &mut content.headers);
@@ -87,7 +87,9 @@ impl Publish {
             }
             return Ok(sent);
         }
-        check(&content)?;
+        if topic.is_none() {
+            admit(&content)?;
+        }
         let sending = Box::pin(async {
             match via {
                 Some(via) => relay(&node, &via, &content).await,

@@ -13,15 +13,18 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use zmesh_protocol::access::Verb;
 
 use super::counters::{Publications, Received};
 use super::publisher::{Audience, Batch, Link, Offer, Publisher, Sent, SubscriberView};
+use super::screening::Screening;
 use super::wire::{Answer, BURST, Content, Envelope, Interest, MESSAGE};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 use crate::node::reach::{Distance, Reach};
 use crate::node::{
-    Burst, HandlerError, Node, PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL, TickError, WeakNode,
+    Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL, Sender,
+    TickError, WeakNode,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
@@ -36,6 +39,10 @@ use subscribing::Subscribing;
 
 /// How often a publisher checks for subscribers that are permanently gone.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// How long messages for clients wait for a node's first copy of the policy, and how often they
+/// check for it.
+const POLICY_WAIT: Duration = Duration::from_secs(1);
+const POLICY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pub/sub service of one node.
 pub(super) struct Service {
@@ -61,6 +68,8 @@ struct Publishing {
     links: Arc<Links>,
     /// The recipients of the last burst, whose messages the table has not counted yet.
     audience: Option<Audience>,
+    /// Since when messages wait for the policy.
+    awaits_policy: Option<Time>,
 }
 
 /// The linked nodes that support pub/sub.
@@ -71,6 +80,7 @@ struct Links {
     refreshed: Time,
     nodes: BTreeMap<NodeId, Link>,
     announced: BTreeMap<NodeId, RequiredLabel>,
+    own: OwnRights,
 }
 
 impl Service {
@@ -84,6 +94,7 @@ impl Service {
                 table: Publisher::new(node.incarnation().0),
                 links: Arc::default(),
                 audience: None,
+                awaits_policy: None,
             }),
             changed: Notify::new(),
             pending: AtomicUsize::new(0),
@@ -110,7 +121,7 @@ impl Service {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
-        match publishing.table.expects_until(now) {
+        match publishing.table.expects_until(now).or_else(|| publishing.awaits_policy(now)) {
             Some(until) => Err(until),
             None => {
                 let (subject, bytes) = (content.subject.as_str(), content.payload.len());
@@ -149,7 +160,7 @@ impl Service {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
-        let Publishing { table, links, audience } = &mut *publishing;
+        let Publishing { table, links, audience, .. } = &mut *publishing;
         loop {
             let batches = table.batches(offer);
             if batches.is_empty() {
@@ -198,12 +209,17 @@ impl Service {
     }
 
     /// Appends a message to the last burst if possible. Returns the number of subscriptions that
-    /// get the burst, and the number of messages in it.
+    /// get the burst, and the number of messages in it. A message that is not allowed, or that
+    /// counts against a rate quota, is never appended.
     pub(super) fn extend_burst(&self, node: &Node, content: &Content) -> Option<(usize, usize)> {
         let (in_burst, bytes) = (content.bytes_in_burst()?, content.payload.len());
-        let Publishing { table, audience, .. } = &mut *self.publishing.lock();
+        let Publishing { table, links, audience, .. } = &mut *self.publishing.lock();
         let audience = audience.as_mut()?;
-        let is_added = table.continues(audience, &self.own, &content.subject, bytes)
+        // A change of the policy ends the burst, so these rights are current.
+        let rights = links.own.of(node.acts_for());
+        let is_added = rights.allows(Verb::Publish, content.subject.as_bytes())
+            && !rights.has_rate_quota()
+            && table.continues(audience, &self.own, &content.subject, bytes)
             && node.extend_burst(in_burst, |tail| content.put_in_burst(tail));
         is_added.then(|| (audience.len(), audience.add(bytes)))
     }
@@ -257,7 +273,8 @@ impl Service {
         headers: &Headers,
     ) -> Result<Sent, TickError> {
         if *to == self.own {
-            let taken = Envelope::decode(bytes, headers).map(|envelope| self.receive(to, envelope));
+            let receive = |envelope| self.receive(to, envelope, &Screening::default());
+            let taken = Envelope::decode(bytes, headers).map(receive);
             return Ok(taken.map_or(Sent::Gone, |()| Sent::Yes));
         }
         let Some(announced) = links.announced.get(to) else { return Ok(Sent::Gone) };
@@ -298,10 +315,12 @@ impl Service {
         if is_same && now.saturating_since(links.refreshed) < REFRESH_INTERVAL {
             return;
         }
-        let mut found = Links::of(node, now);
+        let (mut found, restricted) = Links::of(node, now);
         let (incarnation, distance) = (self.incarnation, Distance::default());
         found.nodes.insert(self.own.clone(), Link { incarnation, subscribes: false, distance });
         table.linked(now, &found.nodes);
+        table.restrict(restricted);
+        table.take_denials().iter().for_each(|denied| node.guard().denied(denied));
         *links = Arc::new(found);
         self.changed.notify_waiters();
     }
@@ -322,12 +341,23 @@ impl Service {
         };
         let link = links.nodes.get(from).ok_or_else(unknown)?;
         let answer = table.apply(now, from, *link, interest);
+        table.take_denials().iter().for_each(|denied| node.guard().denied(denied));
         self.changed.notify_waiters();
         answer.map_err(|refusal| HandlerError::refused(refusal.to_string()))
     }
 }
 
 impl Publishing {
+    /// When to check again, if a subscriber would miss a message only because the policy has not
+    /// arrived yet.
+    fn awaits_policy(&mut self, now: Time) -> Option<Time> {
+        if !self.links.own.is_pending() || !self.table.has_restricted_subscriber() {
+            return None;
+        }
+        let since = *self.awaits_policy.get_or_insert(now);
+        (now < since + POLICY_WAIT).then(|| now + POLICY_POLL_INTERVAL)
+    }
+
     /// Ends the last burst, and returns the table with its messages counted.
     fn counted(&mut self) -> &Publisher {
         if let Some(audience) = self.audience.take() {
@@ -350,9 +380,12 @@ fn sent(result: Result<(), TickError>) -> Result<Sent, TickError> {
 }
 
 impl Links {
-    fn of(node: &Node, now: Time) -> Self {
+    /// Reads the links, and the nodes that the policy limits.
+    fn of(node: &Node, now: Time) -> (Self, BTreeMap<NodeId, Sender>) {
+        let mut restricted = BTreeMap::new();
         let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
-        let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }| {
+        let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }, sender| {
+            restricted.extend(sender.map(|sender| (peer.clone(), sender)));
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
             // Later builds may append fields.
             let incarnation = value.split(' ').next().unwrap_or_default();
@@ -363,6 +396,7 @@ impl Links {
             let label = PUBLISH_LABEL.into();
             announced.insert(peer.clone(), RequiredLabel { label, value: value.as_str().into() });
         });
-        Self { revision: Some(revision), refreshed: now, nodes, announced }
+        let own = node.own_rights();
+        (Self { revision: Some(revision), refreshed: now, nodes, announced, own }, restricted)
     }
 }

@@ -4,15 +4,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_protocol::access::Verb;
 
 use super::error::PublishError;
+use super::screening::Screening;
 use super::sending::publish;
 use super::service::Service;
 use super::wire::{BURST, Content, Envelope, INTEREST, Interest, MESSAGE, RELAY};
 use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::keys::Role;
-use crate::node::{HandlerError, Node, RegisterError, WeakNode};
+use crate::node::{HandlerError, Node, Peer, RegisterError, WeakNode};
 
 /// Maximum number of messages that a node relays concurrently.
 const RELAYED_MAX: usize = 1_024;
@@ -34,19 +36,22 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
         let answer = interest.and_then(|it| receiver.apply(&upgrade(&weak)?, call.peer.id(), it));
         std::future::ready(answer.map(|answer| answer.encode()))
     })?;
-    let receiver = Arc::clone(service);
+    let (receiver, guard) = (Arc::clone(service), Arc::clone(node.guard()));
+    let receive = move |from: &Peer, envelope: Result<Envelope, Malformed>| {
+        let taken = envelope.map(|mut envelope| {
+            let screening = Screening::of(&mut envelope, from.rights(), &guard);
+            receiver.receive(from.id(), envelope, &screening);
+        });
+        std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))
+    };
+    let receive_burst = receive.clone();
     let message = node.on_system(MESSAGE, Role::Client).concurrent(usize::MAX);
     message.tick_raw(move |call| {
-        let taken = Envelope::decode(call.payload, call.peer.headers())
-            .map(|it| receiver.receive(call.peer.id(), it));
-        std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))
+        receive(&call.peer, Envelope::decode(call.payload, call.peer.headers()))
     })?;
-    let receiver = Arc::clone(service);
-    node.on_system(BURST, Role::Client).concurrent(usize::MAX).tick_raw(move |call| {
-        let taken =
-            Envelope::decode_burst(call.payload).map(|it| receiver.receive(call.peer.id(), it));
-        std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))
-    })?;
+    node.on_system(BURST, Role::Client)
+        .concurrent(usize::MAX)
+        .tick_raw(move |call| receive_burst(&call.peer, Envelope::decode_burst(call.payload)))?;
     let weak = node.downgrade();
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(move |call| {
@@ -55,7 +60,9 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
             let (node, content) = (node?, Content::decode(call.payload).map_err(malformed)?);
             let content = Content { headers: call.peer.headers().clone(), ..content };
             let refused = |error: PublishError| HandlerError::new(error.code(), error.to_string());
-            let allowed = node.check(content.subject.as_str(), &content.payload);
+            // Subscribers see only this node, so it needs the right, and checks the publisher's.
+            node.guard().admit(call.peer.rights(), Verb::Publish, content.subject.as_bytes())?;
+            let allowed = node.admit_publication(content.subject.as_str(), &content.payload);
             allowed.map_err(|error| refused(error.into()))?;
             let sent = publish(&node, call.peer.id(), &content).await.map_err(refused)?;
             Ok(Bytes::copy_from_slice(&(sent as u64).to_le_bytes()))

@@ -15,13 +15,15 @@ use std::time::Duration;
 
 use super::allowance::Allowance;
 use super::counters::Received;
-use super::inbox::{Feed, Inbox, OnSlow};
+use super::inbox::{Feed, Inbox, OnSlow, Rejection};
 use super::message::{Loss, Message, PatternId};
 use super::publisher::SUBSCRIPTIONS_MAX;
+use super::screening::Screening;
 use super::wire::{Content, Counts, Envelope, Interest, Wanted};
 use crate::id::{Incarnation, NodeId};
 use crate::memory::Budget;
 use crate::node::journal::Journal;
+use crate::protocol::handlers::Pattern;
 use crate::time::{Time, earliest};
 
 mod bridging;
@@ -95,6 +97,8 @@ enum Stage {
 struct Registered {
     subscription: u64,
     pattern: Box<str>,
+    /// The same, parsed.
+    matcher: Option<Pattern>,
     /// From when the application relies on the pattern.
     established: Option<Time>,
     /// The queue group, if it differs from the subscription's.
@@ -144,6 +148,7 @@ impl Subscriber {
         let registered = Registered {
             subscription,
             pattern: pattern.into(),
+            matcher: Pattern::new(pattern).ok(),
             established: None,
             group: None,
             is_retired: false,
@@ -228,6 +233,12 @@ impl Subscriber {
         self.subscriptions.get(&subscription)?.ids.last().copied()
     }
 
+    /// The patterns of a subscription.
+    pub(super) fn patterns(&self, subscription: u64) -> impl Iterator<Item = &str> {
+        let ids = self.subscriptions.get(&subscription).into_iter().flat_map(|it| &it.ids);
+        ids.filter_map(|id| Some(&*self.patterns.get(id)?.pattern))
+    }
+
     /// Takes the subscriptions that got a loss or ended since the last call.
     pub(super) fn take_woken(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.woken)
@@ -240,8 +251,14 @@ impl Subscriber {
 
     // ---- messages --------------------------------------------------------------------------
 
-    /// Delivers messages; returns the subscriptions that got them.
-    pub(super) fn receive(&mut self, now: Time, sender: &NodeId, envelope: Envelope) -> Vec<u64> {
+    /// Delivers the messages that have passed `screening`; returns the subscriptions that got them.
+    pub(super) fn receive(
+        &mut self,
+        now: Time,
+        sender: &NodeId,
+        envelope: Envelope,
+        screening: &Screening,
+    ) -> Vec<u64> {
         let Envelope { origin, mut targets, from, contents } = envelope;
         if contents.is_empty() {
             self.finished(now, sender, origin, targets);
@@ -261,10 +278,17 @@ impl Subscriber {
             };
             let Some((last, others)) = targets.split_last() else { continue };
             for (before, content) in (0..).zip(contents) {
-                let mut deliver = |&(id, first): &(u64, Counts), content| {
+                let rejection = screening.rejection(before);
+                let mut deliver = |&(id, first): &(u64, Counts), content: Content| {
                     let counts = Counts { sent: first.sent.saturating_add(before), ..first };
+                    let feed = Feed { publisher: origin, id };
+                    let is_misdirected = screening.is_restricted
+                        && !patterns.get(&id).is_some_and(|it| it.matches(&content));
+                    if let Some(why) = rejection.or(is_misdirected.then_some(Rejection::Denied)) {
+                        return inbox.reject(now, sender, feed, counts, why);
+                    }
                     let message = message(from, PatternId::new(id - owner), content);
-                    inbox.receive(now, sender, Feed { publisher: origin, id }, counts, message);
+                    inbox.receive(now, sender, feed, counts, message);
                 };
                 others.iter().for_each(|target| deliver(target, content.clone()));
                 deliver(last, content);
@@ -363,6 +387,12 @@ impl Subscriber {
             bytes_max: options.bytes_max as u64,
             counts: inbox.counts(feed),
         })
+    }
+}
+
+impl Registered {
+    fn matches(&self, content: &Content) -> bool {
+        self.matcher.as_ref().is_some_and(|pattern| pattern.matches(content.subject.as_str()))
     }
 }
 

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use zmesh_protocol::access::Verb;
+
 use super::error::SubscribeError;
 use super::inbox::OnSlow;
 use super::kept::{History, Reader};
@@ -110,6 +112,7 @@ impl Subscribe {
         if node.is_stopped() {
             return Err(SubscribeError::Stopped);
         }
+        node.check_own(Verb::Subscribe, &options.pattern)?;
         if let Some((topic, history)) = self.history {
             let reader = Reader::open(&node, &options, topic, history).await?;
             return Ok(Subscription(Source::Kept(Box::new(reader))));
@@ -118,10 +121,12 @@ impl Subscribe {
             return Err(SubscribeError::NoLabel);
         }
         let service = Service::of(&node);
+        let pattern = options.pattern.clone();
         let id = service.subscribe(&node, options)?;
         // Dropping `live` unsubscribes, also if this future is cancelled.
         let live = Live { node, service, id, timeout: self.timeout };
-        live.service.establish(&live.node, id, live.timeout).await?;
+        live.service.guard(&live.node, id);
+        live.establish(id, &pattern).await?;
         Ok(Subscription(Source::Live(live)))
     }
 }
@@ -174,7 +179,7 @@ struct Live {
 
 impl Subscription {
     /// Waits for the next message; `None` after the node has stopped, after a drain has left the
-    /// queue group, or after [`Loss::TooSlow`].
+    /// queue group, or after [`Loss::TooSlow`] or [`Loss::Denied`].
     ///
     /// Messages of one publisher arrive in the order in which it published them, each once. There
     /// is no order between publishers.
@@ -219,9 +224,10 @@ impl Subscription {
     pub async fn add(&mut self, pattern: &str) -> Result<PatternId, SubscribeError> {
         check(pattern)?;
         let Source::Live(live) = &self.0 else { return Err(SubscribeError::HasHistory) };
+        live.node.check_own(Verb::Subscribe, pattern)?;
         let id = live.service.add(live.id, pattern)?;
         let mut adding = Adding { live, id: Some(id) };
-        live.service.establish(&live.node, id, live.timeout).await?;
+        live.establish(id, pattern).await?;
         adding.id = None;
         Ok(PatternId::new(id - live.id))
     }
@@ -254,6 +260,15 @@ impl Subscription {
             Source::Kept(reader) => reader.poll(cx),
             Source::Live(live) => live.service.poll(cx, live.id),
         }
+    }
+}
+
+impl Live {
+    /// Checks a pattern that was just added, since the policy may have changed, and sends it to the
+    /// publishers.
+    async fn establish(&self, id: u64, pattern: &str) -> Result<(), SubscribeError> {
+        self.node.check_own(Verb::Subscribe, pattern)?;
+        self.service.establish(&self.node, id, self.timeout).await
     }
 }
 

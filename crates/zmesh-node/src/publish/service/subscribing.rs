@@ -8,16 +8,19 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
+use tokio::sync::watch;
+use zmesh_protocol::access::{Denied, Verb};
 
 use super::Service;
 use crate::id::NodeId;
 use crate::link::greeting::LeaveReason;
 use crate::memory::Priority;
-use crate::node::{Event, Events, Node, RequestError, SUBSCRIBES_LABEL};
+use crate::node::{Behalf, Event, Events, Node, RequestError, SUBSCRIBES_LABEL};
 use crate::protocol::system::LABELS_MAX;
 use crate::publish::OnSlow;
 use crate::publish::error::{SubscribeError, names};
 use crate::publish::message::{Loss, Message};
+use crate::publish::screening::Screening;
 use crate::publish::subscriber::{Options, Subscriber, Update};
 use crate::publish::wire::{Answer, Envelope, INTEREST};
 use crate::time::Time;
@@ -33,6 +36,10 @@ const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Subscribing {
     pub(super) table: Subscriber,
     wakers: BTreeMap<u64, Waker>,
+    /// The subscriptions that end when they lose their right, and whom each acts for.
+    guarded: BTreeMap<u64, Option<Behalf>>,
+    /// Why a subscription has ended, until its reader has been notified.
+    denied: BTreeMap<u64, Denied>,
     /// When the task's timer fires.
     wakes_at: Option<Time>,
     has_stopped: bool,
@@ -63,9 +70,38 @@ impl Service {
         subscribing.table.charge(id, node.memory().limited());
         drop(subscribing);
         if !self.has_task.swap(true, Ordering::AcqRel) {
-            node.spawn(Task(Arc::clone(self)).run(node.events()));
+            node.spawn(Task(Arc::clone(self)).run(node.events(), node.rights_changes()));
         }
         Ok(id)
+    }
+
+    /// Makes a subscription end as soon as `node` may not have one of its patterns. The caller
+    /// checks each pattern after it has added it, so that no change of the policy falls in between.
+    pub(in crate::publish) fn guard(&self, node: &Node, subscription: u64) {
+        self.subscribing.lock().guarded.insert(subscription, node.acts_for().cloned());
+    }
+
+    /// Ends the subscriptions that have lost their right.
+    fn end_denied(&self, node: &Node) {
+        let own = node.own_rights();
+        if own.is_pending() {
+            // The publishers check them meanwhile.
+            return;
+        }
+        let mut subscribing = self.subscribing.lock();
+        let Subscribing { table, guarded, denied, .. } = &mut *subscribing;
+        let mut ended = Vec::new();
+        guarded.retain(|id, behalf| {
+            let rights = own.of(behalf.as_ref());
+            let checked = table.patterns(*id).try_for_each(|it| rights.check(Verb::Subscribe, it));
+            let Err(denial) = checked else { return true };
+            node.guard().denied(&denial);
+            table.unsubscribe(*id);
+            denied.insert(*id, denial);
+            ended.push(*id);
+            false
+        });
+        self.release(subscribing, &ended);
     }
 
     /// Adds a pattern to a subscription, and returns its id.
@@ -74,8 +110,8 @@ impl Service {
         subscription: u64,
         pattern: &str,
     ) -> Result<u64, SubscribeError> {
-        let table = &mut self.subscribing.lock().table;
-        match table.is_withdrawn(subscription) {
+        let Subscribing { table, guarded, .. } = &mut *self.subscribing.lock();
+        match table.is_withdrawn(subscription) || !guarded.contains_key(&subscription) {
             true => Err(SubscribeError::Stopped),
             false => table.add(subscription, pattern).ok_or(SubscribeError::TooMany),
         }
@@ -142,6 +178,8 @@ impl Service {
         let mut subscribing = self.subscribing.lock();
         subscribing.table.unsubscribe(subscription);
         subscribing.wakers.remove(&subscription);
+        subscribing.guarded.remove(&subscription);
+        subscribing.denied.remove(&subscription);
         drop(subscribing);
         self.work.notify_one();
         self.progressed.notify_waiters();
@@ -166,14 +204,20 @@ impl Service {
             subscribing.wakers.insert(id, cx.waker().clone());
             return Poll::Pending;
         }
+        let taken = taken.or_else(|| Some(Err(Loss::Denied(subscribing.denied.remove(&id)?))));
         self.unlock(subscribing);
         Poll::Ready(taken)
     }
 
     /// Delivers received messages to the local subscriptions.
-    pub(in crate::publish) fn receive(&self, from: &NodeId, envelope: Envelope) {
+    pub(in crate::publish) fn receive(
+        &self,
+        from: &NodeId,
+        envelope: Envelope,
+        screening: &Screening,
+    ) {
         let mut subscribing = self.subscribing.lock();
-        let taken = subscribing.table.receive(self.clock.now(), from, envelope);
+        let taken = subscribing.table.receive(self.clock.now(), from, envelope, screening);
         self.release(subscribing, &taken);
     }
 
@@ -219,7 +263,8 @@ impl Service {
                 continue;
             }
             let announced = links.announced.get(&update.node).cloned();
-            let request = node.system_request(&update.node, INTEREST, update.interest.encode());
+            let request =
+                node.itself().system_request(&update.node, INTEREST, update.interest.encode());
             let response = request.provided(announced).timeout(INTEREST_TIMEOUT).into_future();
             let service = Arc::clone(self);
             node.spawn(async move {
@@ -261,7 +306,7 @@ impl Service {
 struct Task(Arc<Service>);
 
 impl Task {
-    async fn run(self, mut events: Events) {
+    async fn run(self, mut events: Events, mut rights: watch::Receiver<()>) {
         let service = &self.0;
         while let Some(node) = service.node.upgrade().filter(|node| !node.is_stopped()) {
             let until = service.send_updates(&node);
@@ -277,6 +322,10 @@ impl Task {
                     Ok(Some(event)) => service.take_event(&event),
                     Ok(None) => return,
                     Err(_lagged) => service.subscribing.lock().table.joined(None),
+                },
+                changed = rights.changed() => match (changed, service.node.upgrade()) {
+                    (Ok(()), Some(node)) => service.end_denied(&node),
+                    _ => return,
                 },
                 () = service.work.notified() => {}
                 () = sleep => {}

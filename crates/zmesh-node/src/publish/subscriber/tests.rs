@@ -117,7 +117,7 @@ fn progress_is_reported_when_a_publisher_may_be_waiting() {
                 headers: Headers::new(),
             }],
         };
-        assert_eq!(subscriber.receive(secs(0), &node("p"), envelope), [id]);
+        assert_eq!(subscriber.receive(secs(0), &node("p"), envelope, &Screening::default()), [id]);
     }
     assert!(confirm_next(&mut subscriber, secs(0)).is_none());
     subscriber.take(|| secs(0), id).unwrap().unwrap();
