@@ -250,6 +250,8 @@ pub(crate) struct Core<T> {
     handshake_features: u64,
     /// The sender of the frame that is being read, once it is known to have joined.
     frame_sender: Option<Incarnation>,
+    /// The last headers that were received. A port sends the same with each message of a client.
+    last_headers: Headers,
     rng: fastrand::Rng,
     stopped: bool,
 }
@@ -309,6 +311,7 @@ impl<T> Core<T> {
             hello_address: None,
             handshake_features: 0,
             frame_sender: None,
+            last_headers: Headers::new(),
             rng,
             stopped: false,
             settings,

@@ -36,7 +36,9 @@ impl Subjects {
 
     /// Whether one of the patterns matches every subject that `pattern` matches.
     pub(super) fn covers(&self, pattern: &[u8]) -> bool {
-        self.covers_from(Some(pattern), pattern.starts_with(b"_"))
+        // The mailboxes of ports carry the messages of all their clients.
+        let is_system = pattern.starts_with(b"_") || pattern.starts_with(b"%port.");
+        self.covers_from(Some(pattern), is_system)
     }
 
     /// Whether some subject in the set matches `pattern`.

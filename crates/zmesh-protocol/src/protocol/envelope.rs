@@ -234,7 +234,8 @@ impl Envelope {
     /// length error no field can be trusted, not even the sender. A frame with headers is rejected
     /// as having unknown flags.
     pub fn decode_owned(frame: Bytes, limits: &Limits) -> Result<Self, EnvelopeError> {
-        Self::decode_with_flags(frame, limits, FLAG_RAW).map(|(envelope, _none)| envelope)
+        Self::decode_with_flags(frame, limits, FLAG_RAW, &Headers::new())
+            .map(|(envelope, _none)| envelope)
     }
 
     /// Like [`decode_owned`](Self::decode_owned), but accepts headers. The payload limit applies to
@@ -247,13 +248,25 @@ impl Envelope {
         frame: Bytes,
         limits: &Limits,
     ) -> Result<(Self, Headers), EnvelopeError> {
-        Self::decode_with_flags(frame, limits, FLAG_RAW | FLAG_HEADERS)
+        Self::decode_after(frame, limits, &Headers::new())
+    }
+
+    /// Like [`decode_with_headers`](Self::decode_with_headers), but does not allocate for headers
+    /// that equal those of an `earlier` envelope.
+    #[doc(hidden)]
+    pub fn decode_after(
+        frame: Bytes,
+        limits: &Limits,
+        earlier: &Headers,
+    ) -> Result<(Self, Headers), EnvelopeError> {
+        Self::decode_with_flags(frame, limits, FLAG_RAW | FLAG_HEADERS, earlier)
     }
 
     fn decode_with_flags(
         mut frame: Bytes,
         limits: &Limits,
         flags_known: u8,
+        earlier: &Headers,
     ) -> Result<(Self, Headers), EnvelopeError> {
         let header = Header::parse(&frame)?;
         header.check_lengths(frame.len(), limits)?;
@@ -277,7 +290,7 @@ impl Envelope {
         frame.advance(payload_at);
         let headers = match header.flags & FLAG_HEADERS {
             0 => Headers::new(),
-            _ => take_headers(&mut frame)?,
+            _ => take_headers(&mut frame, earlier)?,
         };
         let envelope = Self {
             kind,
@@ -599,10 +612,14 @@ impl Header {
 }
 
 /// Splits the headers off the front of the payload.
-fn take_headers(payload: &mut Bytes) -> Result<Headers, InvalidHeader> {
+fn take_headers(payload: &mut Bytes, earlier: &Headers) -> Result<Headers, InvalidHeader> {
     let length = payload.try_get_u16_le().map_err(|_| InvalidHeader::Damaged)?;
     match usize::from(length) {
         bytes if bytes > payload.len() => Err(InvalidHeader::Damaged),
+        bytes if bytes > 0 && payload[..bytes] == *earlier.as_bytes() => {
+            payload.advance(bytes);
+            Ok(earlier.clone())
+        }
         bytes => Headers::decode(&payload.split_to(bytes)),
     }
 }

@@ -49,9 +49,12 @@ impl<T> Core<T> {
         self.frame_sender = None;
         let mut envelopes = Envelopes::new(frame);
         while let Some(bytes) = envelopes.next() {
-            match Envelope::decode_with_headers(bytes, &limits) {
+            match Envelope::decode_after(bytes, &limits, &self.last_headers) {
                 Ok((envelope, headers)) => {
                     self.counters.received += 1;
+                    if !headers.is_empty() {
+                        self.last_headers.clone_from(&headers);
+                    }
                     self.accept(now, route, sender, envelope, headers);
                 }
                 Err(error) => {
