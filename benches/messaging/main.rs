@@ -13,12 +13,15 @@
 //! cargo bench --bench messaging -- --test          a brief run of everything, as a smoke test
 //! ```
 //!
+//! The last cases compare nodes with and without an access policy in the same way.
+//!
 //! Both sides send opaque bytes. The node uses its public API and an async handler.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "measures real time")]
 
 mod mesh;
+mod policy;
 mod process;
 mod raw;
 mod report;
@@ -29,6 +32,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use clap::Parser;
+use zmesh::Node;
+use zmesh::keys::PublicKey;
 use zmesh::transport::Kind;
 use zmesh_testkit::bench::usage::Usage;
 
@@ -71,6 +76,18 @@ struct Options {
     /// Run as an echo server.
     #[arg(long, hide = true)]
     serve: Option<Side>,
+    /// The only key that the echo server accepts.
+    #[arg(long, hide = true)]
+    client_key: Option<PublicKey>,
+    /// The number of rules in the policy of an echo server with keys.
+    #[arg(long, hide = true, default_value_t = 0)]
+    rules: usize,
+}
+
+impl Options {
+    fn wants(&self, case: &str) -> bool {
+        self.filter.as_ref().is_none_or(|part| case.contains(part))
+    }
 }
 
 /// The system under test.
@@ -170,10 +187,10 @@ async fn run(options: Options) -> Outcome<()> {
         return soak::run(&options).await;
     }
     let mut raw = raw::Client::new(Server::start(Side::Raw, &options)?)?;
-    let mesh = mesh::Client::new(Server::start(Side::Mesh, &options)?, options.transport).await?;
+    let server = Server::start(Side::Mesh, &options)?;
+    let mesh = mesh::Client::new(server, Node::builder("client"), options.transport).await?;
     let mut report = report::Report::new(options.json);
-    let wanted = |name: &str| options.filter.as_ref().is_none_or(|part| name.contains(part));
-    for case in CASES.iter().filter(|case| wanted(case.name)) {
+    for case in CASES.iter().filter(|case| options.wants(case.name)) {
         let mut rounds = Vec::new();
         for round in 0..=options.rounds {
             let mut samples = [Sample::default(), Sample::default()];
@@ -199,10 +216,11 @@ async fn run(options: Options) -> Outcome<()> {
         }
         report.case(case, &rounds);
     }
-    if wanted(mesh::ABSENT) {
+    if options.wants(mesh::ABSENT) {
         report.absent(&mesh.measure_absent().await?);
     }
     mesh.stop().await;
+    policy::run(&options, &mut report).await?;
     if options.test {
         soak::run(&options).await?;
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
-use zmesh::{Node, RequestError, TickError};
+use zmesh::{Builder, Node, RequestError, TickError};
 use zmesh_testkit::bench::usage::Usage;
 
 use crate::process::Server;
@@ -28,9 +28,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) async fn new(server: Server, transport: Kind) -> Outcome<Self> {
-        let node =
-            Node::builder("client").transport_kind(transport).connect(server.address()).start()?;
+    pub(crate) async fn new(server: Server, client: Builder, transport: Kind) -> Outcome<Self> {
+        let node = client.transport_kind(transport).connect(server.address()).start()?;
         node.wait_for_peers(&Filter::any(), 1, Duration::from_secs(10)).await?;
         Ok(Self { server, node })
     }

@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use zmesh::keys::PublicKey;
 use zmesh_testkit::bench::usage::Usage;
 
 use crate::{Options, Side};
@@ -16,7 +17,22 @@ pub(crate) struct Server {
 impl Server {
     /// Starts this binary as a server and waits until it listens.
     pub(crate) fn start(side: Side, options: &Options) -> io::Result<Self> {
+        Self::spawn(side, options, &[])
+    }
+
+    /// Starts a node that accepts only `client`, and enforces this many rules.
+    pub(crate) fn start_with_keys(
+        options: &Options,
+        client: PublicKey,
+        rules: usize,
+    ) -> io::Result<Self> {
+        let (client, rules) = (client.to_string(), rules.to_string());
+        Self::spawn(Side::Mesh, options, &["--client-key", &client, "--rules", &rules])
+    }
+
+    fn spawn(side: Side, options: &Options, arguments: &[&str]) -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
+        command.args(arguments);
         command.args(["--serve", side.name(), "--transport", &options.transport.to_string()]);
         if let Some(workers) = options.multi_thread {
             command.args(["--multi-thread", &workers.to_string()]);

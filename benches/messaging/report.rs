@@ -13,6 +13,8 @@ const P99_TARGET: f64 = 1.5;
 /// Prints each case as soon as it completes.
 pub(crate) struct Report {
     json: bool,
+    /// The names of the baseline and of what is compared with it.
+    sides: [&'static str; 2],
 }
 
 /// Extracts one metric from a run.
@@ -26,7 +28,15 @@ impl Report {
                 "", "raw", "zmesh", "ratio", "target", "", "switches", "CPU us, raw"
             );
         }
-        Self { json }
+        Self { json, sides: ["libzmq", "zmesh"] }
+    }
+
+    /// Names the two samples of the cases that follow.
+    pub(crate) fn compare(&mut self, sides: [&'static str; 2]) {
+        self.sides = sides;
+        if !self.json {
+            println!("{:<28} {:>17} {:>17}", "", sides[0], sides[1]);
+        }
     }
 
     /// Prints a case: each round has a sample of each [`Side`].
@@ -78,7 +88,7 @@ impl Report {
             |figure| (case.load == Load::RoundTrips).then(|| median(rounds, side, figure));
         let line = serde_json::json!({
             "scenario": case.name,
-            "peer": match side { Side::Raw => "libzmq", Side::Mesh => "zmesh" },
+            "peer": self.sides[side as usize],
             "p50_us": latency(p50),
             "p99_us": latency(p99),
             "per_second": median(rounds, side, per_second),

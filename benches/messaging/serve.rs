@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use zmesh::transport::Kind;
 use zmesh::{Call, HandlerError, Node};
 
 use crate::{Options, Outcome, Side};
@@ -35,8 +34,8 @@ pub(crate) fn serve(side: Side, options: &Options) -> Outcome<()> {
         Side::Raw => serve_raw(),
         // Spawned, because on a multi-thread runtime the main thread needs an extra wake-up.
         Side::Mesh => {
-            let transport = options.transport;
-            crate::runtime(options)?.block_on(async { tokio::spawn(serve_mesh(transport)).await? })
+            let serving = serve_mesh(options.clone());
+            crate::runtime(options)?.block_on(async { tokio::spawn(serving).await? })
         }
     }
 }
@@ -66,9 +65,13 @@ fn serve_raw() -> Outcome<()> {
     }
 }
 
-async fn serve_mesh(transport: Kind) -> Outcome<()> {
-    let node =
-        Node::builder("server").transport_kind(transport).bind("tcp://127.0.0.1:0").start()?;
+async fn serve_mesh(options: Options) -> Outcome<()> {
+    let server =
+        Node::builder("server").transport_kind(options.transport).bind("tcp://127.0.0.1:0");
+    let node = match options.client_key {
+        Some(client) => crate::policy::start_server(server, client, options.rules)?,
+        None => server.start()?,
+    };
     let counted = Arc::new(AtomicU64::new(0));
     node.on(ECHO).request_raw(|call: Call| async move { Ok(call.payload) })?;
     let ticks = Arc::clone(&counted);

@@ -65,7 +65,9 @@ impl Progress {
 
 /// Runs each part once. Fails on a stall, a failed request or a lost tick.
 pub(crate) async fn run(options: &Options) -> Outcome<()> {
-    let client = mesh::Client::new(Server::start(Side::Mesh, options)?, options.transport).await?;
+    let server = Server::start(Side::Mesh, options)?;
+    let client =
+        mesh::Client::new(server, zmesh::Node::builder("client"), options.transport).await?;
     for &window in WINDOWS {
         requests(&client, window, options).await?;
     }

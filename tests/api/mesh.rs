@@ -26,6 +26,7 @@ mod drain;
 mod headers;
 mod lifecycle;
 mod load;
+mod rights;
 mod ticks;
 
 /// Upper bound for any wait; reaching it indicates a bug.
