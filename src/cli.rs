@@ -19,6 +19,7 @@ use failure::{Exit, Failure};
 use interrupt::interrupted;
 use output::Output;
 
+mod access;
 mod bench;
 mod call;
 mod check;
@@ -194,6 +195,9 @@ enum Command {
     /// Generate keys and manage the allow-list.
     #[command(subcommand)]
     Key(key::Command),
+    /// Manage identities, permissions and quotas.
+    #[command(subcommand)]
+    Access(access::Command),
     /// Send a request to whichever node serves its subject, and print the reply.
     Call(call::Args),
     /// Send a request to a chosen node, and print the reply.
@@ -315,7 +319,8 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
         // A node sets up log output from its configuration.
         Command::Serve(_) => {}
-        Command::Bench(_)
+        Command::Access(_)
+        | Command::Bench(_)
         | Command::Check(_)
         | Command::Cluster(_)
         | Command::Completions(_)
@@ -343,6 +348,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         | Command::Version => context.start_log()?,
     }
     match command {
+        Command::Access(command) => wait(access::run(command, context)),
         Command::Bench(args) => wait(bench::run(args, context)),
         Command::Check(args) => wait(check::run(args, context)),
         Command::Cluster(command) => wait(cluster::run(command, context)),

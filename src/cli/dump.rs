@@ -36,7 +36,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub(super) struct Args {
     /// Output file, which must not exist; omit it or use `-` for standard output.
     file: Option<PathBuf>,
-    /// Dump only keys: no topics, feeds or records that wait in the outbox.
+    /// Dump only keys: no topics, feeds, records that wait in the outbox, or access policy.
     #[arg(long)]
     keys_only: bool,
     /// Dump only keys with this prefix. Implies --keys-only.
@@ -124,8 +124,10 @@ async fn dump(
 ) -> Result<Report, Failure> {
     require_quorum(client).await?;
     let mut export = Export::new(&client.node, args.connect.cluster.clone());
-    if args.keys_only || !has_log(client).await {
+    if args.keys_only {
         export = export.keys_only();
+    } else if !has_log(client).await {
+        export = export.without_log();
     }
     if let Some(prefix) = &args.prefix {
         export = export.range(KeyRange::prefix(prefix.clone()));

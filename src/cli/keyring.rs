@@ -235,7 +235,7 @@ impl From<KeyFileError> for Failure {
 /// Durably copies the key file and the allow-list of a data directory, if it has them, to the
 /// directory that replaces it. With a new key, the other members would reject the node.
 pub(super) fn carry_over(from: &Path, to: &Path) -> std::io::Result<()> {
-    for name in zmesh::config::KEY_FILES {
+    for name in zmesh::config::KEY_FILES.into_iter().chain([zmesh::access::POLICY_FILE]) {
         let (original, copy) = (from.join(name), to.join(name));
         if original.exists() && !copy.exists() {
             let copied = fs::copy(&original, &copy).and_then(|_| {

@@ -95,6 +95,9 @@ async fn restore(
     let mut progress = Progress::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let restored = with_deadline(client, import.run(reader, counts, &mut on_progress)).await;
+    if import.has_restored_policy() == Some(false) {
+        tracing::warn!("the dump's access policy was not merged: the cluster keeps its own");
+    }
     let (failure, effect) = match restored {
         Ok(Ok(())) => return Ok(import.removed_records()),
         Ok(Err(error)) => (failed(&error), error.effect()),
@@ -131,6 +134,10 @@ fn failed(error: &ImportError) -> Failure {
     }
     if let ImportError::Log(error) = error {
         return Failure::from_code(error.code(), error.effect(), error).next(AGAIN);
+    }
+    if let ImportError::Policy(cause) = error {
+        let failure = Failure::from_code(cause.code(), cause.effect(), error);
+        return failure.next("run the command again, with the key of an administrator");
     }
     if let ImportError::NoSpace { .. } = error {
         let failure = Failure::from_code(ErrorCode::QuotaExceeded, Effect::None, error);

@@ -237,6 +237,13 @@ fn start(
         Some(keyring) => builder.keys(keyring.pair()?).allow(keyring.allowed()),
         None => builder.insecure(*insecure),
     };
+    // A member keeps the copy in its data directory, so that the two are lost together.
+    let beside_key = config.node.keys.as_ref().map(|keys| keys.file.with_extension("policy"));
+    let in_directory =
+        config.replica.as_ref().map(|it| it.data_dir.join(zmesh::access::POLICY_FILE));
+    if let Some(file) = in_directory.or(beside_key) {
+        builder = builder.policy_file(file);
+    }
     if let Some(plan) = plan {
         builder = builder.memory_max(plan.messages());
     }

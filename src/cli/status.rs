@@ -48,11 +48,22 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             sites,
             remote,
             publications,
+            policy,
             ..
         } = overview;
         status.peers.retain(|peer| peer.node != own);
         let feature_level = status.agreed_level();
-        Row { status, feature_level, unlinked, store, clock_skew_ms, sites, remote, publications }
+        Row {
+            status,
+            feature_level,
+            unlinked,
+            store,
+            clock_skew_ms,
+            sites,
+            remote,
+            publications,
+            policy,
+        }
     });
     print(&rows.collect::<Vec<_>>(), context.out)
 }
@@ -92,7 +103,20 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     let store = stores.iter().flat_map(|(_, store)| capacity_remarks(store));
     let clocks = rows.iter().filter_map(|row| clock_remark(&row.status.node, row.clock_skew_ms?));
     let nodes = rows.iter().flat_map(|row| [remarks(&row.status), messaging_remarks(row)].concat());
-    store.chain(clocks).chain(nodes).try_for_each(|remark| out.text(&remark))
+    let mut remarks = store.chain(clocks).chain(policy_remarks(rows)).chain(nodes);
+    remarks.try_for_each(|remark| out.text(&remark))
+}
+
+/// Returns each node's revision of the access policy, and the nodes that ignore the policy.
+fn policy_remarks(rows: &[Row]) -> Vec<String> {
+    use super::access::status::{outdated, remark};
+    let newest = rows.iter().filter_map(|row| Some(row.policy?.revision)).max().unwrap_or(0);
+    let each = rows.iter().filter_map(|row| remark(&row.status.node, row.policy?, newest));
+    let names = outdated(rows.iter().map(|row| (&row.status, &row.remote[..])));
+    let outdated = names.filter(|_| newest > 0).map(|names| {
+        format!("these nodes run an earlier release, and ignore the access policy: {names}")
+    });
+    each.chain(outdated).collect()
 }
 
 /// Returns a node's links to other sites and its publish/subscribe totals, if it has any.
@@ -268,6 +292,8 @@ struct Row {
     /// The nodes of other sites that it reaches through a peer.
     remote: Vec<RemoteNode>,
     publications: Publications,
+    /// The access policy that the node applies; `None` if its release has none.
+    policy: Option<status::PolicyStatus>,
 }
 
 impl Record for Row {

@@ -5,6 +5,7 @@
 
 // Shell: the handle talks to the store.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -16,13 +17,31 @@ pub use zmesh_protocol::access::{
 };
 
 use crate::id::NodeId;
-use crate::kv::Kv;
 use crate::kv::command::policy::PolicyCommand;
-use crate::node::Node;
+use crate::kv::{self, Kv};
+use crate::node::{Builder, Node, RegisterError};
 
+mod audit;
+mod copy;
 mod error;
+mod follower;
+#[cfg(feature = "replica")]
+mod member;
+mod selector;
 
+pub use audit::AuditEvent;
 pub use error::Error;
+#[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use member::Membership;
+
+pub use crate::guard::Denial;
+pub use crate::kv::command::policy::PolicyChange;
+use follower::Follower;
+
+/// The name of the copy of the policy in a data directory.
+#[doc(hidden)]
+pub const POLICY_FILE: &str = "node.policy";
 
 /// The random bytes of a bearer token.
 const TOKEN_BYTES: usize = 32;
@@ -53,6 +72,25 @@ pub struct Access {
     timeout: Duration,
 }
 
+impl Builder {
+    /// The file in which the node keeps its last copy of the access policy [default: none, or in the
+    /// data directory of its replicas]. With it, the node applies the policy from its start, even if
+    /// no member is reachable. Whoever can write the file decides who may connect.
+    pub fn policy_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.policy_file = Some(path.into());
+        self
+    }
+}
+
+/// Makes a new node follow the policy and report its denials.
+pub(crate) fn start_service(node: &Node, file: Option<PathBuf>) -> Result<(), RegisterError> {
+    let follower = Follower::start(node)?;
+    if let Some(file) = file {
+        follower.keep_in(node, file);
+    }
+    audit::start(node, follower)
+}
+
 impl Node {
     /// Returns a handle to the access policy.
     pub fn access(&self) -> Access {
@@ -76,6 +114,12 @@ impl Access {
     #[doc(hidden)]
     pub fn changes(&self) -> watch::Receiver<Arc<Policy>> {
         self.node.guard().changes()
+    }
+
+    /// Like [`Builder::policy_file`], for a running node that has none.
+    #[doc(hidden)]
+    pub fn keep_in(&self, file: PathBuf) {
+        Follower::of(&self.node).keep_in(&self.node, file);
     }
 
     /// Records a denial in the metrics, the log output and the audit topic.
@@ -105,13 +149,13 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// [`Error::Store`]; a read has no side effects.
+    /// [`kv::Error`]; a read has no side effects.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    pub async fn read(&self) -> Result<Definition, Error> {
-        Ok(self.kv().policy(None).await?)
+    pub async fn read(&self) -> Result<Definition, kv::Error> {
+        self.kv().policy().await
     }
 
     /// Applies all changes or none, and returns the policy's revision. It needs the role `admin` or
@@ -126,7 +170,8 @@ impl Access {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn change(&self, changes: impl IntoIterator<Item = Change>) -> Result<u64, Error> {
-        let command = PolicyCommand { by: self.author(), changes: changes.into_iter().collect() };
+        let (by, changes) = (self.author(), changes.into_iter().collect());
+        let command = PolicyCommand::Change { by, changes };
         Ok(self.kv().change_policy(&command).await??)
     }
 
@@ -154,11 +199,14 @@ impl Access {
     }
 
     fn kv(&self) -> Kv {
-        Kv::new(&self.node).with_timeout(self.timeout)
+        Follower::of(&self.node).kv(&self.node).with_timeout(self.timeout)
     }
 
     /// How the audit topic names this node as the author of a change.
     fn author(&self) -> String {
+        if let Some(identity) = self.node.behalf() {
+            return identity.name().to_string();
+        }
         let Some(key) = self.node.keys().map(|keys| keys.public()) else {
             return self.node.id().to_string();
         };

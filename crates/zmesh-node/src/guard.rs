@@ -15,6 +15,7 @@ use crate::time::Clock;
 
 mod denials;
 
+pub use denials::Denial;
 pub(crate) use denials::Denials;
 
 #[derive(Debug)]
@@ -56,9 +57,14 @@ impl Guard {
     #[cold]
     pub(crate) fn denied(&self, denied: &Denied) {
         self.denied.fetch_add(1, Ordering::Relaxed);
-        if self.unreported.lock().add(denied) {
-            self.has_unreported.notify_one();
-        }
+        self.unreported.lock().add(denied);
+        self.has_unreported.notify_one();
+    }
+
+    /// Queues the denials that another node has reported.
+    pub(crate) fn relay(&self, denials: Denials) {
+        self.unreported.lock().extend(denials);
+        self.has_unreported.notify_one();
     }
 
     /// Counts an operation against the rate quotas, and records a denial. Without such a quota, it
@@ -86,7 +92,12 @@ impl Guard {
 
     /// Waits for denials, and takes those since the last call.
     pub(crate) async fn take_denials(&self) -> Denials {
-        self.has_unreported.notified().await;
-        std::mem::take(&mut *self.unreported.lock())
+        loop {
+            self.has_unreported.notified().await;
+            let denials = std::mem::take(&mut *self.unreported.lock());
+            if !denials.is_empty() {
+                return denials;
+            }
+        }
     }
 }

@@ -80,7 +80,8 @@ pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as en
 pub use self::handler_queue::Keep;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
-    PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
+    HUB_POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL,
+    UPLINK_LABEL, VISITOR_LABEL,
 };
 pub(crate) use self::register::SERVED_MAX;
 pub use self::register::{HandlerId, On, RegisterError};
@@ -158,8 +159,8 @@ struct Handle {
     memory: Arc<Memory>,
     keys: Option<KeyPair>,
     finished: watch::Receiver<bool>,
-    /// The per-node state of the `site`, `publish`, `call` and `replica` modules.
-    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 4]>,
+    /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
+    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 5]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
     weak: Option<Arc<Self>>,
 }

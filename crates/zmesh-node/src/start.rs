@@ -1,7 +1,7 @@
 //! Shell: Starts a node and its built-in services: calls, pub/sub, inter-site routing and status.
 
 use crate::node::{Builder, Node, StartError};
-use crate::{call, publish, replica, site, status};
+use crate::{access, call, publish, replica, site, status};
 
 impl Builder {
     /// Starts the node on the current tokio runtime.
@@ -17,9 +17,11 @@ impl Builder {
         let mut builder = self.transport_kind(transport);
         let sites = std::mem::take(&mut builder.sites);
         let hubs = site::hubs(&builder, &sites)?;
+        let policy_file = builder.policy_file.take();
         let node = builder.start_node()?;
         replica::Locators::attach(&node);
-        let handled = site::start_service(&node, hubs, sites)
+        let handled = access::start_service(&node, policy_file)
+            .and_then(|()| site::start_service(&node, hubs, sites))
             .and_then(|()| publish::start_service(&node))
             .and_then(|()| call::start_service(&node))
             .and_then(|()| status::serve_default(&node, transport));

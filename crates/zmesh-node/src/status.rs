@@ -23,10 +23,12 @@ use crate::site::Sites;
 use crate::transport::{Address, Kind};
 
 mod answer;
+mod policy;
 #[cfg(feature = "replica")]
 mod replicas;
 
 pub(crate) use answer::serve_default;
+pub use policy::PolicyStatus;
 #[cfg(feature = "replica")]
 pub use replicas::serve;
 
@@ -125,6 +127,10 @@ pub struct Overview {
     /// The node's totals of published, received and lost messages.
     #[serde(default)]
     pub publications: Publications,
+    /// The access policy that the node applies. `None` for a node of an earlier release, which
+    /// ignores the policy.
+    #[serde(default)]
+    pub policy: Option<PolicyStatus>,
 }
 
 /// A node of another site that is reached through a peer.

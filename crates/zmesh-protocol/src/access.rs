@@ -7,6 +7,7 @@
 //! takes a right away.
 
 mod change;
+mod compare;
 mod definition;
 mod denied;
 mod identity;
@@ -18,6 +19,8 @@ mod ranges;
 mod rights;
 mod rule;
 mod subjects;
+#[cfg(test)]
+mod tests;
 mod text;
 mod token;
 

@@ -35,8 +35,8 @@ pub use writer::Writer;
 
 /// The format version of a dump that consists of [`Item`]s. Every release reads it.
 pub const VERSION: u32 = 1;
-/// The newest format version that can be read. It adds lines for collections, expiry times and
-/// scheduled records, and [`Export`] writes it only if it needs them and the cluster has feature
+/// The newest format version that can be read. It adds lines for collections, expiry times,
+/// scheduled records and the access policy, and [`Export`] writes it only if it needs them and the cluster has feature
 /// level 4.
 pub const VERSION_MAX: u32 = 2;
 

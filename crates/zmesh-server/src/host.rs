@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! DATA_DIR/log-groups   the number of Raft groups of the log, as text
+//! DATA_DIR/node.policy  the last copy of the access policy, if there is one
 //! DATA_DIR/kv/          the store
 //! DATA_DIR/log0/ ...    the log's Raft groups
 //! ```
@@ -21,6 +22,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+use tokio::sync::watch;
+use zmesh_node::access::{Membership, POLICY_FILE};
 
 use crate::id::NodeId;
 use crate::kv::{Kv, KvMachine};
@@ -77,6 +81,7 @@ pub struct Host {
     replicas: Vec<Replica>,
     groups: u16,
     _relay: Arc<Relay>,
+    _membership: Arc<Membership>,
 }
 
 /// An error opening a data directory. The directory was not modified.
@@ -188,6 +193,7 @@ impl Host {
         settings: &ReplicaSettings,
         log_groups: u16,
     ) -> Result<Self, HostError> {
+        node.access().keep_in(settings.data_dir.join(POLICY_FILE));
         Self::start_on(Arc::new(RealDisk), node, settings, log_groups)
     }
 
@@ -217,14 +223,17 @@ impl Host {
         log_groups: u16,
     ) -> Result<Self, HostError> {
         prepare(disk.as_ref(), &settings.data_dir, log_groups)?;
+        let (policy, policies) = watch::channel(Arc::default());
         let start = |service: Service| {
             let (disk, name) = (Arc::clone(&disk), service.name());
             let data_dir = settings.data_dir.join(name);
             let settings = ReplicaSettings { data_dir, ..settings.clone() };
             match service {
                 Service::Store => {
-                    let store =
-                        Replica::try_start_on(disk, node, name, settings, KvMachine::new())?;
+                    let policy = policy.clone();
+                    let observer = move |table| drop(policy.send_replace(table));
+                    let machine = KvMachine::new().observing_policy(observer);
+                    let store = Replica::try_start_on(disk, node, name, settings, machine)?;
                     // Set the label before any replica of the log announces itself.
                     node.set_system_label(GROUPS_LABEL, Some(log_groups.to_string()));
                     Ok(store)
@@ -237,7 +246,8 @@ impl Host {
         };
         let replicas: Vec<_> = Service::all(log_groups).map(start).collect::<Result<_, _>>()?;
         let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));
-        Ok(Self { replicas, groups: log_groups, _relay })
+        let membership = Membership::start(node, (&replicas[0], &replicas[1..]), policies);
+        Ok(Self { replicas, groups: log_groups, _relay, _membership: Arc::new(membership) })
     }
 
     /// Returns the replica of the key-value store.

@@ -3,15 +3,12 @@
 use zmesh_protocol::access::Rejected;
 
 use crate::error::{Effect, ErrorCode};
-use crate::{kv, log};
+use crate::kv;
 
 /// Why an operation on the policy failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The audit topic could not be read.
-    #[error(transparent)]
-    Log(#[from] log::Error),
     /// No token could be generated. Nothing was changed.
     #[error("the system's random number generator failed: {0}")]
     NoRandomness(String),
@@ -28,7 +25,6 @@ impl Error {
     /// The stable code of this error.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Log(error) => error.code(),
             Self::Rejected(Rejected::Conflict(_)) => ErrorCode::CasFailed,
             Self::Rejected(Rejected::NotFound(_)) => ErrorCode::NotFound,
             Self::Rejected(Rejected::TooLarge) => ErrorCode::QuotaExceeded,
@@ -38,9 +34,9 @@ impl Error {
     }
 
     /// Whether the change may have taken effect, or still may.
-    pub fn effect(&self) -> Effect {
+    pub const fn effect(&self) -> Effect {
         match self {
-            Self::Log(_) | Self::NoRandomness(_) | Self::Rejected(_) => Effect::None,
+            Self::NoRandomness(_) | Self::Rejected(_) => Effect::None,
             Self::Store(error) => error.effect(),
         }
     }

@@ -3,32 +3,81 @@
 //! Pure. Invariants: the size is bounded, every denial is counted, and one identity cannot crowd
 //! out the others.
 
+use serde::{Deserialize, Serialize};
 use zmesh_protocol::access::Denied;
+
+use crate::id::NodeId;
 
 /// How many different denials a report has, in all and for one identity.
 const DISTINCT_MAX: usize = 16;
 const DISTINCT_PER_IDENTITY_MAX: usize = 4;
+/// The longest name in a denial, with every byte escaped.
+const WHAT_BYTES_MAX: usize = 1_024;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Denials {
-    /// Each denial, and how often it occurred.
-    pub(crate) distinct: Vec<(Denied, u64)>,
+    pub(crate) distinct: Vec<Denial>,
     /// The number of denials that did not fit.
     pub(crate) suppressed: u64,
 }
 
+/// Equal denials within about a second.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Denial {
+    /// What was denied.
+    #[serde(flatten)]
+    pub denied: Denied,
+    /// How often.
+    pub count: u64,
+    /// The node that denied it. Every record of the audit topic has one.
+    pub node: Option<NodeId>,
+    /// The client whose node has reported it, on whose word the other fields rest. `None` if only
+    /// peers and administrators were involved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported_by: Option<NodeId>,
+}
+
 impl Denials {
-    /// Records a denial, and returns whether it is the first.
-    pub(super) fn add(&mut self, denied: &Denied) -> bool {
-        let is_first = self.distinct.is_empty();
-        let of_identity = self.distinct.iter().filter(|(it, _)| it.who == denied.who).count();
-        let fits = self.distinct.len() < DISTINCT_MAX && of_identity < DISTINCT_PER_IDENTITY_MAX;
-        match self.distinct.iter_mut().find(|(it, _)| it == denied) {
-            Some((_, count)) => *count += 1,
-            None if fits => self.distinct.push((denied.clone(), 1)),
-            None => self.suppressed += 1,
+    /// Records a denial by this node.
+    pub(super) fn add(&mut self, denied: &Denied) {
+        self.merge(Denial { denied: denied.clone(), count: 1, node: None, reported_by: None });
+    }
+
+    /// Records the report of another node.
+    pub(super) fn extend(&mut self, other: Self) {
+        self.suppressed = self.suppressed.saturating_add(other.suppressed);
+        other.distinct.into_iter().for_each(|denial| self.merge(denial));
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.distinct.iter().fold(self.suppressed, |sum, denial| sum.saturating_add(denial.count))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.distinct.is_empty() && self.suppressed == 0
+    }
+
+    fn merge(&mut self, new: Denial) {
+        let of_identity = self.distinct.iter().filter(|it| it.origin() == new.origin()).count();
+        let fits = self.distinct.len() < DISTINCT_MAX
+            && of_identity < DISTINCT_PER_IDENTITY_MAX
+            && new.denied.what.len() <= WHAT_BYTES_MAX;
+        let is_same = |it: &&mut Denial| {
+            (&it.denied, &it.node, &it.reported_by) == (&new.denied, &new.node, &new.reported_by)
+        };
+        match self.distinct.iter_mut().find(is_same) {
+            Some(same) => same.count = same.count.saturating_add(new.count),
+            None if fits => self.distinct.push(new),
+            None => self.suppressed = self.suppressed.saturating_add(new.count),
         }
-        is_first
+    }
+}
+
+impl Denial {
+    /// The identity that can cause any number of these.
+    fn origin(&self) -> &NodeId {
+        self.reported_by.as_ref().unwrap_or_else(|| self.denied.who.name())
     }
 }
 
@@ -44,10 +93,10 @@ mod tests {
             Denied::new(who.parse().unwrap(), Verb::Read, key.to_string().as_bytes(), Cause::NoRule)
         };
         let mut denials = Denials::default();
-        let firsts = (0..1_000).filter(|n| denials.add(&denied("loud:client", n % 100))).count();
+        (0..1_000).for_each(|n| denials.add(&denied("loud:client", n % 100)));
         denials.add(&denied("quiet:client", 0));
-        assert_eq!((firsts, denials.distinct.len(), denials.suppressed), (1, 5, 960));
-        assert_eq!(denials.distinct[0], (denied("loud:client", 0), 10));
-        assert_eq!(denials.distinct[4], (denied("quiet:client", 0), 1));
+        assert_eq!((denials.total(), denials.suppressed), (1_001, 960));
+        let counts = Vec::from_iter(denials.distinct.iter().map(|denial| denial.count));
+        assert_eq!(counts, [10, 10, 10, 10, 1]);
     }
 }

@@ -117,6 +117,7 @@ pub struct Builder {
     allowed: Option<AllowList>,
     insecure: bool,
     pub(crate) sites: SiteSettings,
+    pub(crate) policy_file: Option<std::path::PathBuf>,
 }
 
 impl Builder {
@@ -151,6 +152,7 @@ impl Builder {
             allowed: None,
             insecure: false,
             sites: SiteSettings::default(),
+            policy_file: None,
         }
     }
 

@@ -17,8 +17,12 @@ use crate::transport::{Address, LinkId, Route, RoutingId};
 pub(crate) const PUBLISH_LABEL: &str = "_publish";
 /// The word in the value of [`PUBLISH_LABEL`] that says that the node supports calls.
 pub(super) const CALLS_WORD: &str = "calls";
+/// The word in the value of [`PUBLISH_LABEL`] that says that the node follows the access policy.
+pub(crate) const POLICY_WORD: &str = "policy";
 /// The label that a node announces when it dials another site. Keys of any role may announce it.
 pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
+/// The label in which a hub announces its access policy. Only nodes that have dialed it read it.
+pub(crate) const HUB_POLICY_LABEL: &str = "_policy.hub";
 /// The label of a short-lived node, such as a CLI command. Such a node is not advertised to other
 /// sites. Keys of any role may announce the label.
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
@@ -28,7 +32,7 @@ pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
 /// The value of [`PUBLISH_LABEL`].
 pub(super) fn publish_label(incarnation: Incarnation) -> String {
-    format!("{incarnation} {CALLS_WORD}")
+    format!("{incarnation} {CALLS_WORD} {POLICY_WORD}")
 }
 
 #[derive(Debug)]

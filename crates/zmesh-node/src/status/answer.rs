@@ -47,6 +47,7 @@ impl Overview {
             latencies: BTreeMap::new(),
             store: None,
             clock_skew_ms: None,
+            policy: Some(super::PolicyStatus::of(node)),
             sites: node.sites(),
             remote: node.reachable().into_iter().map(remote_node).collect(),
             publications: node.publications(),

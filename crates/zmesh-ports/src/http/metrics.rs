@@ -4,6 +4,7 @@
 //! short-lived. At most a thousand topics, a thousand consumer groups and a thousand cursors are
 //! reported.
 
+mod access;
 mod consumers;
 mod memory;
 mod messaging;
@@ -65,6 +66,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     memory::memory(mesh.node.budget(), &mut text);
     messaging::publications(&mesh.node, &mut text);
     messaging::sites(&mesh.node, &mut text);
+    access::access(&mesh.node, &mut text);
     numbers.replicas(&mut text);
     numbers.store(&mut text);
     numbers.consumers(&mut text);

@@ -292,7 +292,7 @@ impl Definition {
     }
 
     /// Whether a key is revoked, or belongs to an identity or a join token.
-    fn knows(&self, key: &PublicKey) -> bool {
+    pub(super) fn knows(&self, key: &PublicKey) -> bool {
         self.revoked_keys.contains(key)
             || self.identities.values().any(|account| account.keys.contains(key))
             || self.join_tokens.iter().any(|token| token.key == *key || token.guest == Some(*key))

@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
 use zmesh_base::ErrorCode;
 
 use super::identity::Identity;
@@ -13,7 +14,7 @@ use super::rule::Verb;
 const WHAT_BYTES_MAX: usize = 256;
 
 /// An operation that was not allowed, and was not applied.
-#[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Denied {
     /// Who asked.
@@ -27,7 +28,7 @@ pub struct Denied {
 }
 
 /// Why an operation was [`Denied`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {

@@ -16,9 +16,10 @@ use crate::keys::{Allowed, Role};
 /// The name is that of the entry in the policy or the allow-list, never the node id that a peer
 /// claims. The role is part of the identity, because the two may give one name different roles.
 /// The text form is `NAME:ROLE`.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct Identity {
     name: NodeId,
+    #[serde(deserialize_with = "super::text::role")]
     role: Role,
 }
 

@@ -52,6 +52,14 @@ impl Quota {
     }
 }
 
+impl fmt::Display for Quota {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.scope)?;
+        self.bytes.map_or(Ok(()), |bytes| write!(f, ", {bytes} bytes"))?;
+        self.rate.map_or(Ok(()), |rate| write!(f, ", {rate} a second"))
+    }
+}
+
 /// A limit on the total size of some keys.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]

@@ -13,8 +13,11 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::time::Duration;
 
+use zmesh_node::access::Access;
+
 use super::elements::{Builder, line_of};
 use super::leased::Leased;
+use super::line::Line;
 use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
 use crate::kv::command::extension::LEVEL;
@@ -56,6 +59,8 @@ pub type Progress<'a> = &'a mut (dyn FnMut(&str, u64, u64) + Send);
 pub struct Export {
     kv: Kv,
     log: Option<Log>,
+    /// `None` if the dump is partial.
+    access: Option<Access>,
     cluster: String,
     range: KeyRange,
     revision: u64,
@@ -105,11 +110,17 @@ impl Export {
     pub fn new(node: &Node, cluster: impl Into<String>) -> Self {
         let (kv, log) = (Kv::new(node).with_timeout(OPERATION_MAX), Log::new(node));
         let (cluster, range) = (cluster.into(), KeyRange::all());
-        Self { kv, log: Some(log.with_timeout(OPERATION_MAX)), cluster, range, revision: 0 }
+        let access = Some(node.access().with_timeout(OPERATION_MAX));
+        Self { kv, log: Some(log.with_timeout(OPERATION_MAX)), access, cluster, range, revision: 0 }
     }
 
-    /// Omits the topics.
+    /// Omits the topics and the access policy.
     pub fn keys_only(self) -> Self {
+        Self { access: None, ..self.without_log() }
+    }
+
+    /// Exports everything of a cluster that runs no log.
+    pub fn without_log(self) -> Self {
         Self { log: None, ..self }
     }
 
@@ -239,10 +250,18 @@ impl Export {
         // The members' own release must be able to restore the dump, and it knows only rows.
         let as_rows = self.kv.client().agreed_level() < LEVEL;
         let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
-        let version = if is_typed || needs_version_max { VERSION_MAX } else { VERSION };
+        let policy = match &self.access {
+            Some(access) => Some(access.read().await?).filter(|policy| policy.revision > 0),
+            None => None,
+        };
+        let version =
+            if is_typed || needs_version_max || policy.is_some() { VERSION_MAX } else { VERSION };
         let (cluster, revision) = (self.cluster.clone(), view.revision.number);
         let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
+        if let Some(policy) = policy {
+            writer.line(&Line::Policy(Box::new(policy)))?;
+        }
         let mut keys = view.keys(&self.range);
         if as_rows {
             keys = keys.with_shadowed();

@@ -24,6 +24,7 @@ use crate::replica::session::NUMBER_MAX;
 mod check;
 mod documents;
 mod error;
+mod policy;
 mod topic;
 
 use documents::Documents;
@@ -65,6 +66,7 @@ pub struct Import {
     keys: Writer,
     written: Counts,
     removed_records: u64,
+    has_restored_policy: Option<bool>,
     /// The expiry times that follow their strings in the dump, if it was checked.
     expiries: BTreeMap<Bytes, u64>,
 }
@@ -82,6 +84,7 @@ impl Import {
             is_merge: false,
             written: Counts::default(),
             removed_records: 0,
+            has_restored_policy: None,
             expiries: BTreeMap::new(),
         }
     }
@@ -102,6 +105,12 @@ impl Import {
     /// already passed their offsets, or their ids if they are scheduled, and no longer have them.
     pub fn removed_records(&self) -> u64 {
         self.removed_records
+    }
+
+    /// Returns whether the dump's access policy was added to the cluster's; `None` if the dump has
+    /// none. A merge adds it only while the cluster has no keys, no rules and no enforcement.
+    pub fn has_restored_policy(&self) -> Option<bool> {
+        self.has_restored_policy
     }
 
     /// Frees the part of a collection that a cancelled [`run`](Self::run) has written. This is best
@@ -145,7 +154,7 @@ impl Import {
     /// Dropping the future and calling [`abandon`](Self::abandon) leaves the same state as an error.
     pub async fn run<R: BufRead>(
         &mut self,
-        reader: Reader<R>,
+        mut reader: Reader<R>,
         counts: Counts,
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
@@ -156,6 +165,11 @@ impl Import {
         }
         if reader.header().version > VERSION {
             self.kv.require_level().await?;
+        }
+        if let Some(backup) = reader.take_policy()? {
+            let access = self.node.access().with_timeout(OPERATION_MAX);
+            let restored = policy::restore(&access, &backup, self.is_merge, keys > 0).await?;
+            self.has_restored_policy = Some(restored);
         }
         self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
         let written = self.write(WholeKeys::new(reader), counts, progress).await;
@@ -246,6 +260,7 @@ impl Import {
                 Piece::Topic { name, options } => {
                     self.keys.flush().await?;
                     self.end(topic.take()).await?;
+                    let name = policy::topic_name(name, pieces.reader().header());
                     topic = Some(Restored::begin(&self.log, name, options, self.is_merge).await?);
                 }
             }

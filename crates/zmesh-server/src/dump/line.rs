@@ -23,6 +23,7 @@ const TEXT_BYTES_MAX: usize = 12 << 20;
 #[serde(deny_unknown_fields, rename_all = "lowercase")]
 pub(super) enum Line {
     Zmesh(Header),
+    Policy(Box<zmesh_node::access::Definition>),
     Key(Pair),
     Collection(CollectionLine),
     Field {

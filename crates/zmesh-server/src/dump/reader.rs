@@ -7,6 +7,7 @@ use std::io::{self, BufRead, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_node::access::Definition;
 
 use super::elements::{Builder, kind_named};
 use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, checksum};
@@ -44,6 +45,8 @@ const PACKED: &[(&[u8], &str, &str)] = &[
 pub struct Reader<R> {
     input: R,
     header: Header,
+    /// The access policy, once the second line has been read.
+    policy: Option<Definition>,
     line: u64,
     bytes: u64,
     tally: Tally,
@@ -73,6 +76,7 @@ impl<R: BufRead> Reader<R> {
         let mut reader = Self {
             input,
             header: Header { version: 0, cluster: String::new(), revision: 0 },
+            policy: None,
             line: 0,
             bytes: 0,
             tally: Tally::default(),
@@ -164,15 +168,28 @@ impl<R: BufRead> Reader<R> {
     /// Like [`next`](Self::next), without converting keys to rows.
     pub(super) fn piece(&mut self) -> Result<Option<Piece>, DumpError> {
         while self.pieces.is_empty() && !self.has_ended {
-            let (line, before) = self.line()?.ok_or(DumpError::Cut)?;
-            if let Line::End(end) = &line {
-                self.end(end, before)?;
-                self.close_collection();
-            } else {
-                self.accept(line).map_err(|reason| self.wrong(&reason))?;
-            }
+            self.advance()?;
         }
         Ok(self.pieces.pop_front())
+    }
+
+    /// Returns the access policy, if the dump has one.
+    pub(super) fn take_policy(&mut self) -> Result<Option<Definition>, DumpError> {
+        if self.line == 1 {
+            self.advance()?;
+        }
+        Ok(self.policy.take())
+    }
+
+    /// Reads one line after the first.
+    fn advance(&mut self) -> Result<(), DumpError> {
+        let (line, before) = self.line()?.ok_or(DumpError::Cut)?;
+        let Line::End(end) = &line else {
+            return self.accept(line).map_err(|reason| self.wrong(&reason));
+        };
+        self.end(end, before)?;
+        self.close_collection();
+        Ok(())
     }
 
     /// Queues the pieces of a line between the first and the last.
@@ -217,6 +234,13 @@ impl<R: BufRead> Reader<R> {
                 let key = if expires_at.is_some() { self.typed_key(key)? } else { key };
                 self.tally.add_key(&key, &value);
                 Piece::String { key, value, expires_at }
+            }
+            Line::Policy(_) if self.line != 2 || self.header.version < VERSION_MAX => {
+                return Err(format!("a policy must be the second line, in version {VERSION_MAX}"));
+            }
+            Line::Policy(policy) => {
+                self.policy = Some(*policy);
+                return Ok(());
             }
             Line::Record(_) if self.scheduled > 0 => {
                 return Err("a record after the scheduled records of its topic".to_owned());

@@ -11,7 +11,6 @@
 //! snapshots.
 
 use std::io::Read;
-#[cfg(feature = "lua")]
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use bytes::Bytes;
 use super::command::edit::{Edit, Step};
 use super::command::extension::{ExtendedCommand, Pinned};
 use super::command::outbox::{OutboxCommand, OutboxQuery};
+use super::command::policy::{PolicyCommand, PolicyTable};
 use super::command::{
     Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response, Settled,
 };
@@ -51,6 +51,7 @@ pub mod notifications;
 mod outbox;
 mod pages;
 mod pins;
+mod policy;
 mod purge;
 mod queries;
 #[doc(hidden)]
@@ -94,10 +95,12 @@ pub struct KvMachine {
     /// The last stamp.
     time: LogTime,
     index: Index,
+    policy: Arc<PolicyTable>,
     /// Converts log indexes to revisions for waiting queries. This and the following fields are not
     /// part of the replicated state.
     revision_offset: RevisionOffset,
     pins: Pins,
+    policy_observer: policy::Observer,
     gauge: Gauge,
     /// Whether the stamp of the entry that is being applied has started the clock.
     is_first_stamp: bool,
@@ -406,8 +409,8 @@ impl Eq for KvMachine {}
 
 impl PartialEq for KvMachine {
     fn eq(&self, other: &Self) -> bool {
-        (&self.store, &self.leases, self.time, &self.index)
-            == (&other.store, &other.leases, other.time, &other.index)
+        (&self.store, &self.leases, self.time, &self.index, &self.policy)
+            == (&other.store, &other.leases, other.time, &other.index, &other.policy)
     }
 }
 
@@ -444,6 +447,8 @@ impl Machine for KvMachine {
         } else if ExtendedCommand::is_one(command) && self.has_clock() {
             ExtendedCommand::decode(command)
                 .map_or_else(refused, |it| self.change_extended(revision, it, effects))
+        } else if PolicyCommand::is_one(command) && self.has_clock() {
+            self.change_policy(command)
         } else if OutboxCommand::is_one(command) && self.has_clock() {
             OutboxCommand::decode(command)
                 .map_or_else(refused, |it| self.change_outbox(revision, it, effects))
@@ -564,7 +569,9 @@ impl Machine for KvMachine {
         let (restored, pins) = (snapshot::read(snapshot)?, std::mem::take(&mut self.pins));
         #[cfg(feature = "lua")]
         let restored = Self { interpreter: Arc::clone(&self.interpreter), ..restored };
-        *self = Self { pins, gauge: self.gauge, ..restored };
+        let policy_observer = self.policy_observer.clone();
+        *self = Self { pins, policy_observer, gauge: self.gauge, ..restored };
+        self.report_policy();
         self.update_gauge();
         Ok(())
     }

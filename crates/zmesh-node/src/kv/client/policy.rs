@@ -1,8 +1,9 @@
 //! Shell: Reads and changes the access policy in the store.
 
+use bytes::Bytes;
 use zmesh_protocol::access::{Definition, Rejected};
 
-use super::query::{Answer, Reader};
+use super::query::Answer;
 use super::{Kv, unexpected_answer};
 use crate::id::NodeId;
 use crate::kv::command::policy::{POLICY_QUERY, PolicyCommand, decode_changed, decode_policy};
@@ -11,12 +12,9 @@ use crate::kv::error::Error;
 use crate::replica::{Acknowledged, Acks, Applied};
 
 impl Kv {
-    /// Reads the policy from the leader, or from one replica's applied state. A member of an
-    /// earlier release has none.
-    #[doc(hidden)]
-    pub async fn policy(&self, replica: Option<&NodeId>) -> Result<Definition, Error> {
-        let reader = replica.map_or(Reader::Leader, Reader::Stale);
-        let (node, applied) = self.send(reader, POLICY_QUERY).await?;
+    /// Reads the policy from the leader. A leader of an earlier release has none.
+    pub(crate) async fn policy(&self) -> Result<Definition, Error> {
+        let (node, applied) = self.client.query(Bytes::from_static(POLICY_QUERY)).await?;
         if Response::decode(&applied.response) == Ok(Response::Refused(InvalidCommand::Unknown)) {
             return Ok(Definition::default());
         }
@@ -24,8 +22,7 @@ impl Kv {
     }
 
     /// Changes the policy, and returns its revision.
-    #[doc(hidden)]
-    pub async fn change_policy(
+    pub(crate) async fn change_policy(
         &self,
         command: &PolicyCommand,
     ) -> Result<Result<u64, Rejected>, Error> {

@@ -9,7 +9,7 @@ use crate::link::dialer;
 use crate::link::discovery;
 use crate::link::listener;
 use crate::link::trust::Trust;
-use crate::node::peers::{PUBLISH_LABEL, UPLINK_LABEL, VISITOR_LABEL};
+use crate::node::peers::{HUB_POLICY_LABEL, PUBLISH_LABEL, UPLINK_LABEL, VISITOR_LABEL};
 use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{Labels, Refusal, RefuseReason, System};
 use crate::time::Time;
@@ -172,7 +172,7 @@ impl<T> Core<T> {
 /// System labels identify replicas and leaders, so only keys with the peer role may set them. Any
 /// key may use the labels for pub/sub, uplinks, visitors and large messages in parts.
 fn drop_system_labels(is_peer: bool, labels: &mut Labels) {
-    let of_all = [PARTS_LABEL, UPLINK_LABEL, VISITOR_LABEL];
+    let of_all = [HUB_POLICY_LABEL, PARTS_LABEL, UPLINK_LABEL, VISITOR_LABEL];
     let is_for_all = |name: &str| name.starts_with(PUBLISH_LABEL) || of_all.contains(&name);
     if !is_peer {
         labels.retain(|name, _| !name.starts_with('_') || is_for_all(name));

@@ -7,7 +7,7 @@ use super::Core;
 use crate::link::discovery;
 use crate::link::greeting::{Identity, PeerInfo};
 use crate::link::trust::NotDialed;
-use crate::node::peers::{Linked, PUBLISH_LABEL, UPLINK_LABEL};
+use crate::node::peers::{HUB_POLICY_LABEL, Linked, PUBLISH_LABEL, UPLINK_LABEL};
 use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::Time;
@@ -71,7 +71,7 @@ impl<T> Core<T> {
     pub(super) fn seen_by(&self, link: LinkId, mut info: PeerInfo) -> PeerInfo {
         if self.leads_outside(link) {
             info.address = None;
-            info.labels.retain(|name, _| is_for_other_sites(name));
+            info.labels.retain(|name, _| is_for_other_sites(name) || name == HUB_POLICY_LABEL);
         }
         info
     }

@@ -33,6 +33,9 @@ pub enum ImportError {
         /// The space that the store has.
         free: u64,
     },
+    /// The access policy could not be restored. No key or record was written.
+    #[error("cannot restore the access policy: {0}")]
+    Policy(#[from] zmesh_node::access::Error),
     /// The store is not empty, and merging was not requested. Nothing was written.
     #[error("the store has {keys} keys")]
     StoreInUse {
@@ -61,6 +64,7 @@ impl ImportError {
         match self {
             Self::Kv(error) => error.effect(),
             Self::Log(error) => error.effect(),
+            Self::Policy(error) => error.effect(),
             Self::Dump(_)
             | Self::Mirrored { .. }
             | Self::NoSpace { .. }

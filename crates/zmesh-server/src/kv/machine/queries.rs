@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::super::command::extension::ExtendedQuery;
 use super::super::command::outbox::OutboxQuery;
+use super::super::command::policy::POLICY_QUERY;
 use super::super::command::{
     Annotated, Annotation, Failure, InvalidCommand, LogTime, PAGE_LIMIT_MAX, Query, Response,
     State, Usage,
@@ -29,6 +30,7 @@ pub(super) enum Request {
         as_of: u64,
     },
     Outbox(OutboxQuery),
+    Policy,
     Usage,
 }
 
@@ -44,6 +46,7 @@ impl Request {
             Some(ExtendedQuery::RowEvents(events)) => (Query::Events(events), Lens::RowsOfKeys),
             Some(ExtendedQuery::Usage) => return Ok(Self::Usage),
             None if bytes.first() == Some(&BATCH) => return Ok(Self::Batch),
+            None if bytes == POLICY_QUERY => return Ok(Self::Policy),
             None => (Query::decode(bytes)?, Lens::Rows),
         };
         Ok(Self::Native { query, lens, as_of: 0 })
@@ -64,6 +67,7 @@ impl KvMachine {
                 }
             }
             Ok(Request::Outbox(query)) => self.answer_outbox(&query).encode(),
+            Ok(Request::Policy) => self.policy.answer(),
             Ok(Request::Usage) => self.usage(moment).encode(),
             Err(reason) => Response::Refused(reason).encode(),
         }

@@ -6,6 +6,7 @@
 //!           | from version 3: log time u64 | ahead u64 | eviction u64
 //!           | in version 4: ceiling u64, twice
 //!           | leases u64 | lease... | versions u64 | version...
+//!           | if bit 7 of the version is set: bytes u64 | the access policy as JSON
 //! lease     id u64 | time to live in ms u64 | kept u64 | from version 3: deadline u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
 //!           | key | value
@@ -20,17 +21,18 @@
 //! Pure. Allocations while reading are bounded by the input size.
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::command::ceiling::Ceiling;
 use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, VALUE_BYTES_MAX};
-use super::KvMachine;
 use super::index::Index;
 use super::key::Key;
 use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, Leases, Terms};
 use super::store::Store;
 use super::timers::Timer;
 use super::version::{Change, Numbers, Version};
+use super::{KvMachine, policy};
 use crate::cow::Map;
 use crate::kv::layout::ROW_BYTES_MAX;
 use crate::replica::{Image, InvalidSnapshot};
@@ -39,23 +41,30 @@ use crate::replica::{Image, InvalidSnapshot};
 const UNTIMED: u8 = 2;
 const TIMED: u8 = 3;
 const CAPPED: u8 = 4;
+/// Added to the version if the store has an access policy.
+const WITH_POLICY: u8 = 0x80;
 
 /// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(machine: &KvMachine) -> Image {
     let (store, leases) = (machine.store.clone(), machine.leases.open.clone());
     let settings = (machine.time, machine.index.eviction());
-    Box::new(move |out| write(&store, &leases, settings, out))
+    let table = Some(Arc::clone(&machine.policy)).filter(|table| table.definition.revision > 0);
+    Box::new(move |out| {
+        write(&store, &leases, settings, if table.is_some() { WITH_POLICY } else { 0 }, out)?;
+        table.as_ref().map_or(Ok(()), |table| policy::write(table, out))
+    })
 }
 
 fn write(
     store: &Store,
     leases: &Map<u64, Terms>,
     (time, eviction): (LogTime, Eviction),
+    flags: u8,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let is_timed = time.now > 0;
     let uncapped = if is_timed { TIMED } else { UNTIMED };
-    out.write_all(&[store.ceiling.map_or(uncapped, |_| CAPPED)])?;
+    out.write_all(&[store.ceiling.map_or(uncapped, |_| CAPPED) | flags])?;
     write_numbers(out, &[store.revision, store.first])?;
     write_numbers(out, &store.configured.numbers())?;
     if is_timed {
@@ -95,6 +104,8 @@ fn write_numbers(out: &mut dyn Write, numbers: &[u64]) -> io::Result<()> {
 pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let mut format = [0];
     input.read_exact(&mut format)?;
+    let has_policy = format[0] & WITH_POLICY != 0;
+    format[0] &= !WITH_POLICY;
     let is_timed = matches!(format, [TIMED | CAPPED]);
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
@@ -116,6 +127,9 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let mut machine = KvMachine { store, leases, time, ..KvMachine::default() };
     ensure(first <= revision, "the oldest revision is after the latest")?;
     read_versions(input, &mut machine)?;
+    if has_policy {
+        machine.policy = Arc::new(policy::read(input)?);
+    }
     ensure(input.read(&mut [0])? == 0, "trailing bytes")?;
     machine.index = Index::of(&machine.store, eviction);
     for (id, terms) in machine.leases.open.iter().filter(|_| is_timed) {

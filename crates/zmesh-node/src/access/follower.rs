@@ -1,0 +1,334 @@
+//! Shell: Keeps a node's policy current. The [`selector`](super::selector) decides.
+//!
+//! Members, hubs and gateways announce the version that they apply in a label, and return their
+//! copy for the request `_access.policy`. So a change is pushed, and a mesh without a policy sends
+//! nothing.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use zmesh_protocol::access::Policy;
+
+use super::copy::{self, PolicyCopy};
+use super::selector::{Kind, Selector, Source, Step, Version};
+use crate::error::ErrorCode;
+use crate::id::NodeId;
+use crate::keys::Role;
+use crate::kv::Kv;
+use crate::log::Log;
+use crate::node::{
+    Event, Events, HUB_POLICY_LABEL, HandlerError, Node, RegisterError, UPLINK_LABEL,
+};
+use crate::protocol::system::Labels;
+
+const SUBJECT: &str = "_access.policy";
+/// The label of members and gateways. Only a peer's key may set it.
+const LABEL: &str = "_policy";
+/// The label of the members of a store that has formed.
+const MEMBER_LABEL: &str = "_kv.cluster";
+
+/// The timeout of the first request, after which a silent source is passed over, and its limit.
+const TIMEOUT_MIN: Duration = Duration::from_millis(400);
+const TIMEOUT_MAX: Duration = Duration::from_secs(10);
+/// The delays after a failed request, and after a question to the leader.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const CONFIRM_DELAY: Duration = Duration::from_secs(1);
+/// How often the wall clock is read while a credential is going to expire. The clock may jump.
+const EXPIRY_POLL: Duration = Duration::from_secs(1);
+
+/// The state of one node.
+#[derive(Debug, Default)]
+pub(super) struct Follower {
+    /// Also orders the installation of policies.
+    selector: Mutex<Selector>,
+    copy: watch::Sender<Option<PolicyCopy>>,
+    member: Mutex<Option<Member>>,
+    has_file: AtomicBool,
+    wake: Notify,
+}
+
+/// The replicas on this node.
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    #[cfg(feature = "replica")]
+    pub(super) store: crate::replica::Replica,
+    pub(super) log: Option<Log>,
+    /// The policy that the store's replica has applied.
+    pub(super) applied: Option<PolicyCopy>,
+}
+
+impl Follower {
+    /// Starts following on a new node.
+    pub(super) fn start(node: &Node) -> Result<Arc<Self>, RegisterError> {
+        let follower = Arc::new(Self::default());
+        node.attach(Arc::<Self>::clone(&follower));
+        let copies = follower.copy.subscribe();
+        node.on_system(SUBJECT, Role::Client).ordered().request_raw(move |_| {
+            let copy = copies.borrow().clone();
+            let none = || HandlerError::new(ErrorCode::NotFound, "this node has no policy");
+            std::future::ready(copy.map(|copy| copy.encode()).ok_or_else(none))
+        })?;
+        node.spawn(node.internal(Arc::clone(&follower).follow(node.weak(), node.events())));
+        Ok(follower)
+    }
+
+    pub(super) fn of(node: &Node) -> Arc<Self> {
+        node.attached().expect("every node gets its follower when it starts")
+    }
+
+    /// Loads the copy in a file, and saves later ones there. Only the first call has an effect.
+    pub(super) fn keep_in(&self, node: &Node, path: PathBuf) {
+        if self.has_file.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let mut selector = self.selector.lock();
+        let is_unsaved = self.copy.borrow().is_some();
+        match PolicyCopy::load(&path) {
+            Ok(Some(copy)) if selector.accepts(copy.version, Kind::Member) => {
+                self.hold(node, &mut selector, copy);
+            }
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(file = %path.display(), %error, "cannot read the access policy: \
+                               clients are refused until a member sends it, or the node restarts \
+                               without this file");
+                selector.expect();
+                self.install(node, &selector);
+            }
+        }
+        let mut copies = self.copy.subscribe();
+        if is_unsaved {
+            copies.mark_changed();
+        }
+        node.spawn(node.internal(copy::save(path, node.incarnation(), copies)));
+        self.wake.notify_one();
+    }
+
+    /// Changes what is known about the replicas on this node.
+    pub(super) fn update_member(&self, change: impl FnOnce(&mut Option<Member>)) {
+        change(&mut self.member.lock());
+        self.wake.notify_one();
+    }
+
+    pub(super) fn member(&self) -> Option<Member> {
+        self.member.lock().clone()
+    }
+
+    /// A handle to the store that also works on its only member.
+    pub(super) fn kv(&self, node: &Node) -> Kv {
+        #[cfg(feature = "replica")]
+        if let Some(member) = self.member() {
+            return Kv::local(node, &member.store);
+        }
+        Kv::new(node)
+    }
+
+    /// A linked node from which this one gets its policy.
+    pub(super) fn upstream(&self, node: &Node) -> Option<NodeId> {
+        let version = self.copy.borrow().as_ref()?.version;
+        let sources = self.survey(node).sources.into_iter();
+        let same = sources.filter(|it| it.version.is_some_and(|it| it.cluster == version.cluster));
+        same.min_by_key(|source| source.kind == Kind::Gateway).map(|source| source.node)
+    }
+
+    async fn follow(self: Arc<Self>, node: Node, mut events: Events) {
+        let (mut failures, mut may_confirm_at) = (0_u32, node.clock().now());
+        let mut retry = None;
+        loop {
+            let has_copy = self.copy.borrow().is_some();
+            let pause = async {
+                match retry {
+                    Some(delay) => tokio::time::sleep(delay).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.wake.notified() => {}
+                () = news(&mut events, has_copy) => events.forget(),
+                () = pause => {}
+                () = self.expire(&node) => {}
+            }
+            let survey = self.survey(&node);
+            self.announce(&node, &survey);
+            let timeout = (TIMEOUT_MIN * 2_u32.pow(failures.min(5))).min(TIMEOUT_MAX);
+            retry = match self.step(&node, &survey.sources) {
+                Step::Confirm => {
+                    if node.clock().now() >= may_confirm_at {
+                        self.confirm(&node, &survey.sources).await;
+                        may_confirm_at = node.clock().now() + CONFIRM_DELAY;
+                    }
+                    Some(CONFIRM_DELAY)
+                }
+                Step::Fetch(nodes) => {
+                    let from = &nodes[failures as usize % nodes.len()];
+                    let is_fetched = self.fetch(&node, from, &survey, timeout).await.is_some();
+                    failures = if is_fetched { 0 } else { failures.wrapping_add(1) };
+                    Some(if is_fetched { Duration::ZERO } else { RETRY_DELAY })
+                }
+                Step::Forget => Some(Duration::ZERO),
+                Step::Keep => None,
+            };
+            self.announce(&node, &survey);
+        }
+    }
+
+    fn step(&self, node: &Node, sources: &[Source]) -> Step {
+        let mut selector = self.selector.lock();
+        let step = selector.step(sources);
+        if step == Step::Forget {
+            self.copy.send_replace(None);
+            selector.step(sources);
+        }
+        if step == Step::Forget || selector.is_pending() != node.guard().policy().is_pending() {
+            self.install(node, &selector);
+        }
+        step
+    }
+
+    async fn fetch(
+        &self,
+        node: &Node,
+        from: &NodeId,
+        survey: &Survey,
+        timeout: Duration,
+    ) -> Option<()> {
+        let kind = survey.sources.iter().find(|source| source.node == *from)?.kind;
+        let mut copy = if kind == Kind::Own {
+            self.member()?.applied?
+        } else {
+            let answer = node.system_request(from, SUBJECT, Bytes::new()).timeout(timeout).await;
+            let copy = answer.map_err(std::io::Error::other).and_then(|it| PolicyCopy::decode(&it));
+            copy.inspect_err(|error| tracing::debug!(%from, %error, "no access policy")).ok()?
+        };
+        copy.is_local = kind.is_of_store();
+        if kind == Kind::Hub && survey.is_hub_a_client {
+            copy = copy.without_credentials();
+        }
+        let mut selector = self.selector.lock();
+        selector.accepts(copy.version, kind).then(|| self.hold(node, &mut selector, copy))
+    }
+
+    async fn confirm(&self, node: &Node, sources: &[Source]) {
+        let kv = self.kv(node).with_timeout(CONFIRM_DELAY);
+        // The local replica may have news meanwhile, which must not wait for a timeout.
+        let definition = tokio::select! {
+            biased;
+            read = kv.policy() => read,
+            () = self.wake.notified() => return self.wake.notify_one(),
+        };
+        let (Ok(definition), Some(cluster)) = (definition, kv.client().cluster()) else { return };
+        let copy = PolicyCopy::of_store(cluster, Arc::new(definition));
+        let mut selector = self.selector.lock();
+        selector.confirmed(copy.as_ref().map(|copy| copy.version), sources);
+        if let Some(copy) = copy.filter(|copy| Some(copy.version) != self.version()) {
+            self.hold(node, &mut selector, copy);
+        }
+    }
+
+    /// Waits until a credential expires, and withdraws it.
+    async fn expire(&self, node: &Node) {
+        let Some(expiry) = node.guard().policy().next_expiry() else {
+            return std::future::pending().await;
+        };
+        while let Some(left) = expiry.duration_since(now(node)).ok().filter(|it| !it.is_zero()) {
+            tokio::time::sleep(left.min(EXPIRY_POLL)).await;
+        }
+        self.install(node, &self.selector.lock());
+    }
+
+    fn hold(&self, node: &Node, selector: &mut Selector, copy: PolicyCopy) {
+        let (revision, enforced) = (copy.version.revision, copy.definition.enforced);
+        tracing::info!(revision, enforced, "applying the access policy");
+        selector.hold(copy.version, copy.is_local);
+        self.copy.send_replace(Some(copy));
+        self.install(node, selector);
+    }
+
+    fn install(&self, node: &Node, selector: &Selector) {
+        let definition = self.copy.borrow().as_ref().map(|copy| Arc::clone(&copy.definition));
+        let policy = Arc::new(match definition {
+            Some(definition) => Policy::new(definition, now(node)),
+            None if selector.is_pending() => Policy::pending(),
+            None => Policy::default(),
+        });
+        node.set_policy(Arc::clone(&policy));
+        node.guard().publish(policy);
+    }
+
+    fn announce(&self, node: &Node, survey: &Survey) {
+        let version = self.version().map(|version| version.to_string());
+        let is_source = survey.sources.iter().any(|it| matches!(it.kind, Kind::Hub | Kind::Own));
+        node.set_system_label(LABEL, version.clone().filter(|_| is_source));
+        node.set_system_label(HUB_POLICY_LABEL, version.filter(|_| survey.is_hub));
+    }
+
+    fn version(&self) -> Option<Version> {
+        self.copy.borrow().as_ref().map(|copy| copy.version)
+    }
+
+    fn survey(&self, node: &Node) -> Survey {
+        let (mut survey, allowed) = (Survey::default(), node.allow_list());
+        if let Some(member) = &*self.member.lock() {
+            let version = member.applied.as_ref().map(|copy| copy.version);
+            survey.sources.push(Source { node: node.id().clone(), kind: Kind::Own, version });
+        }
+        node.for_each_linked(|linked| {
+            let (kind, label) = if let Some(hub) = linked.uplink {
+                survey.is_hub_a_client |=
+                    hub.key().is_some_and(|it| allowed.role(&it) == Role::Client);
+                (Kind::Hub, HUB_POLICY_LABEL)
+            } else if linked.labels.contains_key(UPLINK_LABEL) {
+                survey.is_hub = true;
+                return;
+            } else if linked.labels.contains_key(MEMBER_LABEL) {
+                (Kind::Member, LABEL)
+            } else if linked.labels.contains_key(LABEL) {
+                (Kind::Gateway, LABEL)
+            } else {
+                return;
+            };
+            let version = linked.labels.get(label).and_then(|text| Version::parse(text));
+            survey.sources.push(Source { node: linked.node.clone(), kind, version });
+        });
+        survey
+    }
+}
+
+/// What the links of a node mean for its policy.
+#[derive(Debug, Default)]
+struct Survey {
+    sources: Vec<Source>,
+    /// Whether a node of another site has dialed this one.
+    is_hub: bool,
+    /// Whether this node's hub has the role `client` here, and so must not admit others.
+    is_hub_a_client: bool,
+}
+
+/// Waits for an event that may change the sources.
+async fn news(events: &mut Events, has_copy: bool) {
+    let matters = |labels: &Labels| {
+        [LABEL, HUB_POLICY_LABEL, MEMBER_LABEL, UPLINK_LABEL]
+            .iter()
+            .any(|it| labels.contains_key(*it))
+    };
+    loop {
+        match events.next().await {
+            Ok(Some(Event::PeerJoined { peer, .. })) if matters(&peer.labels) => return,
+            Ok(Some(Event::PeerLabels { labels, .. })) if matters(&labels) => return,
+            Ok(Some(Event::PeerLeft { .. })) if has_copy => return,
+            Ok(Some(_)) => {}
+            Ok(None) => std::future::pending().await,
+            Err(_missed) => return,
+        }
+    }
+}
+
+fn now(node: &Node) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(node.wall().unix_ms())
+}

@@ -1,0 +1,42 @@
+//! Shell: Restores the access policy of a dump.
+//!
+//! It is restored before any data, so that no client sees what the policy would hide.
+
+use zmesh_node::access::{self, AUDIT_TOPIC, Access, Change, Definition, Rejected};
+
+use super::error::ImportError;
+use crate::dump::Header;
+
+/// How often a restore is repeated because somebody else has changed the policy meanwhile.
+const CONFLICTS_MAX: usize = 8;
+
+/// Adds the policy of a dump to that of the cluster, and returns whether it did. A merge leaves the
+/// policy of a cluster in use alone, because the dump would bring back what was withdrawn since.
+pub(super) async fn restore(
+    access: &Access,
+    backup: &Definition,
+    is_merge: bool,
+    has_keys: bool,
+) -> Result<bool, ImportError> {
+    let mut conflicts = 0;
+    loop {
+        let current = access.read().await?;
+        if is_merge && (has_keys || current.enforced || !current.rules.is_empty()) {
+            return Ok(false);
+        }
+        let changes =
+            [Change::Expect(current.revision), Change::Replace(current.with_backup(backup))];
+        match access.change(changes).await {
+            Err(access::Error::Rejected(Rejected::Conflict(_))) if conflicts < CONFLICTS_MAX => {
+                conflicts += 1;
+            }
+            changed => return Ok(changed.map(|_| true)?),
+        }
+    }
+}
+
+/// The name under which a topic is restored. The cluster has an audit topic of its own, so that of
+/// the dump goes beside it.
+pub(super) fn topic_name(name: String, dump: &Header) -> String {
+    if name == AUDIT_TOPIC { format!("{name}.restored-{}", dump.revision) } else { name }
+}

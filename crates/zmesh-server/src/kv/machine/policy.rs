@@ -1,0 +1,67 @@
+//! The access policy as a part of the store's state. The machine keeps it, and does not obey it.
+//!
+//! Pure: changes leave through the observer.
+
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::KvMachine;
+use crate::kv::command::Response;
+use crate::kv::command::policy::{PolicyCommand, PolicyTable};
+use crate::replica::InvalidSnapshot;
+
+/// Is called with the table after each change, on the replica's task.
+#[derive(Clone, Default)]
+pub(super) struct Observer(Option<Arc<dyn Fn(Arc<PolicyTable>) + Send + Sync>>);
+
+impl KvMachine {
+    /// Reports every later state of the policy to `observer`, which must not block.
+    pub(crate) fn observing_policy(
+        self,
+        observer: impl Fn(Arc<PolicyTable>) + Send + Sync + 'static,
+    ) -> Self {
+        Self { policy_observer: Observer(Some(Arc::new(observer))), ..self }
+    }
+
+    pub(super) fn change_policy(&mut self, command: &[u8]) -> Bytes {
+        let command = match PolicyCommand::decode(command) {
+            Ok(command) => command,
+            Err(reason) => return Response::Refused(reason).encode(),
+        };
+        let time = self.time.to_wall(self.time.now);
+        let response = Arc::make_mut(&mut self.policy).apply(command, time);
+        self.report_policy();
+        response
+    }
+
+    pub(super) fn report_policy(&self) {
+        if let Some(observer) = &self.policy_observer.0 {
+            observer(Arc::clone(&self.policy));
+        }
+    }
+}
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Observer").finish_non_exhaustive()
+    }
+}
+
+/// Writes the policy's section of a snapshot: `bytes u64 | JSON`.
+pub(super) fn write(table: &PolicyTable, out: &mut dyn Write) -> io::Result<()> {
+    let json = serde_json::to_vec(table)?;
+    out.write_all(&(json.len() as u64).to_le_bytes())?;
+    out.write_all(&json)
+}
+
+pub(super) fn read(input: &mut dyn Read) -> Result<PolicyTable, InvalidSnapshot> {
+    let (mut length, mut json) = ([0; 8], Vec::new());
+    input.read_exact(&mut length)?;
+    (&mut *input).take(u64::from_le_bytes(length)).read_to_end(&mut json)?;
+    let table = serde_json::from_slice::<PolicyTable>(&json).ok();
+    let table = table.filter(|table| table.definition.revision > 0);
+    table.ok_or_else(|| InvalidSnapshot::new("invalid access policy"))
+}
