@@ -29,7 +29,7 @@ const LAYERS: &[&[&str]] = &[
     &["access", "call", "document", "service"],
     &["status", "relay"],
     &["host", "start"],
-    &["dump", "mirror", "port"],
+    &["backup", "dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],
     &["tcp"],
     &["values"],

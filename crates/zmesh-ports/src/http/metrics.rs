@@ -5,6 +5,7 @@
 //! reported.
 
 mod access;
+mod backups;
 mod consumers;
 mod memory;
 mod messaging;
@@ -74,6 +75,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     if let Some(host) = &mesh.host {
         outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
     }
+    backups::backups(&mesh.node, &mut text);
     durations(mesh, &mut text);
     requests(mesh, traffic, &mut text);
     tcp(&mesh.tcp.lock(), &mut text);
