@@ -29,6 +29,7 @@ mod metrics;
 mod mirror;
 mod nats;
 mod outbox;
+mod policy;
 mod ports;
 mod publish;
 mod publish_outages;

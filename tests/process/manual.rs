@@ -65,6 +65,7 @@ pages! {
     guide_testing: "guide/testing.md",
     guide_topics: "guide/topics.md",
     guide_zeromq: "guide/zeromq.md",
+    operating_access: "operating/access.md",
     operating_backup: "operating/backup.md",
 #[ignore = "full tier: restarts many members"]
     operating_cluster: "operating/cluster.md",
