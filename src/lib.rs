@@ -118,7 +118,7 @@ pub use zmesh_node::node::{
     NodeStatus, On, Outcome, Peer, PeerView, RegisterError, Request, RequestAll, RequestError,
     Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked, WaitError, route,
 };
-pub use zmesh_node::{access, call, publish, replica, site, status};
+pub use zmesh_node::{access, call, join, publish, replica, site, status};
 #[cfg(feature = "http")]
 pub use zmesh_ports::http as gateway;
 #[cfg(feature = "tcp")]

@@ -13,6 +13,7 @@ pub mod call;
 #[cfg(feature = "document")]
 pub mod document;
 mod guard;
+pub mod join;
 pub mod kv;
 pub mod log;
 pub mod node;

@@ -4,6 +4,7 @@
 //! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver`
 //! and `dispatch` are the shell around it.
 
+mod admission;
 mod any;
 mod body;
 mod builder;
@@ -280,9 +281,9 @@ impl Node {
         self.handle.shared.with(|core, now| core.connect(now, address))
     }
 
-    /// Replaces the allow-list: only peers on the new list may connect. Joined peers whose keys are
-    /// not on the list are disconnected immediately. Has no effect on a node that was started
-    /// without keys or without an allow-list.
+    /// Replaces the allow-list: only peers on the new list, or with an identity in the cluster's
+    /// access policy, may connect. Other joined peers are disconnected immediately. Has no effect on
+    /// a node that was started without keys or without an allow-list.
     pub fn allow(&self, allowed: AllowList) {
         self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
     }

@@ -1,7 +1,7 @@
 //! Shell: Starts a node and its built-in services: calls, pub/sub, inter-site routing and status.
 
 use crate::node::{Builder, Node, StartError};
-use crate::{call, publish, replica, site, status};
+use crate::{call, join, publish, replica, site, status};
 
 impl Builder {
     /// Starts the node on the current tokio runtime.
@@ -15,6 +15,7 @@ impl Builder {
     pub fn start(self) -> Result<Node, StartError> {
         let transport = self.kind();
         let mut builder = self.transport_kind(transport);
+        let token = builder.apply_token()?;
         let sites = std::mem::take(&mut builder.sites);
         let hubs = site::hubs(&builder, &sites)?;
         let node = builder.start_node()?;
@@ -24,6 +25,9 @@ impl Builder {
             .and_then(|()| call::start_service(&node))
             .and_then(|()| status::serve_default(&node, transport));
         debug_assert!(handled.is_ok(), "no other handler is registered for these subjects");
+        if let Some((token, is_temporary)) = token {
+            join::stay_admitted(&node, token, is_temporary);
+        }
         Ok(node)
     }
 }

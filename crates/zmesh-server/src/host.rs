@@ -236,6 +236,7 @@ impl Host {
             }
         };
         let replicas: Vec<_> = Service::all(log_groups).map(start).collect::<Result<_, _>>()?;
+        zmesh_node::join::serve(node, log_groups)?;
         let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));
         Ok(Self { replicas, groups: log_groups, _relay })
     }

@@ -28,6 +28,8 @@ use crate::transport::libzmq::ZmqTransport;
 use crate::transport::native::NativeTransport;
 use crate::transport::{self, Address, InvalidAddress, Transport};
 
+mod token;
+
 /// The upper bound of the payload limit: one message must fit into memory, and its length into 4
 /// bytes.
 const PAYLOAD_BYTES_MAX_MAX: usize = 1024 * 1024 * 1024;
@@ -116,6 +118,7 @@ pub struct Builder {
     keys: Option<KeyPair>,
     allowed: Option<AllowList>,
     insecure: bool,
+    token: Option<zmesh_protocol::join::Token>,
     pub(crate) sites: SiteSettings,
 }
 
@@ -150,6 +153,7 @@ impl Builder {
             keys: None,
             allowed: None,
             insecure: false,
+            token: None,
             sites: SiteSettings::default(),
         }
     }
@@ -550,6 +554,7 @@ impl Builder {
         self.queue = memory.fit(self.queue);
         let mut core = Core::new(clock.now(), self.settings(Arc::new(identity)), rng);
         core.charge_replies_to(memory.limited().cloned());
+        self.await_admission(clock.now(), &mut core);
         core
     }
 

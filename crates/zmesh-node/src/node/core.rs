@@ -190,7 +190,9 @@ struct Dialed {
 use forwarding::{FirstHop, Forwarded};
 use names::NameConflicts;
 
+mod admission;
 mod authorization;
+mod discoverable;
 mod forwarding;
 mod incoming;
 mod isolation;
@@ -218,6 +220,8 @@ pub(crate) struct Core<T> {
     reply_budget: Option<Budget>,
     /// The authenticated keys of peers that dialed us, if the node has keys.
     keys: BTreeMap<RoutingId, PublicKey>,
+    admission: admission::Admission,
+    discoverable: discoverable::Discoverable,
     policy: Arc<Policy>,
     senders: senders::Senders,
     /// Reused for the nodes that match a filter, but may not serve the subject.
@@ -286,6 +290,8 @@ impl<T> Core<T> {
             queues: SendQueues::default(),
             reply_budget: None,
             keys: BTreeMap::new(),
+            admission: admission::Admission::new(&settings.trust),
+            discoverable: BTreeMap::new(),
             policy: Arc::default(),
             senders: senders::Senders::default(),
             barred: Vec::new(),

@@ -24,6 +24,8 @@ use crate::replica::ack::Applied;
 use crate::replica::submission::Submission;
 use crate::time::Clock;
 
+mod enroll;
+
 /// Lists and changes the members of one service, without a local replica.
 ///
 /// # Examples

@@ -5,7 +5,8 @@
 //! vote under its old identity. The id is generated at random, written to disk, and only then
 //! announced as a label. Once every initial member has announced an id, each computes the same
 //! member list. A replica that starts later fetches this list from a running one. A replica whose
-//! new Raft id is not in the list must have lost its disk, and does not participate.
+//! new Raft id is not in the list must have lost its disk, and does not participate unless it
+//! [enrolls](super::Admin::enroll) as a new member.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use super::disk::join_mark;
 use super::disk::snapshot::SnapshotError;
 use super::disk::store::Store;
 use super::disk::unsynced_mark::Confidence;
-use super::labels::{cluster_label, former_label, raft_id_label};
+use super::labels::{ENROLLS_LABEL, cluster_label, former_label, raft_id_label};
 use super::operation::bootstrap_subject;
 use super::options::ReplicaSettings;
 use super::rejoin::Rejoin;
@@ -306,6 +307,9 @@ async fn wait_for_initial_members(
         };
         match check_peer_clusters(node, name, raft_id, settings, ours.as_ref()).await {
             PeerCluster::IncludesUs(bootstrap) => return Ok(bootstrap),
+            PeerCluster::ExcludesUs { .. } if node.labels().contains_key(ENROLLS_LABEL) => {
+                return find_cluster(node, name, shared, None).await;
+            }
             PeerCluster::ExcludesUs { cluster } if ours.is_some() => {
                 return Err(BootstrapError::Outsider { cluster });
             }

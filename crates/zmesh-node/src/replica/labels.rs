@@ -14,6 +14,9 @@ use crate::protocol::system::Labels;
 /// services share this label, because the number of labels is limited.
 pub(super) const MEMBERS_LABEL: &str = "_members";
 
+/// The label of a node that [adds itself](super::Admin::enroll) to the services that it runs.
+pub(super) const ENROLLS_LABEL: &str = "_enrolls";
+
 /// The label in which the leader announces its role.
 pub(super) fn role_label(name: &str) -> String {
     format!("_{name}.role")

@@ -19,6 +19,7 @@ use std::time::Duration;
 use super::greeting::PeerInfo;
 use super::trust::{NotDialed, Trust};
 use crate::id::NodeId;
+use crate::keys::PublicKey;
 use crate::protocol::system::{KNOWN_PEERS_MAX, KnownPeer, KnownPeers, RefuseReason};
 use crate::time::{Time, earliest};
 use crate::transport::Address;
@@ -155,10 +156,10 @@ impl Discovery {
         dialed.map(|(address, _)| address)
     }
 
-    /// Whether this address is dialed, or will be.
+    /// The keys of the addresses that are dialed, or will be.
     #[doc(hidden)]
-    pub fn has(&self, address: &Address) -> bool {
-        self.targets.contains_key(address)
+    pub fn keys(&self) -> impl Iterator<Item = PublicKey> {
+        self.targets.keys().filter_map(Address::key)
     }
 
     /// Whether this address is a seed that does not lead back to this node.

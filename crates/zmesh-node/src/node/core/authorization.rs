@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Core, Output};
+use zmesh_protocol::access::{Identity, Policy};
+
+use super::admission::Admission;
+use super::{Core, DRAINING_LABEL, Output};
 use crate::id::NodeId;
-use crate::keys::{AllowList, PublicKey, Role};
+use crate::keys::{AllowList, Allowed, PublicKey, Role};
 use crate::link::dialer;
 use crate::link::discovery;
 use crate::link::listener;
@@ -29,19 +32,58 @@ struct Misnamed {
 pub(super) struct ForeignKey;
 
 impl<T> Core<T> {
-    /// Replaces the allow-list and disconnects joined peers that are not on it.
+    /// Replaces the application's allow-list.
     pub(crate) fn allow(&mut self, now: Time, list: Arc<AllowList>) {
-        if self.stopped || !matches!(self.settings.trust, Trust::Listed(_)) {
+        if matches!(self.settings.trust, Trust::Listed(_)) {
+            self.admission.own = list;
+            self.merge_allow_list(now);
+        }
+    }
+
+    /// Recomputes the effective allow-list after a change of one of its sources, and disconnects
+    /// the joined peers that it refuses.
+    pub(super) fn merge_allow_list(&mut self, now: Time) {
+        if self.stopped {
             return;
         }
+        let before = match &self.settings.trust {
+            Trust::Listed(before) => Arc::clone(before),
+            Trust::Open { .. } => return self.rights_changed(),
+            Trust::Told => {
+                self.rights_changed();
+                return self.disconnect_revoked(now);
+            }
+        };
+        let list = Arc::new(merged(&self.admission, &self.policy));
         self.settings.trust = Trust::Listed(Arc::clone(&list));
-        self.outputs.push_back(Output::Allow(list));
         self.rights_changed();
-        self.discovery.handle(now, discovery::Input::Trust(self.settings.trust.clone()));
-        self.drain_discovery(now);
-        for (route, node) in self.misnamed() {
+        if list == before {
+            return;
+        }
+        self.admission.rates.retain(|token, _| list.is_applicant(token));
+        self.outputs.push_back(Output::Allow(list));
+        self.update_discovery(now);
+        for (route, node) in self.outdated(&before) {
             self.refuse(now, route, node, RefuseReason::Key);
         }
+    }
+
+    /// Passes the current trust to discovery, which then dials whatever is allowed and unlinked.
+    pub(super) fn update_discovery(&mut self, now: Time) {
+        let trust = match self.admission.is_held {
+            true => Trust::Listed(Arc::default()),
+            false => self.settings.trust.clone(),
+        };
+        self.discovery.handle(now, discovery::Input::Trust(trust));
+        self.drain_discovery(now);
+    }
+
+    /// Stops dialing the keys that the policy has revoked, although a seed may name them.
+    fn disconnect_revoked(&mut self, now: Time) {
+        let is_revoked = |key| self.policy.definition().revoked_keys.contains(&key);
+        let revoked = self.discovery.dialed().filter(|it| it.key().is_some_and(is_revoked));
+        let revoked: Vec<_> = revoked.cloned().collect();
+        revoked.iter().for_each(|address| self.disconnect(now, address));
     }
 
     pub(crate) fn allow_list(&self) -> Arc<AllowList> {
@@ -51,14 +93,18 @@ impl<T> Core<T> {
         }
     }
 
-    /// Joined peers that the current allow-list would refuse.
-    fn misnamed(&self) -> Vec<(Route, NodeId)> {
+    /// Joined peers that the current allow-list would refuse, or whose system labels it would drop.
+    fn outdated(&self, before: &AllowList) -> Vec<(Route, NodeId)> {
         let down = self.keys.keys().map(|route| Route::Downstream(*route));
         let routes = down.chain(self.dialers.keys().map(|link| Route::Upstream(*link)));
         let named =
             routes.filter_map(|route| Some((route, self.queues.peek(route)?.peer.clone()?)));
-        let trust = &self.settings.trust;
-        named.filter(|(route, node)| !trust.may_be(self.key(*route).as_ref(), node)).collect()
+        let is_outdated = |(route, node): &(Route, NodeId)| {
+            let key = self.key(*route);
+            let was_peer = key.is_some_and(|key| before.role(&key) == Role::Peer);
+            !self.may_be(key.as_ref(), node) || was_peer && self.role_of(key.as_ref()) != Role::Peer
+        };
+        named.filter(is_outdated).collect()
     }
 
     pub(super) fn refuse(&mut self, now: Time, route: Route, node: NodeId, reason: RefuseReason) {
@@ -86,13 +132,28 @@ impl<T> Core<T> {
     /// The role of the peer on a route.
     pub(super) fn role(&self, route: Route) -> Role {
         match &self.settings.trust {
-            Trust::Open { .. } | Trust::Told => Role::Peer,
+            Trust::Open { .. } => Role::Peer,
+            Trust::Told => self.role_of(self.key(route).as_ref()),
             // All members of a Raft group belong to one site.
             trust @ Trust::Listed(_) if self.is_outside(route) => {
                 trust.role(self.key(route).as_ref()).min(Role::Client)
             }
             trust @ Trust::Listed(_) => trust.role(self.key(route).as_ref()),
         }
+    }
+
+    /// The role of the owner of a key.
+    pub(super) fn role_of(&self, key: Option<&PublicKey>) -> Role {
+        match key.is_some_and(|key| self.discoverable.contains_key(key)) {
+            true => Role::Client,
+            false => self.settings.trust.role(key),
+        }
+    }
+
+    /// Whether the owner of `key` may use the name `node`.
+    fn may_be(&self, key: Option<&PublicKey>, node: &NodeId) -> bool {
+        let gossiped = key.and_then(|key| self.discoverable.get(key));
+        gossiped.is_none_or(|name| name == node) && self.settings.trust.may_be(key, node)
     }
 
     /// Checks whether a message from this key may arrive on this route.
@@ -123,14 +184,14 @@ impl<T> Core<T> {
         sender: Option<PublicKey>,
         message: System,
     ) -> Option<System> {
-        if !matches!(self.settings.trust, Trust::Listed(_)) {
+        if matches!(self.settings.trust, Trust::Open { .. }) {
             return Some(message);
         }
         let key = sender.or_else(|| self.key(route));
-        let is_peer = self.settings.trust.role(key.as_ref()) == Role::Peer;
+        let is_peer = self.role_of(key.as_ref()) == Role::Peer;
         match message {
             System::Hello(greeting) | System::Welcome(greeting)
-                if !self.settings.trust.may_be(key.as_ref(), &greeting.node) =>
+                if !self.may_be(key.as_ref(), &greeting.node) =>
             {
                 self.counters.reject("misnamed");
                 let node = greeting.node.clone();
@@ -143,7 +204,14 @@ impl<T> Core<T> {
                     self.keys.insert(route, key);
                 }
                 drop_system_labels(is_peer, &mut greeting.labels);
+                // An address is dialed and gossiped with the role of its key.
+                greeting.address.take_if(|address| !is_peer && address.key() != key);
                 Some(System::Hello(greeting))
+            }
+            System::Welcome(mut greeting) if !is_peer => {
+                drop_system_labels(is_peer, &mut greeting.labels);
+                greeting.address = self.dialed_address(route);
+                Some(System::Welcome(greeting))
             }
             System::Labels(mut update) => {
                 drop_system_labels(is_peer, &mut update.labels);
@@ -169,10 +237,38 @@ impl<T> Core<T> {
     }
 }
 
+/// The effective allow-list. Entries of the application's own list win, so that a file is the way
+/// in during an emergency. Keys that only an address or a token names lose to the policy.
+fn merged(admission: &Admission, policy: &Policy) -> AllowList {
+    let own = &*admission.own;
+    let mut list = own.clone();
+    list.imply_all(&admission.introduced);
+    let entry = |it: Identity| Allowed { node: it.name().clone(), role: it.role(), until: None };
+    for (key, identity) in policy.keys().filter(|(key, _)| !own.is_explicit(key)) {
+        list.insert(key, entry(identity));
+        if policy.is_discoverable(&key) {
+            list.make_discoverable(key);
+        }
+    }
+    for (key, identity) in policy.guests() {
+        if !own.iter().any(|(_, allowed)| allowed.node == *identity.name()) {
+            list.imply(key, entry(identity));
+        }
+    }
+    for (speaker, names) in policy.speakers() {
+        let allowed = list.allow_to_speak_for(speaker.clone(), names.as_str());
+        debug_assert!(allowed.is_ok(), "the policy and the list have the same syntax");
+    }
+    if admission.is_open {
+        policy.join_tokens().for_each(|token| list.add_applicant(token.key));
+    }
+    list
+}
+
 /// System labels identify replicas and leaders, so only keys with the peer role may set them. Any
-/// key may use the labels for pub/sub, uplinks, visitors and large messages in parts.
+/// key may use the labels for pub/sub, draining, uplinks, visitors and messages in parts.
 fn drop_system_labels(is_peer: bool, labels: &mut Labels) {
-    let of_all = [PARTS_LABEL, UPLINK_LABEL, VISITOR_LABEL];
+    let of_all = [DRAINING_LABEL, PARTS_LABEL, UPLINK_LABEL, VISITOR_LABEL];
     let is_for_all = |name: &str| name.starts_with(PUBLISH_LABEL) || of_all.contains(&name);
     if !is_peer {
         labels.retain(|name, _| !name.starts_with('_') || is_for_all(name));

@@ -35,6 +35,9 @@ impl<T> Core<T> {
         frame: Bytes,
     ) {
         if let Err(foreign) = self.check_sender(route, sender) {
+            if let Some(token) = sender.filter(|key| self.is_applicant(route, key)) {
+                return self.accept_application(now, route, token, &frame);
+            }
             self.counters.reject("foreign_key");
             return self.refuse_log.note(now, route, &foreign);
         }
@@ -169,7 +172,10 @@ impl<T> Core<T> {
                 self.hello_address.clone_from(&greeting.address);
             }
         }
-        let Some(message) = self.authorized(now, route, sender, message) else { return };
+        let Some(mut message) = self.authorized(now, route, sender, message) else { return };
+        if let System::Peers(known) = &mut message {
+            self.add_discoverable(known, &envelope.payload);
+        }
         let Some(message) = self.check_name_conflict(now, route, message) else { return };
         match route {
             Route::Upstream(link) => self.dialer_input(now, link, dialer::Input::System(message)),
@@ -525,8 +531,10 @@ impl<T> Core<T> {
     /// Queues a system message, or drops it if the peer is not reading and too many are queued.
     pub(super) fn send_system(&mut self, now: Time, route: Route, message: &System) {
         let to = self.joined_as(route).unwrap_or(Incarnation::UNKNOWN);
+        let gossip = if let System::Peers(it) = message { self.encode_gossip(it) } else { vec![] };
         let link = self.queues.link(route);
         let (kind, payload) = match (message, &link) {
+            (System::Peers(_), _) => (Kind::Peers, gossip),
             (System::Ping(ping), Some(link)) => {
                 System::Ping(Ping { ticks: link.tick_count.sent, ..*ping }).encode()
             }

@@ -57,12 +57,12 @@ impl<T> Core<T> {
     /// Applies a new policy to all links. `own_key` is the key of this node.
     pub(crate) fn set_policy(
         &mut self,
-        _now: Time,
+        now: Time,
         policy: Arc<Policy>,
         own_key: Option<PublicKey>,
     ) {
         (self.policy, self.senders.own_key) = (policy, own_key);
-        self.rights_changed();
+        self.merge_allow_list(now);
     }
 
     /// Must be called after every change of the policy or the allow-list.

@@ -1,0 +1,107 @@
+//! Join tokens: one string with which a node joins a secure cluster.
+//!
+//! `zmesh init` and `zmesh token create` print a token, as does [`issue`]. A program passes it to
+//! [`Builder::join_token`](crate::node::Builder::join_token), or has it in `ZMESH_JOIN_TOKEN`. The
+//! token names the members and their keys, so the newcomer talks only to them. The members check the
+//! token in the handshake, and add the newcomer's own key to the [access policy](crate::access).
+
+// Shell: talks to the store.
+
+use std::time::Duration;
+
+use zmesh_protocol::access::{Change, JoinToken};
+#[doc(hidden)]
+pub use zmesh_protocol::join::{Admission, Contact};
+pub use zmesh_protocol::join::{InvalidToken, Token};
+
+use crate::access;
+use crate::id::NodeId;
+use crate::keys::{KeyPair, Role, Secret};
+use crate::log::GROUPS_LABEL;
+use crate::node::Node;
+
+mod applicant;
+mod program;
+mod service;
+
+#[doc(hidden)]
+pub use applicant::{Applicant, ApplyError};
+pub(crate) use program::stay_admitted;
+#[doc(hidden)]
+pub use service::serve;
+
+/// What a new token allows.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Terms {
+    /// The role of those who join.
+    pub role: Role,
+    /// Their identity [default: a peer's node name; otherwise one that is named after the token].
+    pub name: Option<NodeId>,
+    /// How long the token is valid; `None` for no limit.
+    pub ttl: Option<Duration>,
+    /// Whether it admits only one key [default: no].
+    pub single_use: bool,
+    /// Whether other nodes dial those who join, although they are no peers [default: no].
+    pub discoverable: bool,
+}
+
+impl Terms {
+    /// The terms of a token for any number of newcomers.
+    pub const fn new(role: Role, ttl: Option<Duration>) -> Self {
+        Self { role, name: None, ttl, single_use: false, discoverable: false }
+    }
+}
+
+/// Creates a join token that names the members to which `node` is linked, and returns it with the
+/// cluster's record of it. The node needs keys, and the role `admin` or `peer`.
+///
+/// Members that only allow-list files know become identities of the policy, so that newcomers
+/// recognize them.
+///
+/// # Errors
+///
+/// As [`Access::change`](access::Access::change). It is `Rejected` if the node has no encrypted link
+/// to a member, or if the name belongs to an identity that a token cannot join.
+///
+/// # Cancel safety
+///
+/// Dropping the future may leave a token in the policy that nobody has.
+pub async fn issue(
+    node: &Node,
+    terms: &Terms,
+    timeout: Duration,
+) -> Result<(Token, JoinToken), access::Error> {
+    let members = members(node);
+    let Some(key) = node.keys().map(KeyPair::public).filter(|_| !members.is_empty()) else {
+        let reason = "a join token needs members with keys, such as those of `zmesh init`";
+        return Err(access::Rejected::Invalid(reason.to_owned()).into());
+    };
+    let secret = Secret::generate().map_err(|it| access::Error::NoRandomness(it.to_string()))?;
+    let now = std::time::UNIX_EPOCH + Duration::from_millis(node.wall().unix_ms());
+    let mut record = JoinToken::new(key, terms.role);
+    record.name.clone_from(&terms.name);
+    record.until = terms.ttl.and_then(|ttl| now.checked_add(ttl));
+    (record.single_use, record.discoverable) = (terms.single_use, terms.discoverable);
+    let (token, record) = Token::issue(secret, &node.status().cluster, record);
+    let enrolled = members.iter().filter_map(|Contact { node, address }| {
+        Some(Change::Enroll { name: node.clone(), role: Role::Peer, key: address.key()? })
+    });
+    let changes: Vec<_> = enrolled.chain([Change::AddJoinToken(record.clone())]).collect();
+    node.access().with_timeout(timeout).change(changes).await?;
+    Ok((token.with_members(&members), record))
+}
+
+/// The members with keys among `node` and the nodes that it is linked to, sorted by name.
+#[doc(hidden)]
+pub fn members(node: &Node) -> Vec<Contact> {
+    let own = (node.id().clone(), node.address().cloned(), node.labels());
+    let all = node.peers().into_iter().map(|peer| (peer.node, peer.address, peer.labels));
+    let members = all.chain([own]).filter(|(_, _, labels)| labels.contains_key(GROUPS_LABEL));
+    let members = members.filter_map(|(node, address, _)| {
+        Some(Contact { node, address: address.filter(|it| it.key().is_some())? })
+    });
+    let mut members: Vec<_> = members.collect();
+    members.sort();
+    members
+}

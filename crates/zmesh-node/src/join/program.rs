@@ -1,0 +1,79 @@
+//! Shell: Keeps a program with a join token admitted.
+//!
+//! The program presents its token when it starts, and again whenever it has no link to a member:
+//! the policy keeps only so many temporary keys, and may have dropped this one.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use zmesh_protocol::join::Token;
+
+use super::Applicant;
+use crate::log::GROUPS_LABEL;
+use crate::node::Node;
+
+/// The timeout of one application.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between applications, which doubles from the minimum to the maximum.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+/// How long a key that may have been admitted earlier waits for the application before it dials.
+const HOLD_MAX: Duration = Duration::from_millis(300);
+/// The time in which other members usually learn of an admission.
+const SPREAD: Duration = Duration::from_millis(200);
+
+/// Presents `token` for the keys of `node` whenever necessary, until the node stops.
+pub(crate) fn stay_admitted(node: &Node, token: Token, is_temporary: bool) {
+    let (weak, stopped) = (node.weak(), node.stopped());
+    node.spawn(async move {
+        let release = async {
+            if !is_temporary {
+                sleep(HOLD_MAX).await;
+                weak.dial_now();
+            }
+        };
+        let run = async { tokio::join!(release, apply_when_unlinked(&weak, &token, is_temporary)) };
+        tokio::select! {
+            biased;
+            () = stopped => {}
+            _ = run => {}
+        }
+    });
+}
+
+async fn apply_when_unlinked(node: &Node, token: &Token, is_temporary: bool) {
+    let Some(keys) = node.keys() else { return };
+    let applicant = Applicant { token, keys, peer: None, is_temporary };
+    let has_member = || node.peers().iter().any(|peer| peer.labels.contains_key(GROUPS_LABEL));
+    let (mut pause, mut may_be_admitted) = (PAUSE_MIN, !is_temporary);
+    loop {
+        let seeds: Vec<_> = node.unlinked().into_iter().map(|it| it.address).collect();
+        match applicant.apply(&seeds, APPLY_TIMEOUT).await {
+            Ok(admission) => {
+                tracing::info!(identity = %admission.name, "admitted by the join token");
+                may_be_admitted = true;
+                node.introduce(&admission.members);
+                for _ in 0..3 {
+                    node.dial_now();
+                    sleep(SPREAD).await;
+                }
+            }
+            Err(error) => {
+                // A key from an earlier admission needs no valid token.
+                if may_be_admitted {
+                    node.dial_now();
+                    sleep(PAUSE_MIN).await;
+                }
+                if !has_member() {
+                    node.not_admitted(&error.to_string());
+                }
+            }
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+        while has_member() {
+            pause = PAUSE_MIN;
+            sleep(PAUSE_MIN).await;
+        }
+    }
+}

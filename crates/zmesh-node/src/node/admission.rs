@@ -1,0 +1,28 @@
+//! The [`Node`] methods on which joining with a token is built.
+
+use zmesh_protocol::join::Contact;
+
+use super::Node;
+
+impl Node {
+    /// Lets the keys of the policy's join tokens connect, and passes their applications on.
+    pub(crate) fn accept_applications(&self) {
+        self.handle.shared.with(|core, now| core.accept_applications(now));
+    }
+
+    /// Trusts these members as peers, unless the policy or the allow-list says otherwise.
+    #[doc(hidden)]
+    pub fn introduce(&self, members: &[Contact]) {
+        self.handle.shared.with(|core, now| core.introduce(now, &Contact::allow_list(members)));
+    }
+
+    /// Dials every address without a link immediately, even if it has just refused this node.
+    pub(crate) fn dial_now(&self) {
+        self.handle.shared.with(|core, now| core.hold_dialing(now, false));
+    }
+
+    /// Reports `cause` for every [unlinked](Self::unlinked) address.
+    pub(crate) fn not_admitted(&self, cause: &str) {
+        self.handle.shared.with(|core, now| core.not_admitted(now, cause));
+    }
+}

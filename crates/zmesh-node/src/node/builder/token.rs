@@ -1,0 +1,64 @@
+//! The settings that follow from a join token.
+
+use zmesh_protocol::join::{Contact, Token};
+
+use super::Builder;
+use crate::keys::KeyPair;
+use crate::node::core::Core;
+use crate::node::error::StartError;
+use crate::time::Time;
+
+impl Builder {
+    /// Joins the cluster that has issued this token, which supplies the name of the mesh and the
+    /// addresses and keys of its members.
+    ///
+    /// The node presents the token in the background, and then connects with its own
+    /// [key](Self::keys). [`Node::unlinked`](crate::node::Node::unlinked) and the log output report
+    /// a refusal. A key that was admitted once stays valid after the token has expired. Without
+    /// keys the node generates some, and so needs a valid token at every start.
+    ///
+    /// The node gets the token's identity, and is never a peer. If it listens, it accepts the
+    /// identities of the cluster's access policy.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # fn example(text: &str) -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = zmesh::Node::builder("orders-1").join_token(text.parse()?).start()?;
+    /// # Ok(()) }
+    /// ```
+    pub fn join_token(mut self, token: Token) -> Self {
+        token.cluster().clone_into(&mut self.cluster);
+        self.token = Some(token);
+        self
+    }
+
+    /// Completes the keys, addresses and allow-list from the token. Returns the token if it must be
+    /// presented, and whether the node's key was generated for this start.
+    pub(crate) fn apply_token(&mut self) -> Result<Option<(Token, bool)>, StartError> {
+        let Some(token) = self.token.clone() else { return Ok(None) };
+        if self.transport.is_some() || self.insecure {
+            let text = "a join token needs encrypted links on the native or the libzmq transport";
+            return Err(StartError::Options(text.to_owned()));
+        }
+        let is_temporary = self.keys.is_none();
+        if is_temporary {
+            let keys = token.guest().filter(|_| !token.is_redeemable());
+            let keys = keys.map_or_else(KeyPair::generate, Ok);
+            self.keys = Some(keys.map_err(|error| StartError::Options(error.to_string()))?);
+        }
+        self.seeds.extend(token.members().iter().map(|member| Ok(member.address.clone())));
+        if self.bind.is_some() || self.allowed.is_some() {
+            self.allowed.get_or_insert_default().imply_all(&Contact::allow_list(token.members()));
+        }
+        Ok(token.is_redeemable().then_some((token, is_temporary)))
+    }
+
+    /// Prepares the core of a node with a token, before it gets any address.
+    pub(super) fn await_admission<T>(&self, now: Time, core: &mut Core<T>) {
+        if let Some(token) = &self.token {
+            core.introduce(now, &Contact::allow_list(token.members()));
+            core.hold_dialing(now, token.is_redeemable());
+        }
+    }
+}
