@@ -111,6 +111,9 @@ fn require_administrators(current: &Definition, next: &Definition) -> Result<(),
 async fn require_current_nodes(session: &Session<'_>) -> Result<(), Failure> {
     let client = session.client;
     let first = status::overview(&client.node, &client.peer, client.time_left()).await?;
+    if !first.status.encrypted {
+        tracing::warn!("the mesh has no keys, so every node is a peer: only ports check clients");
+    }
     let listening = first.status.peers.iter().filter(|peer| peer.address.is_some());
     let ids = Vec::from_iter(listening.map(|peer| peer.node.clone()));
     let others = client::overviews(&client.node, ids, client.time_left() / 3).await;
