@@ -100,7 +100,7 @@ fn check_features(config: &Config) -> Result<(), Failure> {
 
 #[cfg(feature = "http")]
 fn http(&Setup { node, host, config, build, earlier }: &Setup<'_>) -> Started {
-    use zmesh::gateway::{Gateway, GatewayError, Options};
+    use zmesh::gateway::{Exposure, Gateway, GatewayError, Options};
 
     let Some(http) = &config.gateway else { return Ok(None) };
     let options = Options {
@@ -110,7 +110,11 @@ fn http(&Setup { node, host, config, build, earlier }: &Setup<'_>) -> Started {
         data_dir: config.replica.as_ref().map(|replica| replica.data_dir.clone()),
         build: build.clone(),
     };
-    let gateway = Gateway::start(node, host, options).map_err(|error| {
+    let (settings, mut exposure) = (config.ports(), Exposure::default());
+    exposure.requires_token = settings.require_tokens();
+    exposure.public_url.clone_from(&settings.http_public_url);
+    exposure.origins = settings.http_origins.clone().unwrap_or_default();
+    let gateway = Gateway::start_with(node, host, options, exposure).map_err(|error| {
         let failure = Failure::from_error(Exit::Usage, &error);
         match matches!(error, GatewayError::Bind { .. }) {
             true => failure.next("choose another address with --http"),
@@ -125,25 +129,37 @@ mod tcp {
     use zmesh::Address;
     use zmesh::tcp::kv::Replies;
     use zmesh::tcp::log::Options;
-    use zmesh::tcp::{NatsOptions, NatsTlsMode, Server, ServerError};
+    use zmesh::tcp::{NatsOptions, NatsTlsMode, Security, Server, ServerError};
 
-    use super::{Exit, Failure, Setup, Started};
+    use super::{Config, Exit, Failure, Setup, Started};
 
     pub(super) fn kv(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
         let settings = &config.settings().tcp;
         let is_code = settings.replies().eq_ignore_ascii_case("code");
         let replies = if is_code { Replies::Code } else { Replies::Blog };
-        start("--tcp-kv", settings.kv.as_deref(), |at| Server::kv(node, host, at, replies))
+        start("--tcp-kv", settings.kv.as_deref(), |at| {
+            Server::kv_with(node, host, at, replies, &plain(config))
+        })
     }
 
     pub(super) fn log(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
         let settings = &config.settings().tcp;
         let options = Options { topic: settings.topic(), redirect: settings.redirect() };
-        start("--tcp-log", settings.log.as_deref(), |at| Server::log(node, host, at, options))
+        start("--tcp-log", settings.log.as_deref(), |at| {
+            Server::log_with(node, host, at, options, &plain(config))
+        })
+    }
+
+    /// Returns the security of the plain TCP ports.
+    fn plain(config: &Config) -> Security {
+        let (ports, mut security) = (config.ports(), Security::default());
+        security.tls = ports.tcp_cert.clone().zip(ports.tcp_key.clone());
+        security
     }
 
     pub(super) fn nats(&Setup { node, config, .. }: &Setup<'_>) -> Started {
         let (settings, mut options) = (config.ports().clone(), NatsOptions::default());
+        options.requires_token = settings.require_tokens();
         options.token_file = settings.nats_token_file;
         options.tls = settings.nats_cert.zip(settings.nats_key);
         options.client_ca = settings.nats_client_ca;
@@ -162,8 +178,13 @@ mod tcp {
 
     pub(super) fn redis(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
         let settings = &config.settings().tcp;
-        let passwords = settings.redis_password_file.as_deref();
-        start("--redis", settings.redis.as_deref(), |at| Server::redis(node, host, at, passwords))
+        let (ports, mut security) = (config.ports(), Security::default());
+        security.token_file.clone_from(&settings.redis_password_file);
+        security.requires_token = ports.require_tokens();
+        security.tls = ports.redis_cert.clone().zip(ports.redis_key.clone());
+        start("--redis", settings.redis.as_deref(), |at| {
+            Server::redis_with(node, host, at, &security)
+        })
     }
 
     pub(super) fn zeromq(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {

@@ -31,9 +31,9 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
     let limits = resolver.limits(&mut settings.limits)?;
     memory.complete(&resolver.origins)?;
     let replica = resolver.replica(&mut settings.replica, &node)?;
-    let gateway = resolver.gateway(&mut settings.gateway, &node)?;
-    resolver.tcp(&mut settings.tcp, &node)?;
-    resolver.ports(&mut ports, &node)?;
+    let gateway = resolver.gateway(&mut settings.gateway, &ports, &node)?;
+    resolver.tcp(&mut settings.tcp, &ports, &node)?;
+    resolver.ports(&mut ports, &settings, &node)?;
     resolver.nats(&mut ports, &node, settings.limits.payload_max())?;
     settings.log.complete(&resolver.origins)?;
     let log = LogConfig { level: settings.log.level(), format: settings.log.format() };

@@ -7,6 +7,7 @@ pub mod id;
 pub mod member;
 pub mod memory;
 mod mutant;
+pub mod origin;
 pub mod platform;
 pub mod text;
 #[doc(hidden)]

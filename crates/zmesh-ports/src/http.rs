@@ -1,7 +1,7 @@
 //! The HTTP gateway: metrics, health probes, and an API for programs without a zmesh node.
 //!
-//! [`Gateway::start`] serves a node on an address. HTTP clients can do what any mesh client can,
-//! under the node's name; see docs/reference/http.md. The gateway runs on a dedicated thread, so a
+//! [`Gateway::start`] serves a node on an address. HTTP clients can do what the policy allows
+//! their identity; see docs/reference/http.md. The gateway runs on a dedicated thread, so a
 //! large response never delays the node's heartbeats.
 
 // Shell: this module does I/O.
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use crate::host::Host;
 use crate::node::Node;
 use crate::port::listen::{ListenError, Listening, host_and_port};
+use crate::port::security::Security;
 use crate::status::Build;
 use crate::transport::Address;
 
@@ -22,6 +23,7 @@ mod access;
 mod api;
 mod conditions;
 mod contract;
+mod cors;
 mod entries;
 mod feed;
 mod fuzz;
@@ -36,6 +38,7 @@ mod request;
 mod response;
 mod routes;
 mod server;
+mod site;
 mod ttl_leases;
 mod upload;
 mod watchers;
@@ -43,10 +46,9 @@ mod watchers;
 #[doc(hidden)]
 pub use fuzz::parse_request;
 
-use crate::port::tls::{Certificate, Terms};
-use crate::port::tokens::Tokens;
 use mesh::Mesh;
 use server::Server;
+use site::Site;
 
 /// The configuration of a [`Gateway`].
 #[derive(Clone, Debug)]
@@ -61,6 +63,21 @@ pub struct Options {
     pub data_dir: Option<PathBuf>,
     /// The build information of the program.
     pub build: Build,
+}
+
+/// Who may use a [`Gateway`] and from where, in addition to its [`Options`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Exposure {
+    /// Whether every client must present a token even without a token file, so that only the
+    /// identities in the store get in.
+    pub requires_token: bool,
+    /// The URL at which clients reach the gateway through a proxy, such as
+    /// `https://ops.example/zmesh/`.
+    pub public_url: Option<String>,
+    /// The origins whose pages may call the gateway (CORS), such as `https://app.example`. If
+    /// clients need a token, `*` allows any.
+    pub origins: Vec<String>,
 }
 
 /// A running HTTP gateway. Dropping it stops the gateway.
@@ -95,6 +112,9 @@ pub enum GatewayError {
         /// The cause.
         source: io::Error,
     },
+    /// The public URL or an origin of the [`Exposure`] is invalid.
+    #[error("cannot start the HTTP gateway: {0}")]
+    Exposure(String),
 }
 
 impl Gateway {
@@ -104,23 +124,37 @@ impl Gateway {
     ///
     /// Returns a [`GatewayError`] if the gateway could not start.
     pub fn start(node: &Node, host: Option<&Host>, options: Options) -> Result<Self, GatewayError> {
+        Self::start_with(node, host, options, Exposure::default())
+    }
+
+    /// Like [`start`](Self::start), behind a proxy, for other origins, or with only the tokens of
+    /// the store's identities.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`GatewayError`] if the gateway could not start.
+    pub fn start_with(
+        node: &Node,
+        host: Option<&Host>,
+        options: Options,
+        exposure: Exposure,
+    ) -> Result<Self, GatewayError> {
         let Options { address, token_file, tls, data_dir, build } = options;
-        let clock = node.clock();
-        let tokens = token_file.map(|path| {
-            Tokens::open(&path, clock).map_err(|source| GatewayError::Tokens { path, source })
-        });
-        let terms = Terms { protocols: &[b"http/1.1"], ..Terms::default() };
-        let certificate = tls.map(|files| Certificate::open(files, terms, clock));
-        let certificate = certificate.transpose().map_err(GatewayError::Certificate)?;
+        let Exposure { requires_token, public_url, origins } = exposure;
+        let security = Security { token_file, requires_token, tls, client_ca: None };
+        let site = Site::new(public_url.as_deref(), &origins, security.needs_token());
+        let site = site.map_err(GatewayError::Exposure)?;
         let mesh = Mesh::new(node, host, build, data_dir);
         let (tcp, connections) = (Arc::clone(&mesh.tcp), Arc::clone(&mesh.connections));
-        let server = Server::new(mesh, certificate);
-        let listening = Listening::start(server, node, &address, tokens.transpose()?);
+        let server = Server::new(mesh, site);
+        let listening = Listening::start(server, node, &address, &security);
         let listening = listening.map_err(|error| match error {
             ListenError::Bind(source) => {
                 GatewayError::Bind { address: host_and_port(&address), source }
             }
+            ListenError::Certificate(source) => GatewayError::Certificate(source),
             ListenError::Start(source) => GatewayError::Start(source),
+            ListenError::Tokens(path, source) => GatewayError::Tokens { path, source },
         })?;
         connections.get_or_init(|| listening.traffic().clone());
         Ok(Self { listening, tcp })

@@ -25,11 +25,11 @@ mod zeromq;
 pub use port::listen::Listening;
 
 use zmesh_base::{error, id, memory, text, time};
-use zmesh_node::{node, publish, replica};
+#[cfg(feature = "tcp")]
+use zmesh_node::call;
+use zmesh_node::{access, node, publish, replica};
 use zmesh_protocol::{codec, protocol};
 use zmesh_server::{host, kv, log};
-use zmesh_transport::transport;
-#[cfg(feature = "tcp")]
-use {zmesh_node::call, zmesh_transport::keys};
+use zmesh_transport::{keys, transport};
 #[cfg(feature = "http")]
 use {zmesh_node::service, zmesh_node::status, zmesh_server::mirror, zmesh_storage::wal};

@@ -16,6 +16,7 @@ mod inboxes;
 mod info;
 mod options;
 mod outboxes;
+mod permit;
 mod port;
 mod router;
 mod service_error;

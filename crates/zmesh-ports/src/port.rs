@@ -9,29 +9,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 mod backlog;
 pub(crate) mod caller;
 pub(crate) mod charge;
+pub(crate) mod credentials;
 pub(crate) mod grace;
 mod input;
 pub(crate) mod listen;
 pub(crate) mod output;
 pub(crate) mod payload;
+pub(crate) mod per_identity;
 pub(crate) mod problem;
+pub(crate) mod security;
 mod slots;
 pub(crate) mod socket;
+mod stream;
 pub(crate) mod subject;
-pub(crate) mod tls;
-pub(crate) mod tokens;
+mod tls;
+mod tokens;
 pub(crate) mod traffic;
-pub(crate) mod write_timeout;
+mod write_timeout;
 
 use caller::Caller;
 use problem::Problem;
-use write_timeout::WriteTimeout;
+pub(crate) use stream::Stream;
 
 /// A protocol for clients without a zmesh node.
 pub(crate) trait Port: Send + Sync + Sized + 'static {
@@ -41,6 +44,13 @@ pub(crate) trait Port: Send + Sync + Sized + 'static {
     const THREAD: &'static str;
     /// The maximum number of authenticated connections.
     const CONNECTIONS_MAX: usize = 10_000;
+    /// The application protocols that the port offers in a TLS handshake (ALPN).
+    const TLS_PROTOCOLS: &'static [&'static [u8]] = &[];
+
+    /// Returns whether the protocol begins in plaintext, and calls [`Stream::start_tls`] itself.
+    fn defers_tls(&self) -> bool {
+        false
+    }
 
     /// Serves a connection until it should close. The port calls [`Caller::authenticate`] before it
     /// runs a request, even if no token is required. Until then, the future may be dropped in favor
@@ -63,9 +73,6 @@ pub(crate) struct Connection<'a> {
     /// Changes when the port stops. Requests in flight then have [`grace::GRACE`].
     pub(crate) stop: watch::Receiver<()>,
 }
-
-/// A client's stream. Writes fail if the client reads nothing for [`WRITE_TIMEOUT`].
-pub(crate) type Stream = WriteTimeout<TcpStream>;
 
 /// The timeout for receiving a request, from its first byte to its last.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

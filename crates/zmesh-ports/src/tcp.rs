@@ -2,7 +2,7 @@
 //!
 //! [`Server::kv`] serves SET, GET, CLEAR and PING; [`Server::log`] appends and reads records.
 //! docs/reference/tcp.md specifies both wire formats. Neither protocol has authentication: any
-//! client that reaches the address can read and write. [`Server::redis`] serves Redis clients and
+//! client that reaches the address acts as the port's anonymous identity. [`Server::redis`] serves Redis clients and
 //! can require a password; see docs/reference/redis.md.
 //!
 //! All three run on any node and write through the regular mesh clients, with the same guarantees.
@@ -23,8 +23,6 @@ use crate::nats::Nats;
 use crate::node::Node;
 use crate::port::Port;
 use crate::port::listen::{ListenError, Listening, host_and_port};
-use crate::port::tls::{Certificate, Terms};
-use crate::port::tokens::Tokens;
 use crate::publish::Bridge;
 use crate::redis::Redis;
 use crate::simple::connection::Simple;
@@ -34,6 +32,7 @@ use crate::zeromq::ZeroMq;
 #[doc(hidden)]
 pub use crate::nats::fuzz as fuzz_nats;
 pub use crate::nats::{Options as NatsOptions, TlsMode as NatsTlsMode};
+pub use crate::port::security::Security;
 pub use crate::port::traffic::Traffic;
 #[doc(hidden)]
 pub use crate::redis::{Decoder as RedisDecoder, Scanned, Store as RedisStore};
@@ -85,8 +84,25 @@ impl Server {
         address: &Address,
         replies: kv::Replies,
     ) -> Result<Self, ServerError> {
+        Self::kv_with(node, host, address, replies, &Security::default())
+    }
+
+    /// Like [`kv`](Self::kv), with TLS.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ServerError`] if the server could not start, or if `security` requires tokens,
+    /// which this protocol cannot present.
+    pub fn kv_with(
+        node: &Node,
+        host: Option<&Host>,
+        address: &Address,
+        replies: kv::Replies,
+        security: &Security,
+    ) -> Result<Self, ServerError> {
         let (store, _) = Host::clients(host, node);
-        Self::start(Simple(kv::Service::new(store, replies)), node, address, None)
+        let port = Simple(kv::Service::new(&store, replies));
+        Self::start(port, node, address, without_tokens(security)?)
     }
 
     /// Serves a topic on a TCP address. `host` holds the replicas of `node`, if it runs any.
@@ -100,8 +116,24 @@ impl Server {
         address: &Address,
         options: log::Options,
     ) -> Result<Self, ServerError> {
-        let (_, log) = Host::clients(host, node);
-        Self::start(Simple(log::Service::new(node, host, &log, options)), node, address, None)
+        Self::log_with(node, host, address, options, &Security::default())
+    }
+
+    /// Like [`log`](Self::log), with TLS.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ServerError`] if the server could not start, or if `security` requires tokens,
+    /// which this protocol cannot present.
+    pub fn log_with(
+        node: &Node,
+        host: Option<&Host>,
+        address: &Address,
+        options: log::Options,
+        security: &Security,
+    ) -> Result<Self, ServerError> {
+        let (security, (_, log)) = (without_tokens(security)?, Host::clients(host, node));
+        Self::start(Simple(log::Service::new(node, host, &log, options)), node, address, security)
     }
 
     /// Serves plain ZeroMQ sockets on a TCP address; see docs/guide/zeromq.md. If `node` has keys,
@@ -121,7 +153,8 @@ impl Server {
             let source = io::Error::new(io::ErrorKind::PermissionDenied, reason);
             return Err(ServerError::Bind { address: host_and_port(address), source });
         }
-        Self::start(ZeroMq::new(node, Host::clients(host, node)), node, address, None)
+        let port = ZeroMq::new(node, Host::clients(host, node));
+        Self::start(port, node, address, &Security::default())
     }
 
     /// Serves Redis clients on a TCP address. If `password_file` is given, clients must
@@ -136,8 +169,22 @@ impl Server {
         address: &Address,
         password_file: Option<&Path>,
     ) -> Result<Self, ServerError> {
-        let port = Redis::new(node, Host::clients(host, node));
-        Self::start(port, node, address, tokens(node, password_file)?)
+        let token_file = password_file.map(Path::to_owned);
+        Self::redis_with(node, host, address, &Security { token_file, ..Security::default() })
+    }
+
+    /// Like [`redis`](Self::redis), with TLS or with only the passwords of the store's identities.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ServerError`] if the server could not start.
+    pub fn redis_with(
+        node: &Node,
+        host: Option<&Host>,
+        address: &Address,
+        security: &Security,
+    ) -> Result<Self, ServerError> {
+        Self::start(Redis::new(node, Host::clients(host, node)), node, address, security)
     }
 
     /// Serves NATS clients on a TCP address; see docs/guide/nats.md.
@@ -146,27 +193,20 @@ impl Server {
     ///
     /// Returns a [`ServerError`] if the server could not start.
     pub fn nats(node: &Node, address: &Address, options: NatsOptions) -> Result<Self, ServerError> {
-        let tokens = tokens(node, options.token_file.as_deref())?;
-        if options.client_ca.is_some() && options.tls.is_none() {
-            let reason = "client certificates require a certificate of the server";
-            return Err(ServerError::Certificate(io::Error::other(reason)));
-        }
-        let terms = Terms { client_ca: options.client_ca.clone(), ..Terms::default() };
-        let certificate = options.tls.clone().map(|it| Certificate::open(it, terms, node.clock()));
-        let certificate = certificate.transpose().map_err(ServerError::Certificate)?;
+        let security = options.security();
         let bridge = Bridge::open(node, Nats::NAME).map_err(io::Error::other);
         let bridge = bridge.map_err(ServerError::Start)?;
-        let port = |bound, caller| Nats::new(node, bridge, options, certificate, bound, caller);
-        Self::new(Listening::start_with(port, node, address, tokens), address)
+        let port = |bound, caller| Nats::new(node, bridge, options, bound, caller);
+        Self::new(Listening::start_with(port, node, address, &security), address)
     }
 
     fn start(
         port: impl Port,
         node: &Node,
         address: &Address,
-        tokens: Option<Tokens>,
+        security: &Security,
     ) -> Result<Self, ServerError> {
-        Self::new(Listening::start(port, node, address, tokens), address)
+        Self::new(Listening::start(port, node, address, security), address)
     }
 
     fn new(
@@ -177,7 +217,9 @@ impl Server {
             ListenError::Bind(source) => {
                 ServerError::Bind { address: host_and_port(address), source }
             }
+            ListenError::Certificate(source) => ServerError::Certificate(source),
             ListenError::Start(source) => ServerError::Start(source),
+            ListenError::Tokens(path, source) => ServerError::Passwords { path, source },
         })
     }
 
@@ -207,12 +249,11 @@ impl Server {
     }
 }
 
-fn tokens(node: &Node, file: Option<&Path>) -> Result<Option<Tokens>, ServerError> {
-    let open = |path: &Path| {
-        Tokens::open(path, node.clock())
-            .map_err(|source| ServerError::Passwords { path: path.to_owned(), source })
-    };
-    file.map(open).transpose()
+fn without_tokens(security: &Security) -> Result<&Security, ServerError> {
+    match security.needs_token() {
+        true => Err(ServerError::Start(io::Error::other("this protocol has no tokens"))),
+        false => Ok(security),
+    }
 }
 
 impl fmt::Debug for Server {

@@ -2,9 +2,10 @@
 //!
 //! Pure.
 
+use super::tcp::REQUIRE_TOKENS;
 use super::{Resolver, Result};
 use crate::Address;
-use crate::config::{GatewayConfig, GatewaySettings, NodeConfig};
+use crate::config::{GatewayConfig, GatewaySettings, NodeConfig, PortsSettings};
 
 impl Resolver {
     /// Resolves the gateway settings. The gateway must not admit clients that the mesh itself would
@@ -12,6 +13,7 @@ impl Resolver {
     pub(super) fn gateway(
         &mut self,
         given: &mut GatewaySettings,
+        ports: &PortsSettings,
         node: &NodeConfig,
     ) -> Result<Option<GatewayConfig>> {
         let Some(http) = given.http.clone() else {
@@ -20,6 +22,8 @@ impl Resolver {
                 ("gateway.tls_cert", given.tls_cert.is_some()),
                 ("gateway.tls_key", given.tls_key.is_some()),
                 ("gateway.without_tls", given.without_tls()),
+                ("ports.http_public_url", ports.http_public_url.is_some()),
+                ("ports.http_origins", ports.http_origins.is_some()),
             ] {
                 if is_set {
                     let reason = "requires an HTTP address: set gateway.http (--http)";
@@ -52,19 +56,8 @@ impl Resolver {
         };
         let GatewaySettings { token_file, .. } = given.clone();
         let without_tls = given.without_tls();
-        if token_file.is_none() {
-            if !address.is_local() {
-                let reason = format!(
-                    "other machines can reach {http}, so clients must present a token: set \
-                     gateway.token_file (--http-token-file)"
-                );
-                return Err(self.origins.refuse("gateway.http", reason));
-            }
-            if node.keys.is_some() {
-                let reason = "this node uses keys and an allow-list, so HTTP clients must \
-                              present a token: set gateway.token_file (--http-token-file)";
-                return refuse("gateway.http", reason);
-            }
+        if token_file.is_none() && !ports.require_tokens() {
+            self.open_gateway(&http, &address, ports, node)?;
         }
         if !address.is_local() && tls.is_none() && !without_tls {
             let reason = format!(
@@ -81,5 +74,36 @@ impl Resolver {
             ));
         }
         Ok(Some(GatewayConfig { address, token_file, tls, without_tls }))
+    }
+
+    /// Checks that the gateway may do without tokens.
+    fn open_gateway(
+        &mut self,
+        http: &str,
+        address: &Address,
+        ports: &PortsSettings,
+        node: &NodeConfig,
+    ) -> Result<()> {
+        let refuse = |key, risk: &str| {
+            let remedy = format!("set gateway.token_file (--http-token-file) or {REQUIRE_TOKENS}");
+            Err(self.origins.refuse(key, format!("{risk} must present a token: {remedy}")))
+        };
+        if !address.is_local() {
+            return refuse("gateway.http", &format!("other machines can reach {http}, so clients"));
+        }
+        if node.keys.is_some() {
+            let risk = "this node uses keys and an allow-list, so HTTP clients";
+            return refuse("gateway.http", risk);
+        }
+        if ports.http_origins.iter().flatten().any(|origin| origin == "*") {
+            return refuse("ports.http_origins", "* admits every web page, so clients");
+        }
+        if let Some(url) = &ports.http_public_url {
+            self.warnings.push(format!(
+                "anyone who can reach {url} needs no token, unless the proxy authenticates \
+                 (ports.http_public_url)"
+            ));
+        }
+        Ok(())
     }
 }

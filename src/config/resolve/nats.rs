@@ -2,7 +2,7 @@
 //!
 //! Pure.
 
-use super::tcp::{address, exposure};
+use super::tcp::{REQUIRE_TOKENS, address, exposure};
 use super::{Resolver, Result};
 use crate::Address;
 use crate::config::{NodeConfig, PortsSettings, Size};
@@ -20,10 +20,13 @@ impl Resolver {
         limit: Size,
     ) -> Result<()> {
         self.nats_requirements(given)?;
+        let needs_token = given.nats_token_file.is_some() || given.require_tokens();
         let Some(text) = &mut given.nats else { return Ok(()) };
         let address = self.nats_address("ports.nats", text)?;
-        if let (Some(risk), None) = (exposure(&address, node), &given.nats_token_file) {
-            let reason = format!("{risk}: set ports.nats_token_file (--nats-token-file)");
+        if let Some(risk) = exposure(&address, node).filter(|_| !needs_token) {
+            let reason = format!(
+                "{risk}: set ports.nats_token_file (--nats-token-file) or {REQUIRE_TOKENS}"
+            );
             return Err(self.origins.refuse("ports.nats", reason));
         }
         let is_optional =
@@ -52,7 +55,7 @@ impl Resolver {
         let nats = ("ports.nats", "--nats", given.nats.is_some());
         let cert = ("ports.nats_cert", "--nats-cert", given.nats_cert.is_some());
         let key = ("ports.nats_key", "--nats-key", given.nats_key.is_some());
-        for (name, is_set, (required, flag, is_met)) in [
+        self.require(&[
             ("ports.nats_token_file", given.nats_token_file.is_some(), nats),
             ("ports.nats_advertise", given.nats_advertise.is_some(), nats),
             ("ports.nats_payload_max", given.nats_payload_max.is_some(), nats),
@@ -61,14 +64,7 @@ impl Resolver {
             (cert.0, cert.2, nats),
             (cert.0, cert.2, key),
             (key.0, key.2, cert),
-        ] {
-            if is_set && !is_met {
-                return Err(self
-                    .origins
-                    .refuse(name, format!("also requires {required} ({flag})")));
-            }
-        }
-        Ok(())
+        ])
     }
 
     /// Parses an address, and rewrites `text` as `host:port`.

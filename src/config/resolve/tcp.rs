@@ -4,18 +4,28 @@
 
 use super::{Resolver, Result};
 use crate::Address;
-use crate::config::{NodeConfig, PortsSettings, TcpSettings};
+use crate::config::{NodeConfig, PortsSettings, Settings, TcpSettings};
 
 /// The default ports of the key-value, log, Redis and ZeroMQ protocols.
 const KV_PORT: u16 = 6555;
 const LOG_PORT: u16 = 9000;
 const REDIS_PORT: u16 = 6379;
 const ZMQ_PORT: u16 = 5555;
+/// The alternative to a port's token file.
+pub(super) const REQUIRE_TOKENS: &str = "ports.require_tokens (--require-tokens)";
+
+/// A setting's key, its flag, and whether it is set.
+type Required = (&'static str, &'static str, bool);
 
 impl Resolver {
     /// Resolves the TCP server settings. Without authentication, any client that reaches a server
     /// can read and write, so no server may be exposed by accident.
-    pub(super) fn tcp(&mut self, given: &mut TcpSettings, node: &NodeConfig) -> Result<()> {
+    pub(super) fn tcp(
+        &mut self,
+        given: &mut TcpSettings,
+        ports: &PortsSettings,
+        node: &NodeConfig,
+    ) -> Result<()> {
         for (key, required, lacks_address) in [
             ("tcp.replies", "tcp.kv (--tcp-kv)", given.replies.is_some() && given.kv.is_none()),
             ("tcp.topic", "tcp.log (--tcp-log)", given.topic.is_some() && given.log.is_none()),
@@ -31,7 +41,7 @@ impl Resolver {
                 return Err(self.origins.refuse(key, reason));
             }
         }
-        self.redis(given, node)?;
+        self.redis(given, ports, node)?;
         if given.kv.is_none() && given.log.is_none() {
             (given.redirect, given.without_keys) = (None, None);
             return Ok(());
@@ -70,10 +80,33 @@ impl Resolver {
         Ok(())
     }
 
-    /// Resolves the settings of the messaging ports.
-    pub(super) fn ports(&self, given: &mut PortsSettings, node: &NodeConfig) -> Result<()> {
+    /// Resolves the settings of the group `ports`, except those of NATS.
+    pub(super) fn ports(
+        &self,
+        given: &mut PortsSettings,
+        Settings { tcp, .. }: &Settings,
+        node: &NodeConfig,
+    ) -> Result<()> {
         given.complete(&self.origins)?;
+        let redis = ("tcp.redis", "--redis", tcp.redis.is_some());
+        let plain =
+            ("tcp.kv or tcp.log", "--tcp-kv, --tcp-log", tcp.kv.is_some() || tcp.log.is_some());
+        let redis_cert = ("ports.redis_cert", "--redis-cert", given.redis_cert.is_some());
+        let redis_key = ("ports.redis_key", "--redis-key", given.redis_key.is_some());
+        let tcp_cert = ("ports.tcp_cert", "--tcp-cert", given.tcp_cert.is_some());
+        let tcp_key = ("ports.tcp_key", "--tcp-key", given.tcp_key.is_some());
+        for (port, cert, key) in [(redis, redis_cert, redis_key), (plain, tcp_cert, tcp_key)] {
+            self.require(&[(cert.0, cert.2, port), (cert.0, cert.2, key), (key.0, key.2, cert)])?;
+        }
         self.zmq(given, node)
+    }
+
+    /// Refuses the first setting that is set without the one that it requires.
+    pub(super) fn require(&self, settings: &[(&'static str, bool, Required)]) -> Result<()> {
+        let unmet = settings.iter().find(|(_, is_set, (.., is_met))| *is_set && !is_met);
+        unmet.map_or(Ok(()), |&(name, _, (required, flag, _))| {
+            Err(self.origins.refuse(name, format!("also requires {required} ({flag})")))
+        })
     }
 
     fn zmq(&self, given: &mut PortsSettings, node: &NodeConfig) -> Result<()> {
@@ -91,18 +124,26 @@ impl Resolver {
         Ok(())
     }
 
-    fn redis(&mut self, given: &mut TcpSettings, node: &NodeConfig) -> Result<()> {
+    fn redis(
+        &mut self,
+        given: &mut TcpSettings,
+        ports: &PortsSettings,
+        node: &NodeConfig,
+    ) -> Result<()> {
         let Some(text) = &mut given.redis else { return Ok(()) };
         let Some(address) = address(text.trim().trim_start_matches("redis://"), REDIS_PORT) else {
             let reason =
                 format!("{text:?} is not a valid address (example: 127.0.0.1:{REDIS_PORT})");
             return Err(self.origins.refuse("tcp.redis", reason));
         };
-        if let (Some(risk), None) = (exposure(&address, node), &given.redis_password_file) {
-            let reason = format!("{risk}: set tcp.redis_password_file (--redis-password-file)");
+        let needs_token = given.redis_password_file.is_some() || ports.require_tokens();
+        if let Some(risk) = exposure(&address, node).filter(|_| !needs_token) {
+            let reason = format!(
+                "{risk}: set tcp.redis_password_file (--redis-password-file) or {REQUIRE_TOKENS}"
+            );
             return Err(self.origins.refuse("tcp.redis", reason));
         }
-        if !address.is_local() {
+        if !address.is_local() && ports.redis_cert.is_none() {
             self.warnings
                 .push(format!("passwords and data are sent to {text} unencrypted (tcp.redis)"));
         }

@@ -20,7 +20,7 @@ settings! {
         /// [default: no authentication].
         ///
         /// Each token must have at least 16 characters. A running node reloads the file within a
-        /// second. A token grants the permissions of a mesh client, acting under this node's name.
+        /// second. Under a policy, these tokens have the identity token-file-http.
         #[arg(long = "http-token-file", env = "ZMESH_HTTP_TOKEN_FILE", value_name = "FILE")]
         token_file: PathBuf;
 

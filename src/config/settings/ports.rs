@@ -1,6 +1,8 @@
-//! The `[ports]` settings: the ports for messaging clients.
+//! The `[ports]` settings: the ports for messaging clients, and further settings of the others.
 
 use std::path::PathBuf;
+
+use zmesh_base::origin::{Origin, PublicUrl};
 
 use crate::config::Size;
 use crate::config::declare::settings;
@@ -9,10 +11,10 @@ use crate::config::rules::{at_least, one_of};
 const TLS_MODES: [&str; 3] = ["required", "first", "optional"];
 
 settings! {
-    /// The ports for messaging clients. This group is not a field of
+    /// The ports for messaging clients, and the security of all ports. This group is not a field of
     /// [`Settings`](super::Settings): see
     /// [`Written::with_ports`](crate::config::Written::with_ports).
-    #[command(next_help_heading = "Messaging ports")]
+    #[command(next_help_heading = "Ports")]
     #[non_exhaustive]
     ports: PortsSettings {
         /// Address to serve plain ZeroMQ sockets on, such as 127.0.0.1:5555 [default: none; the
@@ -71,5 +73,49 @@ settings! {
         /// With larger values, fewer messages fit into a slow client's buffer.
         #[arg(long, env = "ZMESH_NATS_PAYLOAD_MAX", value_name = "SIZE")]
         nats_payload_max: Size, where at_least(Size(1));
+
+        /// PEM file with the TLS certificate chain for Redis clients [default: no TLS].
+        #[arg(long, env = "ZMESH_REDIS_CERT", value_name = "FILE")]
+        redis_cert: PathBuf;
+
+        /// PEM file with the private key of that certificate [default: no TLS].
+        #[arg(long, env = "ZMESH_REDIS_KEY", value_name = "FILE")]
+        redis_key: PathBuf;
+
+        /// PEM file with the TLS certificate chain for --tcp-kv and --tcp-log [default: no TLS].
+        #[arg(long, env = "ZMESH_TCP_CERT", value_name = "FILE")]
+        tcp_cert: PathBuf;
+
+        /// PEM file with the private key of that certificate [default: no TLS].
+        #[arg(long, env = "ZMESH_TCP_KEY", value_name = "FILE")]
+        tcp_key: PathBuf;
+
+        /// Require a token from HTTP, Redis and NATS clients even without a token file
+        /// [default: false].
+        ///
+        /// A port without a file then accepts only the tokens of the identities in the store.
+        #[arg(long, env = "ZMESH_REQUIRE_TOKENS", value_name = "BOOL")]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        require_tokens: bool = false;
+
+        /// URL at which clients reach the HTTP gateway through a proxy, such as
+        /// `https://ops.example/zmesh/` [default: none].
+        ///
+        /// The gateway accepts its host and origin, and puts its path before the links that it
+        /// returns. The proxy may strip that path or pass it on.
+        #[arg(long, env = "ZMESH_HTTP_PUBLIC_URL", value_name = "URL")]
+        http_public_url: String, where |url: &String| url.parse::<PublicUrl>().map(drop);
+
+        /// Origin whose web pages may call the HTTP gateway (CORS), such as `https://app.example`;
+        /// may be repeated [default: none].
+        ///
+        /// If clients need a token, * allows any origin.
+        #[arg(long = "http-origin", env = "ZMESH_HTTP_ORIGINS", value_name = "ORIGIN")]
+        #[arg(value_delimiter = ',')]
+        http_origins: Vec<String>, where |all: &Vec<String>| origins(all);
     }
+}
+
+fn origins(all: &[String]) -> Result<(), String> {
+    all.iter().filter(|it| *it != "*").try_for_each(|it| it.parse::<Origin>().map(drop))
 }

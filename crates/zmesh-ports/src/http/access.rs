@@ -12,6 +12,7 @@ use hyper::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use hyper::{Method, StatusCode, Version};
 
 use super::problem::Problem;
+use super::site::Site;
 use crate::error::{Effect, ErrorCode};
 
 /// Rejects a request whose `Host` a proxy could read differently. HTTP/1.0 may omit the header.
@@ -24,23 +25,42 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Pr
     }
 }
 
-/// Rejects cross-site requests. `is_open` means that no token is required.
+/// Rejects cross-site requests, except from the origins that `site` allows. `is_open` means that no
+/// token is required.
 pub(super) fn check_site(
+    site: &Site,
     method: &Method,
     headers: &HeaderMap,
     is_open: bool,
 ) -> Result<(), Problem> {
     let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
-    let host = header(HOST.as_str());
-    if let Some(host) = host.filter(|host| is_open && !is_safe_host(host)) {
+    let (host, public) = (header(HOST.as_str()), site.public.as_ref());
+    // A proxy may drop the port.
+    let is_public = |host: &str| {
+        public.is_some_and(|it| host_name(it.authority()).eq_ignore_ascii_case(host_name(host)))
+    };
+    if let Some(host) = host.filter(|host| is_open && !is_safe_host(host) && !is_public(host)) {
         let message = format!("host name {host:?} is not allowed: possible DNS rebinding");
-        return Err(refused(message).next("use localhost, or an address such as 127.0.0.1"));
+        return Err(refused(message).next(
+            "use localhost or an IP address; behind a proxy, set ports.http_public_url \
+             (--http-public-url)",
+        ));
     }
-    if let Some(origin) = header(ORIGIN.as_str())
-        && origin.split_once("://").map(|(_, route)| route) != host
-    {
-        let message = format!("cross-origin requests from {origin} are not allowed");
-        return Err(refused(message).next("open the console at this address"));
+    if let Some(origin) = header(ORIGIN.as_str()) {
+        if site.allows(origin) {
+            return Ok(());
+        }
+        // A proxy may rewrite `Host`. Only the browser itself sets `Sec-Fetch-Site`.
+        let is_own = origin.split_once("://").map(|(_, authority)| authority) == host
+            || public.is_some_and(|it| it.as_str() == origin)
+            || header("sec-fetch-site") == Some("same-origin");
+        if !is_own {
+            let message = format!("cross-origin requests from {origin} are not allowed");
+            return Err(refused(message).next(
+                "add the origin to ports.http_origins (--http-origin); behind a proxy, set \
+                 ports.http_public_url (--http-public-url)",
+            ));
+        }
     }
     // Following a link is allowed: the linking page cannot read the response.
     let is_link = *method == Method::GET
@@ -66,9 +86,10 @@ pub(super) fn unauthorized(was_presented: bool) -> Problem {
         true => "the token is not valid",
         false => "a token is required",
     };
-    refused(message.to_owned())
-        .status(StatusCode::UNAUTHORIZED)
-        .next("send the header `Authorization: Bearer TOKEN`, with a token from gateway.token_file")
+    refused(message.to_owned()).status(StatusCode::UNAUTHORIZED).next(
+        "send the header `Authorization: Bearer TOKEN`, with the token of an identity or one from \
+         gateway.token_file",
+    )
 }
 
 fn refused(message: String) -> Problem {
@@ -77,6 +98,13 @@ fn refused(message: String) -> Problem {
 
 /// Returns whether `host` is immune to DNS rebinding: an IP address or a `localhost` name.
 fn is_safe_host(host: &str) -> bool {
+    let name = host_name(host).to_ascii_lowercase();
+    let address = name.trim_start_matches('[').trim_end_matches(']');
+    address.parse::<IpAddr>().is_ok() || name == "localhost" || name.ends_with(".localhost")
+}
+
+/// Returns `host` without its port and a trailing dot.
+fn host_name(host: &str) -> &str {
     let name = match host.rsplit_once(':') {
         // An IPv6 address without brackets also contains colons.
         Some((name, port))
@@ -87,9 +115,7 @@ fn is_safe_host(host: &str) -> bool {
         }
         Some(_) | None => host,
     };
-    let address = name.trim_start_matches('[').trim_end_matches(']');
-    let name = name.trim_end_matches('.').to_ascii_lowercase();
-    address.parse::<IpAddr>().is_ok() || name == "localhost" || name.ends_with(".localhost")
+    name.trim_end_matches('.')
 }
 
 #[cfg(test)]
@@ -100,7 +126,25 @@ mod tests {
         let headers = headers.iter().map(|(name, value)| {
             (hyper::header::HeaderName::from_static(name), value.parse().unwrap())
         });
-        check_site(&method, &headers.collect(), is_open).is_ok()
+        let origins = ["https://app.example".to_owned()];
+        let site = Site::new(Some("https://ops.example:8443/zmesh"), &origins, !is_open).unwrap();
+        check_site(&site, &method, &headers.collect(), is_open).is_ok()
+    }
+
+    #[test]
+    fn public_and_allowed_origins_pass_whatever_a_proxy_does_to_the_host() {
+        for host in ["127.0.0.1:7780", "ops.example", "OPS.example:8443"] {
+            for (origin, fetch_site, allowed) in [
+                ("https://ops.example:8443", "none", true),
+                ("https://alias.example", "same-origin", true),
+                ("https://app.example", "cross-site", true),
+                ("http://app.example", "cross-site", false),
+                ("https://ops.example:9443", "same-site", false),
+            ] {
+                let headers = [("host", host), ("origin", origin), ("sec-fetch-site", fetch_site)];
+                assert_eq!(check(Method::PUT, &headers, true), allowed, "{headers:?}");
+            }
+        }
     }
 
     #[test]

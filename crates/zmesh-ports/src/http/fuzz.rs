@@ -11,10 +11,11 @@ use super::input::{self, Payload};
 use super::output::Replies;
 use super::request::Request;
 use super::routes::Route;
+use super::site::Site;
 use super::{access, contract};
 use crate::memory::{Budget, Priority};
 use crate::port::charge::FREE_BYTES;
-use crate::port::tokens::Credentials;
+use crate::port::credentials::Credentials;
 use crate::protocol::envelope::Format;
 use crate::protocol::payload;
 
@@ -45,6 +46,7 @@ fn request(data: &[u8], budget: &Budget) -> Option<Request> {
         uri: Uri::try_from(uri).ok()?,
         headers: headers.collect::<HeaderMap>(),
         body: Bytes::copy_from_slice(&data[end + 2..]),
+        prefix: None,
         credentials: Credentials::default(),
         memory: budget.try_reserve(0, Priority::Request).ok()?.into(),
     })
@@ -59,7 +61,7 @@ fn parse_head(request: &Request) {
     let Request { method, uri, headers, .. } = request;
     let _ = Route::of(uri.path()).and_then(|route| contract::check(route, request));
     let _ = (access::check_host(Version::HTTP_11, headers), access::token(headers));
-    let _ = (access::check_site(method, headers, true), request.form());
+    let _ = (access::check_site(&Site::default(), method, headers, true), request.form());
     let _ = Preconditions::of(request, None).and_then(|conditions| conditions.first_guess());
     let _ = request.query().map(|query| (query.wait("wait"), query.flag("keys_only")));
 }

@@ -1,7 +1,7 @@
 //! Shell: The state that handlers share: the node, its replicas, and store and log handles.
 //!
-//! Every client request goes through these public handles, under the node's name. A client can
-//! therefore do what any program on the node could, and no more.
+//! A handler gets handles that act on behalf of its caller, so the mesh and the replicas apply the
+//! policy. It must check or filter what it takes from the node's own handles or replicas.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use super::feed::Feed;
 use super::output::Replies;
 use super::ttl_leases::TtlLeases;
+use crate::access::Identity;
 use crate::host::Host;
 use crate::kv::command::extension::ExtendedQuery;
 use crate::kv::{Kv, Usage};
@@ -37,6 +38,7 @@ pub(super) struct Mesh {
     pub(super) host: Option<Host>,
     pub(super) kv: Kv,
     pub(super) log: Log,
+    pub(super) own: Arc<Own>,
     build: Build,
     /// The data directory of the replicas.
     pub(super) data_dir: Option<PathBuf>,
@@ -51,6 +53,13 @@ pub(super) struct Mesh {
     pub(super) connections: Arc<OnceLock<traffic::Traffic>>,
     /// The counters of this node's TCP servers.
     pub(super) tcp: Arc<parking_lot::Mutex<Vec<traffic::Traffic>>>,
+}
+
+/// The node's own handles, which no caller's rights limit.
+#[derive(Debug)]
+pub(super) struct Own {
+    pub(super) node: Node,
+    pub(super) kv: Kv,
 }
 
 impl Mesh {
@@ -70,6 +79,7 @@ impl Mesh {
             feed: Arc::new(Feed::new(kv.clone(), replies.clone())),
             replies,
             ttl_leases: Arc::default(),
+            own: Arc::new(Own { node: node.clone(), kv: kv.clone() }),
             kv,
             log,
             build,
@@ -79,6 +89,16 @@ impl Mesh {
             catching_up,
             connections: Arc::default(),
             tcp: Arc::default(),
+        }
+    }
+
+    /// Returns the same state with handles that act on behalf of `identity`.
+    pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
+        Self {
+            node: self.node.on_behalf_of(identity.clone()),
+            kv: self.kv.on_behalf_of(identity.clone()),
+            log: self.log.on_behalf_of(identity.clone()),
+            ..self.clone()
         }
     }
 
@@ -98,6 +118,6 @@ impl Mesh {
     pub(super) async fn overview(&self) -> Overview {
         let log = self.host.as_ref().map(Host::log).unwrap_or_default();
         let store = self.host.as_ref().map(Host::store);
-        Overview::of(&self.node, store, log, self.build.clone()).await
+        Overview::of(&self.own.node, store, log, self.build.clone()).await
     }
 }

@@ -13,11 +13,13 @@ mod text;
 
 use std::time::Duration;
 
+use crate::access::{Rights, Verb};
 use crate::host::Host;
 use crate::kv::{Backlog, Usage};
 use crate::log::groups::GroupStatus;
 use crate::mirror;
 use crate::node::Direction;
+use crate::port::credentials::rights_of;
 use crate::port::traffic::Traffic as Connections;
 use crate::replica::Role;
 use crate::service::Service;
@@ -59,7 +61,8 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     }
     let consumers = Consumers::of(&log_leaders).await;
     let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
-    let numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
+    let mut numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
+    numbers.restrict(&rights_of(&mesh.node));
     let mut text = Text::new(format);
     numbers.node(&mut text);
     memory::memory(mesh.node.budget(), &mut text);
@@ -79,6 +82,20 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
 }
 
 impl Numbers {
+    /// Removes the series that name a topic or a key prefix to which the caller has no right.
+    fn restrict(&mut self, rights: &Rights) {
+        let verbs = [Verb::Append, Verb::Consume, Verb::Manage];
+        let sees = |topic: &str| verbs.iter().any(|verb| rights.allows(*verb, topic));
+        self.consumers.topics.retain(|(topic, _)| sees(topic));
+        self.consumers.groups.retain(|(topic, _)| sees(topic));
+        self.consumers.cursors.retain(|(topic, ..)| sees(topic));
+        self.consumers.scheduled.retain(|topic, _| sees(topic));
+        self.mirrors.retain(|report| match &report.status.what {
+            mirror::What::Keys(prefix) => rights.allows(Verb::Read, prefix),
+            mirror::What::Topic(topic) => sees(topic),
+        });
+    }
+
     fn node(&self, text: &mut Text) {
         let Status { node, cluster, build, peers, .. } = &self.status;
         text.gauge("zmesh_node_info", "The node and its build; always 1.")

@@ -126,8 +126,10 @@ where
     problem::Problem: From<E>,
 {
     fn from(error: E) -> Self {
-        let problem::Problem { code, effect, message } = error.into();
-        let (status, next) = (status(code, effect), next(code, effect));
+        let problem = problem::Problem::from(error);
+        let advice = problem.is_denial().then_some("use the token of an identity that may");
+        let problem::Problem { code, effect, message } = problem;
+        let (status, next) = (status(code, effect), advice.or_else(|| next(code, effect)));
         Self { status, code, message, effect, next: next.map(str::to_owned), allow: None }
     }
 }

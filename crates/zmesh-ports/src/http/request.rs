@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use super::problem::Problem;
 use super::response::{BYTES, EVENTS, JSON};
 use crate::memory::Reservation;
 use crate::port::charge::FREE_BYTES;
-use crate::port::tokens::Credentials;
+use crate::port::credentials::Credentials;
 use crate::protocol::headers::Headers;
 
 /// The name prefix of headers that are forwarded to a message's recipients.
@@ -32,7 +33,10 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) method: Method,
+    /// The URI without the [`prefix`](Self::prefix).
     pub(super) uri: Uri,
+    /// The path below which the client reaches the gateway, if any.
+    pub(super) prefix: Option<Arc<str>>,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
     pub(super) credentials: Credentials,
@@ -52,6 +56,11 @@ impl Request {
     /// Returns whether the method is `GET` or `HEAD`.
     pub(super) fn is_read(&self) -> bool {
         matches!(self.method, Method::GET | Method::HEAD)
+    }
+
+    /// Returns the link by which this client reaches one of the gateway's paths.
+    pub(super) fn link(&self, path: &str) -> String {
+        [self.prefix.as_deref().unwrap_or_default(), path].concat()
     }
 
     /// Returns the supported format that the client prefers, or JSON by default.
@@ -288,6 +297,7 @@ mod tests {
                 uri: uri.parse().unwrap(),
                 headers: headers.collect(),
                 body: Bytes::new(),
+                prefix: None,
                 credentials: Credentials::default(),
                 memory: Budget::new(64 << 20).try_reserve(0, Priority::Request).unwrap().into(),
             }

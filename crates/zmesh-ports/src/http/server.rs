@@ -7,13 +7,14 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -29,16 +30,17 @@ use super::half_close::HalfClose;
 use super::mesh::{Mesh, Traffic};
 use super::problem::Problem;
 use super::request::{self, Request};
-use super::response::{Body, JSON};
+use super::response::{self, Body, JSON};
 use super::routes::Route;
-use super::upload;
+use super::site::{Site, Target};
+use super::{cors, upload};
 use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
 use crate::node::trace::Span;
-use crate::port::caller::{Caller, Denied};
+use crate::port::caller::{Caller, Rejection};
+use crate::port::credentials::{Credentials, Proof};
 use crate::port::grace::{GRACE, WAIT_GRACE, cut_off};
-use crate::port::tls::{Certificate, handshake};
-use crate::port::tokens::Credentials;
+use crate::port::per_identity::PerIdentity;
 use crate::port::{self, Connection, Port};
 
 /// The maximum size of the URL and headers. A much larger request is not read in full.
@@ -48,8 +50,10 @@ const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state shared by all connections.
 pub(super) struct Server {
+    /// It has the node's own handles, so no handler gets it.
     mesh: Mesh,
-    certificate: Option<Certificate>,
+    of_callers: PerIdentity<Mesh>,
+    site: Site,
     traffic: Traffic,
 }
 
@@ -57,21 +61,13 @@ impl Port for Server {
     const NAME: &'static str = "http";
     const THREAD: &'static str = "zmesh-http";
     const CONNECTIONS_MAX: usize = 2_048;
+    const TLS_PROTOCOLS: &'static [&'static [u8]] = &[b"http/1.1"];
 
     async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
-        let Some(certificate) = &self.certificate else {
-            return self.serve_requests(stream, caller, stop).await;
-        };
-        match handshake(&stop, certificate.acceptor().accept(stream)).await {
-            Ok(stream) => self.serve_requests(stream, caller, stop).await,
-            Err(error) => tracing::debug!(%error, "HTTP: TLS handshake failed"),
-        }
+        self.serve_requests(stream, caller, stop).await;
     }
 
     fn refusal(&self, problem: &port::problem::Problem) -> Bytes {
-        if self.certificate.is_some() {
-            return Bytes::new();
-        }
         let body = Problem::from(problem.clone()).to_json().to_string();
         let head = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1";
         let length = body.len();
@@ -80,8 +76,8 @@ impl Port for Server {
 }
 
 impl Server {
-    pub(super) fn new(mesh: Mesh, certificate: Option<Certificate>) -> Self {
-        Self { mesh, certificate, traffic: Traffic::default() }
+    pub(super) fn new(mesh: Mesh, site: Site) -> Self {
+        Self { mesh, of_callers: PerIdentity::default(), site, traffic: Traffic::default() }
     }
 
     async fn serve_requests(
@@ -141,9 +137,51 @@ impl Server {
         }
     }
 
+    /// Handles what concerns browsers and proxies, and passes the request on to its route.
     async fn respond(
         &self,
+        mut request: hyper::Request<Incoming>,
+        caller: &Caller,
+        half_close: &HalfClose,
+        stop: &watch::Receiver<()>,
+    ) -> Response<Body> {
+        // A proxy sends the requests of different clients over one connection.
+        caller.sign_out();
+        let origin = cors::allowed_origin(&self.site, request.headers());
+        let prefix = self.site.prefix(request.headers());
+        let mut early =
+            origin.as_ref().and_then(|_| cors::preflight(request.method(), request.headers()));
+        match prefix.as_ref().and_then(|prefix| Target::of(request.uri(), prefix)) {
+            Some(Target::Below(uri)) => *request.uri_mut() = uri,
+            Some(Target::Prefix) => early = early.or_else(|| prefix.as_deref().map(redirect)),
+            None => {}
+        }
+        let mut response = match early {
+            Some(response) => response,
+            None => self.route(request, prefix, caller, half_close, stop).await,
+        };
+        match response.body() {
+            Body::Streaming(..) => half_close.rule_out(),
+            Body::Buffered(_) | Body::Written(_) => half_close.expect_briefly(),
+        }
+        let headers = response.headers_mut();
+        // Other sites may not frame the response, run it as a script, or embed it.
+        for (name, value) in [
+            ("x-content-type-options", "nosniff"),
+            ("cross-origin-resource-policy", "same-origin"),
+            ("x-frame-options", "DENY"),
+            ("referrer-policy", "no-referrer"),
+        ] {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        cors::share(&self.site, origin, headers);
+        response
+    }
+
+    async fn route(
+        &self,
         request: hyper::Request<Incoming>,
+        prefix: Option<Arc<str>>,
         caller: &Caller,
         half_close: &HalfClose,
         stop: &watch::Receiver<()>,
@@ -159,7 +197,7 @@ impl Server {
         let response = match route {
             Ok(route) => tokio::select! {
                 biased;
-                reply = span.run(self.reply(request, route, caller, half_close, stop)) => reply,
+                reply = span.run(self.reply(request, prefix, route, caller, half_close, stop)) => reply,
                 problem = cut_off(stop, GRACE) => Err(problem.into()),
             },
             Err(problem) => Err(problem),
@@ -168,40 +206,28 @@ impl Server {
         let status = response.as_ref().map_or_else(|problem| problem.status, Response::status);
         let took = caller.clock().now().saturating_since(started);
         self.traffic.count((method, pattern, status.as_u16()), took);
-        let mut response = response.unwrap_or_else(|problem| self.report(problem, source));
-        match response.body() {
-            Body::Streaming(..) => half_close.rule_out(),
-            Body::Buffered(_) | Body::Written(_) => half_close.expect_briefly(),
-        }
-        let headers = response.headers_mut();
-        // Other sites may not frame the response, run it as a script, or embed it.
-        for (name, value) in [
-            ("x-content-type-options", "nosniff"),
-            ("cross-origin-resource-policy", "same-origin"),
-            ("x-frame-options", "DENY"),
-            ("referrer-policy", "no-referrer"),
-        ] {
-            headers.insert(name, HeaderValue::from_static(value));
-        }
-        response
+        response.unwrap_or_else(|problem| self.report(problem, source))
     }
 
     async fn reply(
         &self,
         request: hyper::Request<Incoming>,
+        prefix: Option<Arc<str>>,
         route: Route<'_>,
         caller: &Caller,
         half_close: &HalfClose,
         stop: &watch::Receiver<()>,
     ) -> Result<Response<Body>, Problem> {
         let (head, body) = request.into_parts();
-        let credentials = admit(&head, route, caller)?;
+        let credentials = admit(&self.site, &head, route, caller)?;
+        let mesh = self.of_callers.get(credentials.identity(), |it| self.mesh.on_behalf_of(it));
         let (body, memory) = match route.needs_token() && !body.is_end_stream() {
             true => upload::read(&head.headers, body, caller, half_close).await?,
             false => (Bytes::new(), caller.budget().try_reserve(0, Priority::Request)?),
         };
         let Parts { method, uri, headers, .. } = head;
-        let request = Request { method, uri, headers, body, credentials, memory: memory.into() };
+        let request =
+            Request { method, uri, prefix, headers, body, credentials, memory: memory.into() };
         // Records and locks must not be handed to a client that may have gone long before.
         let is_queued = matches!(route, Route::Deliveries { .. } | Route::Lock { .. });
         let waits = is_queued && request.query().is_ok_and(|query| query.bytes("wait").is_some());
@@ -211,7 +237,7 @@ impl Server {
         }
         let mut response = tokio::select! {
             biased;
-            response = api::handle(&self.mesh, &self.traffic, route, &request) => response?,
+            response = api::handle(&mesh, &self.traffic, route, &request) => response?,
             problem = cut_off(stop, WAIT_GRACE), if waits => return Err(problem.into()),
         };
         // The other routes serve static files and probes.
@@ -235,7 +261,12 @@ impl Server {
 }
 
 /// Checks the head of a request, and authenticates its client if the route requires that.
-fn admit(head: &Parts, route: Route<'_>, caller: &Caller) -> Result<Credentials, Problem> {
+fn admit(
+    site: &Site,
+    head: &Parts,
+    route: Route<'_>,
+    caller: &Caller,
+) -> Result<Credentials, Problem> {
     let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
     if head.uri.to_string().len() + headers.sum::<usize>() > HEADER_BYTES_MAX {
         let message = format!("the URL and headers are larger than {HEADER_BYTES_MAX} bytes");
@@ -244,16 +275,25 @@ fn admit(head: &Parts, route: Route<'_>, caller: &Caller) -> Result<Credentials,
     }
     access::check_host(head.version, &head.headers)?;
     if !route.is_probe() {
-        access::check_site(&head.method, &head.headers, !caller.needs_token())?;
+        access::check_site(site, &head.method, &head.headers, !caller.needs_token())?;
     }
     if !route.needs_token() {
         return Ok(Credentials::default());
     }
     let token = access::token(&head.headers);
-    caller.authenticate(token.unwrap_or_default()).map_err(|denied| match denied {
-        Denied::Full(problem) => problem.into(),
-        Denied::Token => access::unauthorized(token.is_some()),
+    let authenticated = caller.authenticate(token.map_or(Proof::Nothing, Proof::Token));
+    authenticated.map_err(|rejection| match rejection {
+        Rejection::Full(problem) | Rejection::Pending(problem) => problem.into(),
+        Rejection::Invalid => access::unauthorized(token.is_some()),
     })
+}
+
+/// Redirects from the gateway's prefix to the console below it.
+fn redirect(prefix: &str) -> Response<Body> {
+    let mut response = response::empty(StatusCode::TEMPORARY_REDIRECT);
+    let location = HeaderValue::from_str(&format!("{prefix}/")).expect("a prefix is plain ASCII");
+    response.headers_mut().insert(LOCATION, location);
+    response
 }
 
 /// Returns the metric label for a method.

@@ -16,10 +16,11 @@ use super::hub::decoded;
 use super::router::{Reach, Router};
 use super::service_error;
 use super::table::{Audience, InterestId};
+use crate::access::Verb;
 use crate::call::{Answer, Context, Format, Offer, OfferOptions};
 use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
-use crate::node::{Call, HandlerError, RequestError};
+use crate::node::{Call, HandlerError, Node, RequestError};
 use crate::port::caller::Caller;
 use crate::port::grace;
 use crate::port::payload::for_client;
@@ -57,16 +58,26 @@ impl Calls {
     }
 }
 
-/// Calls a server of a request's subject, if there is one. `wants_status` says whether to report
-/// "no responders" if that server turns out to be gone.
+/// How a request becomes a call.
+#[derive(Clone, Copy)]
+pub(super) struct Terms<'a> {
+    /// The handle on behalf of the client.
+    pub(super) node: &'a Node,
+    /// Whether NATS subscribers have already got the request as a publication.
+    pub(super) is_published: bool,
+    /// Whether to report "no responders" if the server turns out to be gone.
+    pub(super) wants_status: bool,
+}
+
+/// Calls a server of a request's subject, if there is one.
 pub(super) fn request(
     router: &Arc<Router>,
     caller: &Caller,
     calls: &Calls,
     message: &Message<'_>,
-    wants_status: bool,
+    Terms { node, is_published, wants_status }: Terms<'_>,
 ) -> bool {
-    if !router.node.is_served(&escape(message.subject), Some(TAG)) {
+    if !node.is_served(&escape(message.subject), is_published.then_some(TAG)) {
         return false;
     }
     let Message { subject, reply, headers, payload } = *message;
@@ -82,9 +93,11 @@ pub(super) fn request(
         Ok((held, headers, Bytes::copy_from_slice(payload)))
     });
     let (router, subject, reply) = (Arc::clone(router), subject.to_vec(), reply.to_vec());
+    let node = node.clone();
     // The port's own runtime starts its tasks in order, and ends them with the port.
     tokio::spawn(async move {
-        let request = Request { router: &router, subject: &subject, reply: &reply, wants_status };
+        let terms = Terms { node: &node, is_published, wants_status };
+        let request = Request { router: &router, subject: &subject, reply: &reply, terms };
         let result = match admitted {
             Ok((_held, headers, payload)) => tokio::select! {
                 biased;
@@ -105,16 +118,16 @@ struct Request<'a> {
     router: &'a Router,
     subject: &'a [u8],
     reply: &'a [u8],
-    wants_status: bool,
+    terms: Terms<'a>,
 }
 
 impl Request<'_> {
     /// Sends each reply of the call to the reply subject, while somebody subscribes to it.
     async fn call(&self, headers: Headers, payload: Bytes) -> Result<(), Problem> {
         let context = Context::new(Some(REQUEST_TIMEOUT), Headers::new());
-        let calling = self.router.node.call_raw(&escape(self.subject), Format::Raw, payload);
-        let mut replies = match calling.headers(headers).except(TAG).context(context).stream().await
-        {
+        let calling = self.terms.node.call_raw(&escape(self.subject), Format::Raw, payload);
+        let calling = if self.terms.is_published { calling.except(TAG) } else { calling };
+        let mut replies = match calling.headers(headers).context(context).stream().await {
             Ok(replies) => replies,
             Err(error) => return self.fail(error).await,
         };
@@ -155,7 +168,7 @@ impl Request<'_> {
     async fn fail(&self, error: RequestError) -> Result<(), Problem> {
         let (code, effect) = (error.code(), error.effect());
         if code == ErrorCode::NoHandler || matches!(error, RequestError::NotServed { .. }) {
-            if self.wants_status {
+            if self.terms.wants_status {
                 self.respond(&headers::no_responders(self.subject), b"").await?;
             }
             return Ok(());
@@ -209,7 +222,9 @@ async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answe
         Some(_) => router.with(|hub| hub.deliver(id, &request)),
         // One plain subscriber may be a monitor, so all of them get the request.
         None => {
-            router.publish(&request, Audience::All, router.reach(subject)).await.map_err(failed)?
+            let may_publish = peer.rights().allows(Verb::Publish, peer.subject());
+            let reach = if may_publish { router.reach(subject) } else { Reach::Port };
+            router.publish(&request, Audience::All, reach).await.map_err(failed)?
         }
     };
     if delivered.count == 0 {

@@ -69,14 +69,16 @@ impl Hub {
             (delivered.count, delivered.is_owned) = (awaited.complete(message).into(), true);
         }
         table.choose(message.subject, audience, found);
-        delivered.pause = outboxes.with_message(message, |send| {
+        delivered.pause = outboxes.with_message(message, awaited.owns(message.reply), |send| {
             for &id in found.iter() {
                 let Some(interest) = table.interest(id) else { continue };
-                delivered.is_owned |= inboxes::is_owner(&interest.pattern);
+                let (is_owner, before) = (inboxes::is_owner(&interest.pattern), delivered.count);
                 match chooser == Chooser::Mesh && interest.group.is_some() {
                     true => delivered.has_members = true,
                     false => delivered.count += table.deliver(id, audience, &mut *send),
                 }
+                // A subscriber that may not receive the reply must not keep it from another port.
+                delivered.is_owned |= is_owner && delivered.count > before;
             }
         });
         delivered
@@ -85,7 +87,7 @@ impl Hub {
     /// Delivers a message for which the mesh has chosen an interest. If that is a member who has
     /// left its queue group, another member takes its place.
     pub(super) fn deliver(&mut self, mut id: InterestId, message: &Message<'_>) -> Delivered {
-        let Self { table, outboxes, found, .. } = self;
+        let Self { table, outboxes, awaited, found, .. } = self;
         let left = table.interest(id).filter(|it| it.is_retired && it.group.is_some());
         if let Some(left) = left {
             table.choose(message.subject, Audience::All, found);
@@ -94,7 +96,7 @@ impl Hub {
             id = found.iter().copied().find(is_peer).unwrap_or(id);
         }
         let (was_for_member, mut delivered) = (left.is_some(), Delivered::default());
-        delivered.pause = outboxes.with_message(message, |send| {
+        delivered.pause = outboxes.with_message(message, awaited.owns(message.reply), |send| {
             delivered.count = table.deliver(id, Audience::All, send);
         });
         outboxes.totals.dropped += u64::from(was_for_member && delivered.count == 0);
@@ -109,6 +111,9 @@ impl Hub {
             else {
                 return None;
             };
+            if !inboxes::is_inbox(message.subject) {
+                return None;
+            }
             self.origins.remember(message.reply, &received.from);
             return self.publish(&message, Audience::All, Chooser::Hub).pause;
         }

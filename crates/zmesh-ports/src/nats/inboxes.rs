@@ -4,7 +4,7 @@
 //! memory is a cache of fixed size: without an entry, the reply goes to all ports.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hasher};
+use std::hash::{BuildHasher, DefaultHasher, Hasher, RandomState};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -65,17 +65,21 @@ pub(super) struct Awaited {
     /// By inbox: the queue group member that got the request, if any, and the call.
     calls: BTreeMap<Vec<u8>, (Option<ClientId>, oneshot::Sender<Reply>)>,
     last: u64,
+    /// Makes the inboxes unpredictable, so that no other client can ask for their replies.
+    hasher: RandomState,
 }
 
 impl Awaited {
     pub(super) fn new(port_id: u64) -> Self {
-        Self { prefix: format!("{PREFIX}{port_id:016X}."), calls: BTreeMap::new(), last: 0 }
+        let prefix = format!("{PREFIX}{port_id:016X}.");
+        Self { prefix, calls: BTreeMap::new(), last: 0, hasher: RandomState::new() }
     }
 
     /// Opens an inbox for one reply. The receiver fails if `member` disconnects.
     pub(super) fn open(&mut self, member: Option<ClientId>) -> (Vec<u8>, oneshot::Receiver<Reply>) {
         self.last += 1;
-        let inbox = format!("{}{}", self.prefix, self.last).into_bytes();
+        let secret = self.hasher.hash_one(self.last);
+        let inbox = format!("{}{}-{secret:X}", self.prefix, self.last).into_bytes();
         let (sender, receiver) = oneshot::channel();
         self.calls.insert(inbox.clone(), (member, sender));
         (inbox, receiver)

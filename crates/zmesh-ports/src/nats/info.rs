@@ -22,7 +22,6 @@ pub(super) struct Info {
     pub(super) server_name: String,
     pub(super) address: SocketAddr,
     pub(super) payload_max: usize,
-    pub(super) needs_token: bool,
     pub(super) needs_tls: bool,
     pub(super) offers_tls: bool,
     pub(super) needs_certificate: bool,
@@ -36,6 +35,8 @@ pub(super) struct Notice<'a> {
     /// The ports of the site, including this one; empty if there is no other.
     pub(super) urls: &'a [String],
     pub(super) is_stopping: bool,
+    /// Some clients send their token only if they are asked to.
+    pub(super) asks_for_token: bool,
 }
 
 impl Info {
@@ -48,7 +49,7 @@ impl Info {
             "max_payload": self.payload_max, "client_id": notice.client_id,
         });
         for (name, value) in [
-            ("auth_required", self.needs_token.then_some(Value::Bool(true))),
+            ("auth_required", notice.asks_for_token.then_some(Value::Bool(true))),
             ("tls_required", self.needs_tls.then_some(Value::Bool(true))),
             ("tls_available", self.offers_tls.then_some(Value::Bool(true))),
             ("tls_verify", self.needs_certificate.then_some(Value::Bool(true))),
@@ -127,9 +128,11 @@ impl Connect {
         }
     }
 
-    /// Takes the token, or else the password of a user.
-    pub(super) fn take_secret(&mut self) -> String {
-        let password = self.user.take().and_then(|_| self.pass.take());
-        self.auth_token.take().filter(|it| !it.is_empty()).or(password).unwrap_or_default()
+    /// Takes the token, or else the user and its password.
+    pub(super) fn take_credentials(&mut self) -> (Option<String>, String) {
+        match (self.auth_token.take().filter(|it| !it.is_empty()), self.user.take()) {
+            (None, Some(user)) => (Some(user), self.pass.take().unwrap_or_default()),
+            (token, _) => (None, token.unwrap_or_default()),
+        }
     }
 }

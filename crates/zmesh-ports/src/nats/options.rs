@@ -4,14 +4,18 @@
 
 use std::path::PathBuf;
 
+use crate::port::security::Security;
+
 /// The options of [`Server::nats`](crate::tcp::Server::nats).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
     /// A file with the accepted tokens: one per line, each at least 16 characters long. A client
-    /// presents one as its token, or as the password of any user. Without it, every client is
-    /// accepted.
+    /// presents one as its token, or as the password of any user. With it, every client must
+    /// present a token of the file or of an identity in the store.
     pub token_file: Option<PathBuf>,
+    /// Whether every client must present a token even without a file.
+    pub requires_token: bool,
     /// The PEM files with the certificate chain and its private key.
     pub tls: Option<(PathBuf, PathBuf)>,
     /// The PEM file of the authorities that must have signed each client's TLS certificate.
@@ -39,10 +43,18 @@ pub enum TlsMode {
     Optional,
 }
 
+impl Options {
+    pub(crate) fn security(&self) -> Security {
+        let Self { token_file, requires_token, tls, client_ca, .. } = self.clone();
+        Security { token_file, requires_token, tls, client_ca }
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {
             token_file: None,
+            requires_token: false,
             tls: None,
             client_ca: None,
             tls_mode: TlsMode::Required,

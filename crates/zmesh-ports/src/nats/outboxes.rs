@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::decoder::Message;
 use super::frame::{self, Frame};
+use super::permit::Permit;
 use super::table::ClientId;
 use super::unanswered::Unanswered;
 use crate::codec::Sink;
@@ -63,6 +64,8 @@ pub(super) struct Outbox {
     /// Whether the client accepts an `INFO` at any time.
     pub(super) accepts_info: bool,
     pub(super) unanswered: Unanswered,
+    /// `None` if the client may do everything.
+    pub(super) permit: Option<Box<Permit>>,
 }
 
 impl Outboxes {
@@ -122,12 +125,16 @@ impl Outboxes {
     pub(super) fn with_message(
         &mut self,
         message: &Message<'_>,
+        is_call: bool,
         deliver: impl FnOnce(&mut dyn FnMut(ClientId, &[u8]) -> bool),
     ) -> Option<Pause> {
         self.congested = None;
         let (mut frames, clock) = (std::mem::take(&mut self.frames), self.caller.clock());
         deliver(&mut |client, sid| {
             let Some(outbox) = self.get(client) else { return false };
+            if outbox.permit.as_mut().is_some_and(|it| !it.accepts(message, is_call)) {
+                return false;
+            }
             let is_stripped = !outbox.supports_headers && !message.headers.is_empty();
             outbox.messages += 1;
             outbox.unanswered.received(message, || clock.now());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 use super::hub::Hub;
 use super::info::{self, Info, LABEL, Notice};
@@ -17,17 +17,12 @@ use super::{Options, TlsMode, frame};
 use crate::node::Node;
 use crate::port::caller::Caller;
 use crate::port::problem::Problem;
-use crate::port::tls::{Certificate, handshake};
 use crate::port::{Connection, Port};
 use crate::publish::Bridge;
-
-/// The first byte of a TLS handshake, with which no NATS operation begins.
-const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The NATS port.
 pub(crate) struct Nats {
     shared: Shared,
-    certificate: Option<Certificate>,
     tls_mode: TlsMode,
     /// The `host:port` at which this port is advertised.
     own_url: Option<String>,
@@ -39,7 +34,6 @@ impl Nats {
         node: &Node,
         bridge: Bridge,
         options: Options,
-        certificate: Option<Certificate>,
         address: SocketAddr,
         caller: Caller,
     ) -> Self {
@@ -50,40 +44,29 @@ impl Nats {
             server_name: node.id().to_string(),
             address,
             payload_max: options.payload_max,
-            needs_token: caller.needs_token(),
-            needs_tls: certificate.is_some() && !is_optional,
-            offers_tls: certificate.is_some() && is_optional,
+            needs_tls: options.tls.is_some() && !is_optional,
+            offers_tls: options.tls.is_some() && is_optional,
             needs_certificate: options.client_ca.is_some(),
         };
         let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
         node.set_system_label(LABEL, own_url.clone());
         let router = Arc::new(Router::new(node, bridge, Hub::new(caller, id)));
-        let shared = Shared { router, info, urls: Mutex::default() };
-        Self { shared, certificate, tls_mode: options.tls_mode, own_url }
+        let shared = Shared { router, access: node.access(), info, urls: Mutex::default() };
+        Self { shared, tls_mode: options.tls_mode, own_url }
     }
 
     async fn accept(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
-        let client_ip = stream.get_ref().peer_addr().ok().map(|address| address.ip());
+        let client_ip = Some(stream.address().ip());
         let urls = &self.shared.urls();
-        let notice = &Notice { client_id: caller.id(), client_ip, urls, is_stopping: false };
-        let line = self.shared.info.line(notice);
-        let mut certificate = self.certificate.as_ref();
-        let is_first = certificate.is_some() && self.tls_mode == TlsMode::First;
-        let (before, after) = line.split_at(if is_first { 0 } else { line.len() });
-        write(stream, before).await?;
-        if self.shared.info.offers_tls {
-            let mut first = [0];
-            handshake(&stop, stream.get_ref().peek(&mut first)).await?;
-            certificate = certificate.filter(|_| first == [TLS_HANDSHAKE]);
+        let (client_id, asks_for_token) = (caller.id(), caller.accepts_tokens());
+        let notice = &Notice { client_id, client_ip, urls, is_stopping: false, asks_for_token };
+        stream.write_all(&self.shared.info.line(notice)).await?;
+        stream.flush().await?;
+        if !self.shared.info.offers_tls || stream.asks_for_tls(&stop).await? {
+            stream.start_tls(&stop).await?;
         }
-        let Some(certificate) = certificate else {
-            Session::new(&self.shared, stream, caller, notice).run(stop).await;
-            return Ok(());
-        };
-        let mut stream = handshake(&stop, certificate.acceptor().accept(stream)).await?;
-        write(&mut stream, after).await?;
-        Session::new(&self.shared, &mut stream, caller, notice).run(stop).await;
-        stream.shutdown().await
+        Session::new(&self.shared, stream, caller, notice).run(stop).await;
+        Ok(())
     }
 
     /// Sends an `INFO` whenever the ports of the site change, until the node stops.
@@ -94,8 +77,11 @@ impl Nats {
             let urls = &info::urls(self.own_url.as_ref(), &node.peers());
             if std::mem::replace(&mut *self.shared.urls.lock(), urls.clone()) != *urls {
                 self.shared.router.with(|hub| {
+                    let asks_for_token = hub.outboxes.caller().accepts_tokens();
                     hub.outboxes.inform(|client_id| {
-                        self.shared.info.line(&Notice { client_id, urls, ..Notice::default() })
+                        let notice =
+                            Notice { client_id, urls, asks_for_token, ..Notice::default() };
+                        self.shared.info.line(&notice)
                     })
                 });
             }
@@ -110,6 +96,10 @@ impl Port for Nats {
     const NAME: &'static str = "nats";
     const THREAD: &'static str = "zmesh-nats";
 
+    fn defers_tls(&self) -> bool {
+        self.tls_mode != TlsMode::First
+    }
+
     async fn serve(&self, connection: Connection<'_>) {
         if let Err(error) = self.accept(connection).await {
             tracing::debug!(%error, "NATS: a connection failed");
@@ -117,7 +107,7 @@ impl Port for Nats {
     }
 
     fn refusal(&self, _: &Problem) -> Bytes {
-        if self.certificate.is_some() { Bytes::new() } else { frame::error(NO_SLOT).into() }
+        frame::error(NO_SLOT).into()
     }
 
     async fn background(self: Arc<Self>, _: SocketAddr) {
@@ -131,9 +121,4 @@ impl Drop for Nats {
         self.shared.router.node.set_system_label(LABEL, None);
         self.shared.router.with(|hub| hub.awaited.abandon(None));
     }
-}
-
-async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-    stream.write_all(bytes).await?;
-    stream.flush().await
 }

@@ -59,7 +59,8 @@ struct State {
 /// An interest as the mesh knows it: a pattern for publications, and an offer for calls.
 struct Announced {
     pattern: PatternId,
-    offer: Offer,
+    /// `None` until one of its subscribers may serve it.
+    offer: Option<Offer>,
 }
 
 /// Where a message has to go, apart from the port's own clients.
@@ -97,34 +98,45 @@ impl Router {
     }
 
     /// Adds a subscription with a valid pattern. It is in effect after [`settle`](Self::settle).
-    /// If its interest is new to the mesh, `offer` is called with its id and mesh pattern.
+    /// Returns its interest, if the mesh knows that.
     pub(super) fn subscribe(
         &self,
         client: ClientId,
         sid: &[u8],
         pattern: &[u8],
         group: Option<&[u8]>,
-        offer: impl FnOnce(InterestId, &str) -> Result<Offer, Problem>,
-    ) -> Result<(), Problem> {
+    ) -> Result<Option<InterestId>, Problem> {
         let added = self.with(|hub| hub.table.subscribe(client, sid, pattern, group));
-        let Some((id, true)) = added.filter(|_| !is_inbox(pattern)) else { return Ok(()) };
-        let (pattern, group) = (escape_pattern(pattern), group.map(String::from_utf8_lossy));
-        let announced = offer(id, &pattern).and_then(|offer| {
-            // Messages for the pattern must not arrive before the hub knows it.
-            let state = &mut *self.state.lock();
-            if state.hub.table.interest(id).is_none() {
-                // Another thread has evicted the client meanwhile.
-                return Ok(());
-            }
-            let added = self.bridge.add(&pattern, group.as_deref());
-            let (pattern, revision) =
-                added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
-            state.hub.by_pattern.insert(pattern, id);
-            state.announced.insert(id, Announced { pattern, offer });
-            state.revision = revision;
-            Ok(())
-        });
-        announced.inspect_err(|_| self.with(|hub| hub.table.unsubscribe(client, sid, 0)))
+        let Some((id, is_new)) = added.filter(|_| !is_inbox(pattern)) else { return Ok(None) };
+        let announced = if is_new { self.announce(id, pattern, group) } else { Ok(()) };
+        announced.inspect_err(|_| self.with(|hub| hub.table.unsubscribe(client, sid, 0)))?;
+        Ok(Some(id))
+    }
+
+    /// Gives an announced interest an offer, unless it has one. `create` learns whether the
+    /// interest is a member of a queue group.
+    pub(super) fn offer(
+        &self,
+        id: InterestId,
+        create: impl FnOnce(bool) -> Result<Offer, Problem>,
+    ) -> Result<(), Problem> {
+        if self.state.lock().announced.get(&id).is_none_or(|it| it.offer.is_some()) {
+            return Ok(());
+        }
+        // An offer is created and dropped outside the lock.
+        let mut offer = Some(create(self.is_member(id))?);
+        if let Some(announced) = self.state.lock().announced.get_mut(&id) {
+            std::mem::swap(&mut announced.offer, &mut offer);
+        }
+        Ok(())
+    }
+
+    /// Withdraws the offer of a queue group member. That of a plain interest may serve others.
+    pub(super) fn withdraw_member(&self, id: InterestId) {
+        if self.is_member(id) {
+            let offer = self.state.lock().announced.get_mut(&id).and_then(|it| it.offer.take());
+            drop(offer);
+        }
     }
 
     /// Ends a subscription. Returns whether the mesh must be notified.
@@ -256,6 +268,32 @@ impl Router {
         false
     }
 
+    fn announce(
+        &self,
+        id: InterestId,
+        pattern: &[u8],
+        group: Option<&[u8]>,
+    ) -> Result<(), Problem> {
+        let (pattern, group) = (escape_pattern(pattern), group.map(String::from_utf8_lossy));
+        // Messages for the pattern must not arrive before the hub knows it.
+        let state = &mut *self.state.lock();
+        if state.hub.table.interest(id).is_none() {
+            // Another thread has evicted the client meanwhile.
+            return Ok(());
+        }
+        let added = self.bridge.add(&pattern, group.as_deref());
+        let (pattern, revision) =
+            added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
+        state.hub.by_pattern.insert(pattern, id);
+        state.announced.insert(id, Announced { pattern, offer: None });
+        state.revision = revision;
+        Ok(())
+    }
+
+    fn is_member(&self, id: InterestId) -> bool {
+        self.with(|hub| hub.table.interest(id).is_some_and(|it| it.group.is_some()))
+    }
+
     async fn publish_to_mesh(
         &self,
         message: &Message<'_>,
@@ -308,7 +346,7 @@ impl Router {
             state.revision = self.bridge.withdraw(pattern);
             state.withdrawn.push((id, pattern));
             self.withdrawn.notify_one();
-            offers.push(offer);
+            offers.extend(offer);
         }
         offers
     }

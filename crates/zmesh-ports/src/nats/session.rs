@@ -3,6 +3,8 @@
 //! A `PING` or a request waits for the client's earlier subscriptions to take effect in the mesh.
 //! So a `PONG` confirms them, and no reply can overtake the subscription to its subject.
 
+mod rights;
+
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -10,7 +12,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Buf;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -25,14 +26,18 @@ use super::shared::Shared;
 use super::table::{self, Audience, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
 use super::{calls, frame, headers};
+use crate::access::Rights;
 use crate::memory::Priority;
-use crate::port::caller::{Caller, Denied};
+use crate::node::Node;
+use crate::port::Stream;
+use crate::port::caller::{Caller, Changes};
 use crate::port::charge::Charge;
+use crate::port::credentials::Credentials;
 use crate::port::grace::GRACE;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
-use crate::port::tokens::Credentials;
 use crate::time::Time;
+use rights::Recipients;
 
 /// How long a client may take to send its first operation.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,18 +55,21 @@ const DRAIN_WAIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The input after which other connections get a turn.
 const TURN_BYTES: usize = 32 << 10;
 
-const UNAUTHORIZED: &str = "Authorization Violation";
 pub(super) const NO_SLOT: &str = "maximum connections exceeded";
 
-pub(super) struct Session<'a, S> {
+pub(super) struct Session<'a> {
     port: &'a Shared,
     caller: &'a Caller,
-    socket: Socket<'a, S>,
+    socket: Socket<'a>,
     client: ClientId,
     ip: Option<IpAddr>,
     options: Connect,
     /// `None` until the client has authenticated.
     credentials: Option<Credentials>,
+    /// The handle on behalf of the client, and its rights as of the last of the `changes`.
+    node: Node,
+    rights: Rights,
+    changes: Changes<'a>,
     /// The ports that the first `INFO` has listed, until the first `PING`.
     first_urls: Option<Vec<String>>,
     /// The memory of the subscriptions.
@@ -108,10 +116,10 @@ enum Wait {
     Subscribers(Pause),
 }
 
-impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
+impl<'a> Session<'a> {
     pub(super) fn new(
         port: &'a Shared,
-        stream: &'a mut S,
+        stream: &'a mut Stream,
         caller: &'a Caller,
         notice: &Notice<'_>,
     ) -> Self {
@@ -123,6 +131,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             ip: notice.client_ip,
             options: Connect::default(),
             credentials: None,
+            node: port.router.node.clone(),
+            rights: caller.credentials().rights(),
+            changes: caller.changes(),
             first_urls: Some(notice.urls.to_vec()),
             charge: Charge::default(),
             has_changes: true,
@@ -157,6 +168,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
                 biased;
                 _ = &mut stopped, if !self.is_stopping() => self.begin_stop(),
                 () = &mut timer => self.time_out()?,
+                () = self.changes.arrival() => continue,
                 filled = self.socket.fill(wants) => { filled?; continue }
                 () = ready(port, client) => continue,
             };
@@ -168,8 +180,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
     async fn run_received(&mut self) -> Result<usize, Closed> {
         let (router, mut turn_bytes) = (&self.port.router, 0);
         loop {
-            if self.credentials.as_ref().is_some_and(|it| !it.is_valid()) {
-                return Err(Closed::with("User Authentication Revoked"));
+            if self.changes.take() {
+                self.refresh_rights()?;
             }
             let mut input = std::mem::take(self.socket.input());
             let mut rest = &input[..];
@@ -213,7 +225,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
                 Decoded::Wants(size) => return Ok(Wait::Input(size)),
             };
             if self.credentials.is_none() && !matches!(operation, Operation::Connect(_)) {
-                self.authenticate("")?;
+                self.authenticate(None, "")?;
             }
             let mut pause = None;
             match operation {
@@ -238,18 +250,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
         }
     }
 
-    fn authenticate(&mut self, secret: &str) -> Result<(), Closed> {
-        let credentials = self.caller.authenticate(secret.as_bytes());
-        self.credentials = Some(credentials.map_err(|denied| match denied {
-            Denied::Full(_) => Closed::with(NO_SLOT),
-            Denied::Token => Closed::with(UNAUTHORIZED),
-        })?);
-        Ok(())
-    }
-
     fn connect(&mut self, json: &[u8]) -> Result<(), Closed> {
         let mut options = Connect::decode(json).map_err(Closed::with)?;
-        self.authenticate(&options.take_secret())?;
+        let (user, secret) = options.take_credentials();
+        self.authenticate(user.as_deref(), &secret)?;
         self.port.router.with(|hub| {
             hub.outboxes.get(self.client).into_iter().for_each(|outbox| {
                 outbox.supports_headers = options.headers;
@@ -282,18 +286,21 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             if self.options.echo { Audience::All } else { Audience::Except(self.client) };
         let mut delivered = Delivered::default();
         if let Some(reach) = self.reach(subject) {
-            match router.publish(message, audience, reach).await {
-                Ok(outcome) => delivered = outcome,
-                Err(problem) => {
-                    self.send(&frame::refusal("Publish", subject, problem));
-                    return None;
-                }
-            }
+            let recipients = self.admit(message);
+            let is_published = matches!(recipients, Ok(Recipients::Subscribers));
+            let published = match recipients {
+                Ok(Recipients::OneServer) => Ok(delivered),
+                Ok(Recipients::Subscribers) => router.publish(message, audience, reach).await,
+                Err(problem) => Err(problem),
+            };
+            delivered = published
+                .map_err(|problem| self.send(&frame::refusal("Publish", subject, problem)))
+                .ok()?;
             self.has_queued |= delivered.has_members;
             if reach != Reach::Inbox && is_subject(reply) {
                 let wants_status = delivered.count == 0 && self.options.no_responders;
-                let is_called =
-                    calls::request(router, self.caller, &self.calls, message, wants_status);
+                let terms = calls::Terms { node: &self.node, is_published, wants_status };
+                let is_called = calls::request(router, self.caller, &self.calls, message, terms);
                 delivered.count += usize::from(is_called);
             }
         }
@@ -339,6 +346,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
         pattern: &[u8],
         group: Option<&[u8]>,
     ) -> Result<(), Problem> {
+        self.check_subscription(pattern)?;
         // A stopping port attracts no work. The client joins again when it has reconnected.
         if self.is_stopping() && group.is_some() {
             return Ok(());
@@ -349,9 +357,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
             self.next_drain_wait = Some(self.caller.clock().now() + DRAIN_WAIT_INTERVAL);
         }
         let router = &self.port.router;
-        router.subscribe(self.client, sid, pattern, group, |id, pattern| {
-            calls::offer(router, id, pattern, group.is_some())
-        })
+        let Some(id) = router.subscribe(self.client, sid, pattern, group)? else { return Ok(()) };
+        self.offer(id, pattern).inspect_err(|_| _ = router.unsubscribe(self.client, sid, 0))
     }
 
     fn unsubscribe(&mut self, sid: &[u8], after: u64) {
@@ -443,8 +450,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
 
     fn inform(&self) {
         let (urls, is_stopping) = (&self.port.urls(), self.is_stopping());
-        let notice =
-            Notice { client_id: self.client.serial, client_ip: self.ip, urls, is_stopping };
+        let (client_id, asks_for_token) = (self.client.serial, self.caller.accepts_tokens());
+        let notice = Notice { client_id, client_ip: self.ip, urls, is_stopping, asks_for_token };
         self.send(&self.port.info.line(&notice));
     }
 
@@ -460,6 +467,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
 
     /// Writes the outbox.
     async fn flush(&mut self) -> Result<(), Closed> {
+        if self.changes.take() {
+            self.refresh_rights()?;
+        }
         let is_evicted = self.port.router.exchange(self.client, self.socket.output());
         self.socket.flush().await?;
         if is_evicted { Err(Closed(None)) } else { Ok(()) }
@@ -479,7 +489,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Session<'a, S> {
     }
 }
 
-impl<S> Drop for Session<'_, S> {
+impl Drop for Session<'_> {
     fn drop(&mut self) {
         self.port.router.disconnect(self.client);
     }

@@ -6,10 +6,12 @@ use parking_lot::Mutex;
 
 use super::info::Info;
 use super::router::Router;
+use crate::access::Access;
 
 /// What every session uses.
 pub(super) struct Shared {
     pub(super) router: Arc<Router>,
+    pub(super) access: Access,
     pub(super) info: Info,
     /// The ports at which clients may reconnect.
     pub(super) urls: Mutex<Vec<String>>,

@@ -1,18 +1,28 @@
-//! Shell: The client of a connection: whether it has authenticated, and what it may use.
+//! Shell: The client of a connection: who it is, and what it may use.
+//!
+//! One task per port follows the policy, the token file and the allow-list. After a change it wakes
+//! every connection, which then sees the change through its [`Changes`].
 
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
 
+use super::credentials::{Credentials, Issuer, Proof};
+use super::grace::{WAIT_GRACE, changed};
 use super::problem::Problem;
 use super::slots::Slots;
-use super::tokens::{Credentials, Tokens};
 use super::traffic::Traffic;
 use crate::memory::{Budget, Priority};
 use crate::time::Clock;
 
+/// The interval at which credentials are checked against the token file and the allow-list.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The id of the caller that stands for the port itself. No connection has it.
 const PORT_ID: u64 = 0;
 
@@ -22,25 +32,79 @@ pub(crate) struct Caller {
     gate: Arc<Gate>,
     id: u64,
     is_admitted: AtomicBool,
+    /// The credentials with which the client last authenticated.
+    current: Mutex<Option<Credentials>>,
 }
 
 impl Caller {
-    /// Checks a token; on a port without tokens, any will do. After the first success the
-    /// connection is admitted: it keeps its slot, and uses the memory of authenticated clients.
-    pub(crate) fn authenticate(&self, token: &[u8]) -> Result<Credentials, Denied> {
-        let tokens = self.gate.tokens.as_ref();
-        let credentials = tokens.map(|all| Credentials::new(all, token)).unwrap_or_default();
-        if !credentials.is_valid() {
-            return Err(Denied::Token);
-        }
+    /// [Identifies](Self::identify) the client, and [admits](Self::admit) it.
+    pub(crate) fn authenticate(&self, proof: Proof<'_>) -> Result<Credentials, Rejection> {
+        self.admit(self.identify(proof)?)
+    }
+
+    /// Returns the credentials that a proof is worth, without using them.
+    pub(crate) fn identify(&self, proof: Proof<'_>) -> Result<Credentials, Rejection> {
+        self.gate.issuer.issue(proof).ok_or_else(|| {
+            let is_token = matches!(proof, Proof::Token(_));
+            match is_token && self.gate.issuer.access().policy().is_pending() {
+                true => Rejection::Pending(Problem::busy(
+                    "this node has not received the access policy yet",
+                )),
+                false => Rejection::Invalid,
+            }
+        })
+    }
+
+    /// Makes these the credentials of the connection, which ends when they are revoked. From the
+    /// first success on, it keeps its slot and uses the memory of authenticated clients.
+    pub(crate) fn admit(&self, credentials: Credentials) -> Result<Credentials, Rejection> {
         if !self.is_admitted() {
             self.gate.slots.lock().admit(self.id).map_err(|limit| {
                 self.gate.traffic.count_refused();
-                Denied::Full(Problem::busy(format!("{limit} connections are open")))
+                Rejection::Full(Problem::busy(format!("{limit} connections are open")))
             })?;
             self.is_admitted.store(true, Ordering::Relaxed);
         }
+        *self.current.lock() = Some(credentials.clone());
         Ok(credentials)
+    }
+
+    /// Forgets the credentials of the connection.
+    pub(crate) fn sign_out(&self) {
+        *self.current.lock() = None;
+    }
+
+    /// Returns the credentials of the connection. Before it has any, they allow nothing.
+    pub(crate) fn credentials(&self) -> Credentials {
+        self.current.lock().clone().unwrap_or_default()
+    }
+
+    /// Starts to follow changes of rights and revocations, for use in the connection's own task.
+    pub(crate) fn changes(&self) -> Changes<'_> {
+        Changes { count: &self.gate.count, seen: self.gate.count.load(Ordering::Relaxed) }
+    }
+
+    /// Completes shortly after the credentials were revoked, which leaves the protocol time to send
+    /// its own error. Until then, it wakes the task for its [`Changes`].
+    pub(super) async fn cut_off(&self) {
+        let is_revoked = || self.current.lock().as_ref().is_some_and(|it| !it.is_valid());
+        let mut changes = self.gate.changes.subscribe();
+        loop {
+            changed(&changes).await;
+            changes.mark_unchanged();
+            if is_revoked() {
+                sleep(WAIT_GRACE).await;
+                if is_revoked() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Returns whether a token can make a difference.
+    pub(crate) fn accepts_tokens(&self) -> bool {
+        let policy = self.gate.issuer.access().policy();
+        self.needs_token() || policy.is_pending() || policy.revision() > 0
     }
 
     /// Returns the number of the connection, which is unique within the port.
@@ -50,7 +114,7 @@ impl Caller {
 
     /// Returns whether the port requires a token.
     pub(crate) fn needs_token(&self) -> bool {
-        self.gate.tokens.is_some()
+        self.gate.issuer.needs_token
     }
 
     /// Returns the priority at which this client reserves memory that is meant for `purpose`.
@@ -93,18 +157,47 @@ impl Drop for Caller {
 
 /// Why a client is not admitted.
 #[derive(Debug)]
-pub(crate) enum Denied {
+pub(crate) enum Rejection {
     /// The port has its maximum of authenticated connections.
     Full(Problem),
-    /// The token is not valid.
-    Token,
+    /// The proof is missing or not valid.
+    Invalid,
+    /// The node cannot tell yet whether the token is valid.
+    Pending(Problem),
+}
+
+/// Tells a connection that its rights may have changed, or that its credentials may be revoked.
+pub(crate) struct Changes<'a> {
+    count: &'a AtomicU64,
+    seen: u64,
+}
+
+impl Changes<'_> {
+    /// Returns whether there was a change since the last call.
+    pub(crate) fn take(&mut self) -> bool {
+        let count = self.count.load(Ordering::Relaxed);
+        std::mem::replace(&mut self.seen, count) != count
+    }
+
+    /// Waits for a change, without taking it. It needs no waker, and so no lock, because
+    /// [`Caller::cut_off`] wakes the task.
+    pub(crate) async fn arrival(&self) {
+        poll_fn(|_| match self.count.load(Ordering::Relaxed) == self.seen {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        })
+        .await;
+    }
 }
 
 /// The state that the callers of one port share.
 #[derive(Debug)]
 pub(super) struct Gate {
-    tokens: Option<Arc<Tokens>>,
+    issuer: Issuer,
     slots: Mutex<Slots<oneshot::Sender<()>>>,
+    /// The number of changes so far, and the channel that wakes the connections after each.
+    count: AtomicU64,
+    changes: watch::Sender<()>,
     budget: Budget,
     clock: Clock,
     traffic: Traffic,
@@ -113,13 +206,30 @@ pub(super) struct Gate {
 impl Gate {
     pub(super) fn new(
         connections_max: usize,
-        tokens: Option<Tokens>,
+        issuer: Issuer,
         budget: Budget,
         clock: Clock,
         traffic: Traffic,
     ) -> Arc<Self> {
-        let (tokens, slots) = (tokens.map(Arc::new), Mutex::new(Slots::new(connections_max)));
-        Arc::new(Self { tokens, slots, budget, clock, traffic })
+        let slots = Mutex::new(Slots::new(connections_max));
+        let (count, changes) = (AtomicU64::new(0), watch::Sender::new(()));
+        Arc::new(Self { issuer, slots, count, changes, budget, clock, traffic })
+    }
+
+    /// Revokes credentials and reports changes of the policy. It runs on the port's thread.
+    pub(super) async fn follow(self: Arc<Self>) {
+        let (mut policy, has_files) = (self.issuer.access().changes(), self.issuer.has_files());
+        loop {
+            let is_new_policy = tokio::select! {
+                Ok(()) = policy.changed() => true,
+                () = sleep(CHECK_INTERVAL), if has_files => false,
+                else => return,
+            };
+            if self.issuer.revoke_outdated() || is_new_policy {
+                self.count.fetch_add(1, Ordering::Relaxed);
+                self.changes.send_replace(());
+            }
+        }
     }
 
     /// Registers a new connection. The receiver gets a message if the connection is evicted.
@@ -128,19 +238,24 @@ impl Gate {
         let (id, replaced) = self.slots.lock().open(evict);
         self.dismiss(replaced);
         self.traffic.count_opened();
-        (Caller { gate: Arc::clone(self), id, is_admitted: AtomicBool::new(false) }, evicted)
+        (self.caller(id), evicted)
     }
 
     /// Returns a caller without a connection, for messages that the port routes to its subscribers.
     /// It reserves all memory from the share of subscriptions.
     pub(super) fn of_port(self: &Arc<Self>) -> Caller {
-        Caller { gate: Arc::clone(self), id: PORT_ID, is_admitted: AtomicBool::new(false) }
+        self.caller(PORT_ID)
     }
 
     /// Evicts the oldest unauthenticated connection. Returns whether there was one.
     pub(super) fn evict(&self) -> bool {
         let oldest = self.slots.lock().evict();
         self.dismiss(oldest)
+    }
+
+    fn caller(self: &Arc<Self>, id: u64) -> Caller {
+        let (is_admitted, current) = Default::default();
+        Caller { gate: Arc::clone(self), id, is_admitted, current }
     }
 
     fn dismiss(&self, connection: Option<oneshot::Sender<()>>) -> bool {

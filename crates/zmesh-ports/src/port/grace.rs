@@ -27,19 +27,26 @@ pub(crate) fn refusal() -> Problem {
 /// Waits until `grace` after the port has stopped, and returns the error for a request in flight.
 /// The future must stay in one task.
 pub(crate) async fn cut_off(stop: &watch::Receiver<()>, grace: Duration) -> Problem {
-    let mut own = stop.clone();
-    let (mut stopped, mut is_registered) = (pin!(own.changed()), false);
-    // Polling `stopped` takes a lock, which a busy connection would do for each request.
-    let stopped = poll_fn(|cx| {
-        match std::mem::replace(&mut is_registered, true) && stop.has_changed().is_ok() {
+    changed(stop).await;
+    sleep(grace).await;
+    refusal().in_part()
+}
+
+/// Waits until a channel has changed or closed, without marking that as seen. The future must stay
+/// in one task.
+pub(super) async fn changed(channel: &watch::Receiver<()>) {
+    let mut own = channel.clone();
+    let (mut changed, mut is_registered) = (pin!(own.changed()), false);
+    // Polling `changed` takes a lock, which a busy connection would do for each request.
+    let changed = poll_fn(|cx| {
+        let is_unchanged = matches!(channel.has_changed(), Ok(false));
+        match std::mem::replace(&mut is_registered, true) && is_unchanged {
             true => Poll::Pending,
-            false => stopped.as_mut().poll(cx).map(drop),
+            false => changed.as_mut().poll(cx).map(drop),
         }
     });
     // A task that has used up its turn would not be registered.
-    unconstrained(stopped).await;
-    sleep(grace).await;
-    refusal().in_part()
+    unconstrained(changed).await;
 }
 
 #[cfg(test)]

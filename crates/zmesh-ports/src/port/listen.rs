@@ -4,6 +4,7 @@
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +16,14 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::caller::{Caller, Gate};
+use super::credentials::Issuer;
 use super::grace::CLOSE_TIMEOUT;
 use super::problem::Problem;
+use super::security::Security;
+use super::tls::Certificate;
 use super::tokens::Tokens;
 use super::traffic::Traffic;
-use super::{Connection, Port, Stream, WRITE_TIMEOUT};
+use super::{Connection, Port, Stream};
 use crate::node::Node;
 use crate::transport::Address;
 
@@ -48,19 +52,23 @@ pub struct Listening {
 pub(crate) enum ListenError {
     /// The address is in use, not permitted, or not local.
     Bind(io::Error),
+    /// The certificate or its private key is unusable.
+    Certificate(io::Error),
     /// The thread or its runtime could not be created.
     Start(io::Error),
+    /// The token file is unusable.
+    Tokens(PathBuf, io::Error),
 }
 
 impl Listening {
-    /// Serves `port` on `address`. If there are `tokens`, clients must present one of them.
+    /// Serves `port` on `address`.
     pub(crate) fn start<P: Port>(
         port: P,
         node: &Node,
         address: &Address,
-        tokens: Option<Tokens>,
+        security: &Security,
     ) -> Result<Self, ListenError> {
-        Self::start_with(|_, _| port, node, address, tokens)
+        Self::start_with(|_, _| port, node, address, security)
     }
 
     /// Like [`start`](Self::start), for a port that needs its bound address and its own [`Caller`].
@@ -68,8 +76,14 @@ impl Listening {
         port: impl FnOnce(SocketAddr, Caller) -> P,
         node: &Node,
         address: &Address,
-        tokens: Option<Tokens>,
+        security: &Security,
     ) -> Result<Self, ListenError> {
+        let certificate = Certificate::open(security, P::TLS_PROTOCOLS);
+        let certificate = certificate.map_err(ListenError::Certificate)?.map(Arc::new);
+        let tokens = security.token_file.clone().map(|path| {
+            Tokens::open(&path, node.clock()).map_err(|error| ListenError::Tokens(path, error))
+        });
+        let issuer = Issuer::new(node, P::NAME, tokens.transpose()?, security.needs_token());
         let bound = addresses(address).and_then(|all| TcpListener::bind(&*all));
         let listener = bound.map_err(ListenError::Bind)?;
         rustix::net::listen(&listener, BACKLOG).map_err(|error| ListenError::Bind(error.into()))?;
@@ -78,16 +92,20 @@ impl Listening {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(ListenError::Start)?;
         let (traffic, budget) = (Traffic::new(P::NAME), node.budget().clone());
-        let gate = Gate::new(P::CONNECTIONS_MAX, tokens, budget, node.clock(), traffic.clone());
+        let gate = Gate::new(P::CONNECTIONS_MAX, issuer, budget, node.clock(), traffic.clone());
         let port = Arc::new(port(address, gate.of_port()));
         let background = Arc::clone(&port).background(address);
         let (stop, stopping) = watch::channel(());
         let (ended, stopped) = oneshot::channel();
         let run = move || {
             runtime.spawn(background);
+            runtime.spawn(Arc::clone(&gate).follow());
+            if let Some(certificate) = &certificate {
+                runtime.spawn(Arc::clone(certificate).follow(P::NAME));
+            }
             runtime.block_on(async {
                 match tokio::net::TcpListener::from_std(listener) {
-                    Ok(listener) => accept(listener, port, gate, stopping).await,
+                    Ok(listener) => accept(listener, port, gate, certificate, stopping).await,
                     Err(error) => tracing::error!(%error, port = P::NAME, "cannot start listening"),
                 }
             });
@@ -127,6 +145,7 @@ async fn accept<P: Port>(
     listener: tokio::net::TcpListener,
     port: Arc<P>,
     gate: Arc<Gate>,
+    certificate: Option<Arc<Certificate>>,
     mut stop: watch::Receiver<()>,
 ) {
     let mut connections = JoinSet::new();
@@ -137,7 +156,9 @@ async fn accept<P: Port>(
             Some(_) = connections.join_next() => continue,
         };
         match accepted {
-            Ok((stream, _)) => {
+            Ok((stream, address)) => {
+                tune(&stream);
+                let stream = Stream::new(stream, address, certificate.clone());
                 let (caller, evicted) = gate.enter();
                 connections.spawn(serve(Arc::clone(&port), stream, caller, evicted, stop.clone()));
             }
@@ -159,21 +180,28 @@ fn lacks_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// Serves a connection until it ends or is evicted.
+fn tune(stream: &TcpStream) {
+    // Responses are written whole, so Nagle's algorithm would only delay them.
+    let _best_effort = stream.set_nodelay(true);
+    // Pooled connections, subscribers and blocked clients may stay idle indefinitely.
+    let _best_effort = rustix::net::sockopt::set_socket_keepalive(stream, true)
+        .and_then(|()| rustix::net::sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE));
+}
+
+/// Serves a connection until it ends, is evicted, or its credentials are revoked.
 async fn serve<P: Port>(
     port: Arc<P>,
-    stream: TcpStream,
+    mut stream: Stream,
     caller: Caller,
     evicted: oneshot::Receiver<()>,
     stop: watch::Receiver<()>,
 ) {
-    // Responses are written whole, so Nagle's algorithm would only delay them.
-    let _best_effort = stream.set_nodelay(true);
-    // Pooled connections, subscribers and blocked clients may stay idle indefinitely.
-    let _best_effort = rustix::net::sockopt::set_socket_keepalive(&stream, true)
-        .and_then(|()| rustix::net::sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE));
-    let mut stream = Stream::new(stream, WRITE_TIMEOUT);
     let served = async {
+        if !port.defers_tls()
+            && let Err(error) = stream.start_tls(&stop).await
+        {
+            return tracing::debug!(%error, port = P::NAME, "a TLS handshake failed");
+        }
         port.serve(Connection { stream: &mut stream, caller: &caller, stop: stop.clone() }).await;
         let is_stopping = stop.has_changed().is_err();
         let linger = if is_stopping { SHUTDOWN_LINGER_TIMEOUT } else { LINGER_TIMEOUT };
@@ -185,10 +213,11 @@ async fn serve<P: Port>(
     tokio::select! {
         biased;
         Ok(()) = evicted => {}
+        () = caller.cut_off() => return,
         () = served => return,
     }
     // The slot is already taken, so there is no time to wait for the client.
-    if let Some(Ok(mut stream)) = stream.into_unblocked().map(TcpStream::into_std) {
+    if let Some(Ok(mut stream)) = stream.into_plain().map(TcpStream::into_std) {
         let problem = Problem::busy("too many connections are open: connect again");
         let _best_effort = stream.write(&port.refusal(&problem));
     }

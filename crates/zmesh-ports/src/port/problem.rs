@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use crate::access::{Denied, Verb};
 use crate::error::{Effect, ErrorCode};
 use crate::memory::Exhausted;
 use crate::node::{RequestError, TickError};
@@ -38,6 +39,13 @@ impl Problem {
     /// The request is invalid and had no effect.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::InvalidPayload, Effect::None, message)
+    }
+
+    /// Returns whether the policy has denied the operation. Other refusals have the same code, and
+    /// a denial from another node arrives as text.
+    pub(crate) fn is_denial(&self) -> bool {
+        let names = |verb: &Verb| self.message.contains(&format!(" may not {verb} \""));
+        self.code == ErrorCode::Refused && Verb::ALL.iter().any(names)
     }
 
     /// Marks this as the error of an operation that may have been applied, at least in part.
@@ -85,6 +93,12 @@ impl From<RequestError> for Problem {
     }
 }
 
+impl From<Denied> for Problem {
+    fn from(denied: Denied) -> Self {
+        Self::new(denied.code(), Effect::None, denied.to_string())
+    }
+}
+
 impl From<Exhausted> for Problem {
     fn from(error: Exhausted) -> Self {
         let code = if error.is_temporary() { ErrorCode::Busy } else { ErrorCode::PayloadTooLarge };
@@ -103,6 +117,7 @@ impl From<Problem> for kv::redis::reply::Error {
     fn from(problem: Problem) -> Self {
         let kind = match problem.effect {
             Effect::Unknown => "UNCERTAIN",
+            Effect::None if problem.is_denial() => "NOPERM",
             Effect::None if problem.code.is_retryable() => "TRYAGAIN",
             Effect::None => "ERR",
         };

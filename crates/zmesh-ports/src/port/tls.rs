@@ -1,4 +1,9 @@
-//! Shell: A port's TLS certificate, reloaded periodically to pick up renewals.
+//! Shell: A port's TLS certificate, which follows its files.
+//!
+//! The files are read by path, so a swapped symbolic link counts as a change. New contents are used
+//! once two successive reads agree, because a half-written chain can be valid PEM.
+//!
+//! Invariant: a certificate is only ever replaced by one that matches its key.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,8 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 #[expect(deprecated, reason = "mesh links are not post-quantum secure either")]
 use tokio_rustls::rustls::crypto::ring::default_provider;
@@ -15,105 +19,148 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
+use zeroize::Zeroizing;
 
-use super::grace::{WAIT_GRACE, cut_off};
-use crate::time::{Clock, Time};
+use super::security::Security;
 
-/// How long the certificate is cached.
-const AGE_MAX: Duration = Duration::from_secs(60);
-/// The timeout for the TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// What a port offers and demands in the handshake, apart from its certificate.
-#[derive(Debug, Default)]
-pub(crate) struct Terms {
-    /// The application protocols (ALPN).
-    pub(crate) protocols: &'static [&'static [u8]],
-    /// The PEM file of the authorities that must have signed each client's certificate.
-    pub(crate) client_ca: Option<PathBuf>,
-}
+/// The interval at which the files are read.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A certificate and its private key.
-pub(crate) struct Certificate {
-    files: (PathBuf, PathBuf),
-    terms: Terms,
-    clock: Clock,
-    cached: Mutex<(Time, TlsAcceptor)>,
+pub(super) struct Certificate {
+    files: Files,
+    state: Mutex<State>,
+}
+
+struct Files {
+    chain: PathBuf,
+    key: PathBuf,
+    client_ca: Option<PathBuf>,
+    /// The application protocols (ALPN).
+    protocols: &'static [&'static [u8]],
+}
+
+struct State {
+    acceptor: TlsAcceptor,
+    /// The result of the last read, and whether it has been acted on.
+    last: Result<Contents, String>,
+    is_handled: bool,
+}
+
+#[derive(Eq, PartialEq)]
+struct Contents {
+    chain: Zeroizing<Vec<u8>>,
+    key: Zeroizing<Vec<u8>>,
+    client_ca: Zeroizing<Vec<u8>>,
 }
 
 impl Certificate {
-    /// Loads the certificate file and the key file.
-    pub(crate) fn open(
-        files: (PathBuf, PathBuf),
-        terms: Terms,
-        clock: Clock,
-    ) -> Result<Self, io::Error> {
-        let cached = Mutex::new((clock.now(), read(&files.0, &files.1, &terms)?));
-        Ok(Self { files, terms, clock, cached })
+    /// Loads the certificate that `security` names, if any.
+    pub(super) fn open(
+        security: &Security,
+        protocols: &'static [&'static [u8]],
+    ) -> io::Result<Option<Self>> {
+        let client_ca = security.client_ca.clone();
+        let Some((chain, key)) = security.tls.clone() else {
+            let reason = "client certificates require a certificate of the server";
+            return if client_ca.is_some() { Err(io::Error::other(reason)) } else { Ok(None) };
+        };
+        let files = Files { chain, key, client_ca, protocols };
+        let contents = files.read().map_err(io::Error::other)?;
+        let acceptor = files.parse(&contents).map_err(io::Error::other)?;
+        let state = State { acceptor, last: Ok(contents), is_handled: true };
+        Ok(Some(Self { files, state: Mutex::new(state) }))
     }
 
-    /// Returns an acceptor for the current certificate, or for the last valid one if reloading
-    /// fails.
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        let mut cached = self.cached.lock();
-        let now = self.clock.now();
-        if now.saturating_since(cached.0) >= AGE_MAX {
-            cached.0 = now;
-            match read(&self.files.0, &self.files.1, &self.terms) {
-                Ok(acceptor) => cached.1 = acceptor,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one")
+    /// Returns an acceptor for the latest valid certificate.
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        self.state.lock().acceptor.clone()
+    }
+
+    /// Picks up renewals. Open connections keep their session.
+    pub(super) async fn follow(self: Arc<Self>, port: &'static str) {
+        loop {
+            sleep(RELOAD_INTERVAL).await;
+            match self.reload() {
+                Some(Ok(())) => tracing::info!(port, "reloaded the TLS certificate"),
+                Some(Err(error)) => tracing::warn!(
+                    port,
+                    error,
+                    "cannot reload the TLS certificate; keeping the previous one"
+                ),
+                None => {}
+            }
+        }
+    }
+
+    /// Reads the files. Returns an outcome once for each change that has settled.
+    fn reload(&self) -> Option<Result<(), String>> {
+        let (read, state) = (self.files.read(), &mut *self.state.lock());
+        if read != state.last {
+            (state.last, state.is_handled) = (read, false);
+            return None;
+        }
+        if std::mem::replace(&mut state.is_handled, true) {
+            return None;
+        }
+        let acceptor = read.and_then(|contents| self.files.parse(&contents));
+        Some(acceptor.map(|acceptor| state.acceptor = acceptor))
+    }
+}
+
+impl Files {
+    fn read(&self) -> Result<Contents, String> {
+        let read = |path: &Path| {
+            std::fs::read(path).map(Zeroizing::new).map_err(|error| file_error(path, &error))
+        };
+        let (chain, key) = (read(&self.chain)?, read(&self.key)?);
+        let client_ca = self.client_ca.as_deref().map(read).transpose()?.unwrap_or_default();
+        Ok(Contents { chain, key, client_ca })
+    }
+
+    fn parse(&self, contents: &Contents) -> Result<TlsAcceptor, String> {
+        let chain = certificates(&self.chain, &contents.chain)?;
+        let key = PrivateKeyDer::from_pem_slice(&contents.key);
+        let key = key.map_err(|error| file_error(&self.key, &error))?;
+        #[expect(deprecated, reason = "mesh links are not post-quantum secure either")]
+        let provider = Arc::new(default_provider());
+        if provider.key_provider.load_private_key(key.clone_key()).is_err() {
+            let reason = "not a supported private key: use RSA, P-256, P-384 or Ed25519";
+            return Err(file_error(&self.key, &reason));
+        }
+        let clients = match &self.client_ca {
+            None => WebPkiClientVerifier::no_client_auth(),
+            Some(path) => {
+                let mut roots = RootCertStore::empty();
+                for authority in certificates(path, &contents.client_ca)? {
+                    roots.add(authority).map_err(|error| file_error(path, &error))?;
                 }
+                WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+                    .build()
+                    .map_err(|error| file_error(path, &error))?
             }
-        }
-        cached.1.clone()
+        };
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .and_then(|it| it.with_client_cert_verifier(clients).with_single_cert(chain, key));
+        let mut config = config.map_err(|error| {
+            let mismatch = format!("does not belong to the key in {}", self.key.display());
+            match matches!(error, rustls::Error::InconsistentKeys(_)) {
+                true => file_error(&self.chain, &mismatch),
+                false => file_error(&self.chain, &error),
+            }
+        })?;
+        config.alpn_protocols = self.protocols.iter().map(|name| name.to_vec()).collect();
+        Ok(TlsAcceptor::from(Arc::new(config)))
     }
 }
 
-fn read(cert: &Path, key: &Path, terms: &Terms) -> Result<TlsAcceptor, io::Error> {
-    let chain = certificates(cert)?;
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, &error))?;
-    #[expect(deprecated, reason = "mesh links are not post-quantum secure either")]
-    let provider = Arc::new(default_provider());
-    let clients = match &terms.client_ca {
-        None => WebPkiClientVerifier::no_client_auth(),
-        Some(path) => {
-            let mut roots = RootCertStore::empty();
-            for authority in certificates(path)? {
-                roots.add(authority).map_err(|error| file_error(path, &error))?;
-            }
-            WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
-                .build()
-                .map_err(|error| file_error(path, &error))?
-        }
-    };
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error: rustls::Error| file_error(cert, &error))?
-        .with_client_cert_verifier(clients)
-        .with_single_cert(chain, secret);
-    let mut config = config.map_err(|error| file_error(cert, &error))?;
-    config.alpn_protocols = terms.protocols.iter().map(|name| name.to_vec()).collect();
-    Ok(TlsAcceptor::from(Arc::new(config)))
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, io::Error> {
-    let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let all: Vec<_> = all.map_err(|error| file_error(path, &error))?;
+fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    let all = all.map_err(|error| file_error(path, &error))?;
     if all.is_empty() { Err(file_error(path, &"contains no PEM certificate")) } else { Ok(all) }
 }
 
-fn file_error(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
-    io::Error::other(format!("{}: {error}", path.display()))
-}
-
-/// Runs a step of a handshake, unless the client is too slow or the port stops.
-pub(crate) async fn handshake<T>(
-    stop: &watch::Receiver<()>,
-    step: impl Future<Output = io::Result<T>>,
-) -> io::Result<T> {
-    tokio::select! {
-        done = timeout(HANDSHAKE_TIMEOUT, step) => done?,
-        problem = cut_off(stop, WAIT_GRACE) => Err(io::Error::other(problem.message)),
-    }
+fn file_error(path: &Path, error: &dyn std::fmt::Display) -> String {
+    format!("{}: {error}", path.display())
 }

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::time::{Clock, Time};
 
 /// How long the tokens are cached.
-const AGE_MAX: Duration = Duration::from_secs(1);
+const AGE_MAX: Duration = Duration::from_millis(400);
 /// The maximum size of a token file, far above any realistic size.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// The minimum token length. Shorter tokens could be guessed.
@@ -61,33 +60,6 @@ impl Tokens {
         }
         // Compare with every token, so that timing does not reveal which one matched.
         cached.tokens.iter().fold(false, |found, valid| found | constant_time_eq(valid, token))
-    }
-}
-
-/// The client's token, or nothing if no token is required.
-#[derive(Clone, Default)]
-pub(crate) struct Credentials(Option<(Arc<Tokens>, Zeroizing<Vec<u8>>)>);
-
-impl Credentials {
-    /// Creates credentials that are valid as long as `token` is in `tokens`.
-    pub(super) fn new(tokens: &Arc<Tokens>, token: &[u8]) -> Self {
-        Self(Some((Arc::clone(tokens), Zeroizing::new(token.to_vec()))))
-    }
-
-    /// Returns the token, which is empty if none is required.
-    pub(crate) fn token(&self) -> &[u8] {
-        self.0.as_ref().map_or(&[], |(_, token)| token)
-    }
-
-    /// Returns whether the client is still authorized.
-    pub(crate) fn is_valid(&self) -> bool {
-        self.0.as_ref().is_none_or(|(tokens, token)| tokens.has(token))
-    }
-}
-
-impl std::fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Credentials").finish_non_exhaustive()
     }
 }
 

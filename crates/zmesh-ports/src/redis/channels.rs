@@ -1,5 +1,8 @@
 //! Shell: Redis publish/subscribe. A channel maps to the mesh subject of the same name.
 //! Keyspace [notifications] come from the store instead.
+//!
+//! The port subscribes as the node and checks the client's rights itself, because a shard channel
+//! is named like a plain one in rules, and a notification needs only the right to read its key.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,6 +13,7 @@ use bytes::Bytes;
 
 use super::notifications::{self, Notifications};
 use super::shared::Shared;
+use crate::access::{Rights, Verb};
 use crate::error::Effect;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::glob::Glob;
@@ -18,6 +22,7 @@ use crate::memory::Priority;
 use crate::node::Node;
 use crate::port::caller::Caller;
 use crate::port::charge::Charge;
+use crate::port::credentials::{Credentials, rights_of};
 use crate::port::payload;
 use crate::port::problem::Problem;
 use crate::port::subject::{escape, unescape};
@@ -61,6 +66,9 @@ struct Subscribed {
     kind: Kind,
     name: Bytes,
     glob: Option<Glob>,
+    /// The pattern to which the client must have the right. Without one, the subscription gets
+    /// only notifications.
+    required: Option<String>,
 }
 
 /// The subscriptions of the whole mesh, with the number of subscribers.
@@ -117,9 +125,14 @@ impl Channels {
         let glob = (kind == Kind::Pattern).then(|| Glob::new(name)).transpose()?;
         let prefix = glob.as_ref().map_or_else(|| name.clone(), Glob::prefix);
         let is_notified = kind != Kind::Shard && notifications::may_match(&prefix, glob.is_some());
+        let is_required = is_notified && prefix.starts_with(b"__key");
+        let required = glob.as_ref().map_or_else(|| escape(name).into_owned(), subjects);
+        let credentials = caller.credentials();
+        let required = Some(required)
+            .filter(|it| !is_required || credentials.rights().allows(Verb::Subscribe, it));
+        required.iter().try_for_each(|it| credentials.require(Verb::Subscribe, it.as_bytes()))?;
         let mut started = None;
         if is_notified && self.notifications.is_none() {
-            let is_required = prefix.starts_with(b"__key");
             started = Some(Box::new(Notifications::start(&port.store.kv, is_required).await?));
         }
         let memory = self.memory + memory_of(name);
@@ -133,7 +146,7 @@ impl Channels {
         let id = added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
         let name = Bytes::copy_from_slice(name);
         self.ids.insert((kind, name.clone()), id);
-        self.names.insert(id, Subscribed { kind, name, glob });
+        self.names.insert(id, Subscribed { kind, name, glob, required });
         self.shards += usize::from(kind == Kind::Shard);
         self.notified.extend(is_notified.then_some(id));
         self.notifications = self.notifications.take().or(started);
@@ -154,6 +167,20 @@ impl Channels {
         }
         self.memory -= memory_of(name);
         self.settle(caller);
+    }
+
+    /// Fails if the client has lost the right to one of its subscriptions.
+    pub(super) fn check(&mut self, credentials: &Credentials) -> Answer<()> {
+        let rights = credentials.rights();
+        for subscribed in self.names.values_mut() {
+            if subscribed.name.starts_with(b"__key") {
+                subscribed.required.take_if(|it| !rights.allows(Verb::Subscribe, it));
+            }
+            if let Some(pattern) = &subscribed.required {
+                credentials.require(Verb::Subscribe, pattern.as_bytes())?;
+            }
+        }
+        Ok(())
     }
 
     /// Waits for the next message. After an error, messages are lost. Cancel safe.
@@ -207,7 +234,7 @@ impl Channels {
         if let Some(messages) = &mut self.messages {
             return messages.add(subjects).await;
         }
-        let first = node.subscribe(subjects).echo().on_slow(OnSlow::Fail);
+        let first = node.itself().subscribe(subjects).echo().on_slow(OnSlow::Fail);
         self.messages = Some(first.queue(usize::MAX, LAG_BYTES_MAX).await?);
         Ok(PatternId::FIRST)
     }
@@ -228,7 +255,7 @@ impl Channels {
 
     /// Returns the reply for a message, unless the client has unsubscribed or its glob differs.
     fn push(&self, caller: &Caller, message: Message) -> Option<Answer> {
-        let subscribed = self.names.get(&message.pattern)?;
+        let subscribed = self.names.get(&message.pattern).filter(|it| it.required.is_some())?;
         let channel = match subscribed.kind == Kind::Pattern {
             true => Some(unescape(message.subject())).filter(|it| subscribed.matches(it))?,
             false => subscribed.name.clone(),
@@ -255,11 +282,13 @@ impl Subscribed {
 }
 
 impl Census {
+    /// Counts the subscriptions that the caller of `node` may publish or subscribe to.
     pub(super) fn of(node: &Node) -> Self {
-        let mut census = Self::default();
+        let (mut census, rights) = (Self::default(), rights_of(node));
         for subscriber in node.subscribers().into_iter().filter(|it| it.linked) {
             let subject = subscriber.pattern;
             match subject.strip_prefix(SHARDS) {
+                channel if !may_use(&rights, channel.unwrap_or(&subject)) => {}
                 Some(channel) => *census.shards.entry(unescape(channel)).or_default() += 1,
                 None if Bridge::is_mailbox(&subject) => {}
                 None if subject.contains(['*', '>']) => census.patterns.extend([subject]),
@@ -270,6 +299,10 @@ impl Census {
     }
 }
 
+fn may_use(rights: &Rights, pattern: &str) -> bool {
+    rights.allows(Verb::Subscribe, pattern) || rights.allows(Verb::Publish, pattern)
+}
+
 /// Returns the memory of a subscription: its name is also kept as a glob and as a subject.
 fn memory_of(name: &[u8]) -> usize {
     SUBSCRIPTION_BYTES + 4 * name.len()
@@ -278,7 +311,15 @@ fn memory_of(name: &[u8]) -> usize {
 /// Runs `PUBLISH` or `SPUBLISH`.
 pub(super) async fn publish(node: &Node, kind: Kind, args: &mut Args<'_>) -> Answer {
     let subject = kind.subject(args.word()?);
-    let sent = node.publish_raw(&subject, Bytes::copy_from_slice(args.word()?)).await;
+    let payload = Bytes::copy_from_slice(args.word()?);
+    let sent = match subject.strip_prefix(SHARDS) {
+        None => node.publish_raw(&subject, payload).await,
+        Some(channel) => {
+            let admitted = node.access().admit(&rights_of(node), Verb::Publish, channel.as_bytes());
+            admitted.map_err(Problem::from)?;
+            node.itself().publish_raw(&subject, payload).await
+        }
+    };
     Ok(sent.map_err(|error| Problem::new(error.code(), error.effect(), error.to_string()))?.into())
 }
 

@@ -5,9 +5,13 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::access::Identity;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::reply::{Answer, Error, OK, require};
+use crate::port::credentials::Credentials;
 
+/// The user of a client without a token of the store.
+pub(super) const DEFAULT_USER: &str = "default";
 const NAME_BYTES_MAX: usize = 256;
 const UNBLOCKED: Error = Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
@@ -23,6 +27,7 @@ pub(super) struct Clients {
 #[derive(Debug, Default)]
 pub(super) struct Client {
     address: String,
+    pub(super) credentials: Option<Credentials>,
     pub(super) name: String,
     library: String,
     version: String,
@@ -62,10 +67,12 @@ impl Clients {
         self.all.values().filter(|client| is_counted(client)).count()
     }
 
-    /// Runs `CLIENT` for the client `id`.
-    pub(super) fn answer(&mut self, id: u64, args: &mut Args<'_>) -> Answer {
+    /// Runs `CLIENT` for the client `id`. If the policy restricts it, it sees only the clients of
+    /// its own identity.
+    pub(super) fn answer(&mut self, id: u64, caller: &Credentials, args: &mut Args<'_>) -> Answer {
+        let only = (!caller.rights().is_unrestricted()).then(|| caller.identity());
         if args.flag("UNBLOCK") {
-            return self.unblock(args);
+            return self.unblock(only, args);
         }
         let known = ["ID", "INFO", "LIST", "GETNAME", "SETNAME", "SETINFO", "NO-EVICT", "NO-TOUCH"];
         let own = self.get(id);
@@ -75,12 +82,8 @@ impl Clients {
             "GETNAME" => return Ok(Some(own.name.as_str()).filter(|name| !name.is_empty()).into()),
             "LIST" => {
                 args.end()?;
-                return Ok(self
-                    .all
-                    .iter()
-                    .map(|(id, client)| client.line(*id))
-                    .collect::<String>()
-                    .into());
+                let visible = self.all.iter().filter(|(_, client)| client.is_of(only));
+                return Ok(visible.map(|(id, client)| client.line(*id)).collect::<String>().into());
             }
             "SETNAME" => own.name = name(args.word()?)?,
             "SETINFO" if args.flag("LIB-NAME") => own.library = name(args.word()?)?,
@@ -91,10 +94,11 @@ impl Clients {
         Ok(OK)
     }
 
-    fn unblock(&mut self, args: &mut Args<'_>) -> Answer {
+    fn unblock(&mut self, only: Option<&Identity>, args: &mut Args<'_>) -> Answer {
         let (id, reason) = (args.integer()?, args.option(&["TIMEOUT", "ERROR"]));
         require(args.is_empty(), "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")?;
-        let unblock = u64::try_from(id).ok().and_then(|id| self.all.get_mut(&id)?.unblock.take());
+        let client = u64::try_from(id).ok().and_then(|id| self.all.get_mut(&id));
+        let unblock = client.filter(|it| it.is_of(only)).and_then(|it| it.unblock.take());
         let error = (reason == Some("ERROR")).then_some(UNBLOCKED);
         Ok(unblock.is_some_and(|it| it.send(error).is_ok()).into())
     }
@@ -103,11 +107,17 @@ impl Clients {
 impl Client {
     /// Clears what `RESET` clears.
     pub(super) fn reset(&mut self) {
-        (self.name, self.database, self.is_subscribed) = Default::default();
+        (self.credentials, self.name, self.database, self.is_subscribed) = Default::default();
+    }
+
+    fn is_of(&self, only: Option<&Identity>) -> bool {
+        only.is_none() || only == self.credentials.as_ref().map(Credentials::identity)
     }
 
     fn line(&self, id: u64) -> String {
-        let Self { address, name, library, version, database, unblock, is_subscribed } = self;
+        let Self { address, credentials, name, library, version, database, unblock, is_subscribed } =
+            self;
+        let user = credentials.as_ref().and_then(Credentials::user).unwrap_or(DEFAULT_USER);
         let flags = if unblock.is_some() {
             'b'
         } else if *is_subscribed {
@@ -116,7 +126,7 @@ impl Client {
             'N'
         };
         format!(
-            "id={id} addr={address} name={name} flags={flags} db={database} user=default lib-name={library} lib-ver={version}\n"
+            "id={id} addr={address} name={name} flags={flags} db={database} user={user} lib-name={library} lib-ver={version}\n"
         )
     }
 }

@@ -30,6 +30,10 @@ pub(super) struct Notifications {
     watch: Option<Watch>,
     /// The rest of the last row.
     unread: VecDeque<(Bytes, Bytes)>,
+    /// Whether the subscription was made for notifications, and not by a pattern such as `*`.
+    is_required: bool,
+    /// Whether such a pattern gets none, because the client may read no key.
+    is_denied: bool,
 }
 
 /// Whether a channel, or a pattern with this literal prefix, can match a notification.
@@ -46,12 +50,15 @@ impl Notifications {
             true => Some(watch(&kv).await.map_err(|error| Problem::from(error).of_read())?),
             false => timeout(START_TIMEOUT, watch(&kv)).await.ok().and_then(Result::ok),
         };
-        Ok(Self { kv, watch, unread: VecDeque::new() })
+        Ok(Self { kv, watch, unread: VecDeque::new(), is_required, is_denied: false })
     }
 
     /// Waits for the next channel and payload. After an error, some are lost. Cancel safe.
     pub(super) async fn next(&mut self) -> Answer<(Bytes, Bytes)> {
         loop {
+            if self.is_denied {
+                return std::future::pending().await;
+            }
             if let Some(message) = self.unread.pop_front() {
                 return Ok(message);
             }
@@ -81,6 +88,10 @@ impl Notifications {
             (Ok(watch), Ok(last)) => {
                 require(last.zip(seen).is_none_or(|(last, seen)| last.revision <= seen), LOST)?;
                 self.watch = Some(watch);
+            }
+            (Err(error), _) if Problem::from(error.clone()).is_denial() => {
+                require(!self.is_required, Problem::from(error))?;
+                self.is_denied = true;
             }
             _ => sleep(RETRY_DELAY).await,
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::session::{self, NO_SLOT};
-use super::shared::{CONNECTIONS_MAX, Shared};
+use super::shared::{CONNECTIONS_MAX, Handles, Shared};
 use crate::kv::Kv;
 use crate::kv::redis::reply::Reply;
 use crate::log::Log;
@@ -15,11 +15,11 @@ use crate::port::problem::Problem;
 use crate::port::{Connection, Port};
 
 /// The Redis port.
-pub(crate) struct Redis(Shared);
+pub(crate) struct Redis(Handles);
 
 impl Redis {
     pub(crate) fn new(node: &Node, clients: (Kv, Log)) -> Self {
-        Self(Shared::new(node, clients))
+        Self(Handles::new(node, clients))
     }
 }
 
@@ -40,7 +40,7 @@ impl Port for Redis {
 
     /// Deletes expired keys and wakes blocked clients.
     async fn background(self: Arc<Self>, address: SocketAddr) {
-        let Shared { node, store, waiters, tcp_port, .. } = &self.0;
+        let Shared { node, store, waiters, tcp_port, .. } = &self.0.own;
         tcp_port.get_or_init(|| address.port());
         tokio::join!(store.sweep(), waiters.watch(&store.kv), waiters.coordinate(node));
     }

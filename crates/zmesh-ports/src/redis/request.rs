@@ -12,6 +12,7 @@ use crate::kv::redis::reply::Answer;
 
 /// The commands that the port handles in addition to the store's, with their arity.
 pub(super) const PORT_COMMANDS: &[(&str, i8)] = &[
+    ("acl", -2),
     ("auth", -2),
     ("client", -2),
     ("command", -1),

@@ -4,8 +4,10 @@
 //! completes.
 
 mod blocking;
+mod users;
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -16,19 +18,19 @@ use uuid::Uuid;
 use super::channels::{self, Channels, Kind};
 use super::clients::Registered;
 use super::request::{self, Executor, Request};
-use super::shared::Shared;
+use super::shared::{Handles, Shared};
 use super::socket::{Closed, Socket};
 use super::transaction::Transaction;
-use super::{clients, decoder, info, introspection, replicas, scripts, statistics};
+use super::{decoder, info, introspection, replicas, scripts, statistics};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, End, Outcome};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
-use crate::port::caller::{Caller, Denied};
+use crate::port::caller::Caller;
 use crate::port::charge::FREE_BYTES;
+use crate::port::credentials::Credentials;
 use crate::port::grace::{GRACE, cut_off};
 use crate::port::problem::Problem;
-use crate::port::tokens::Credentials;
 use crate::port::{Connection, REQUEST_TIMEOUT};
 use crate::replica::until_caller_leaves;
 use crate::time::Time;
@@ -39,18 +41,16 @@ const BATCH_BYTES: usize = 64 << 10;
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 const QUEUED: Reply = Reply::Status("QUEUED");
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
-const WRONG_PASSWORD: Error =
-    Error::new("WRONGPASS invalid username-password pair or user is disabled.");
 const NO_MEMORY: Error = Error::new("UNCERTAIN the replies exceed the node's memory budget");
 /// The error at the connection limit, in the words of Redis.
 pub(super) const NO_SLOT: Error = Error::new("ERR max number of clients reached");
 
 /// Serves a connection until it closes.
-pub(super) async fn serve(port: &Shared, Connection { stream, caller, stop }: Connection<'_>) {
-    let address = stream.get_ref().peer_addr().map(|it| it.to_string()).unwrap_or_default();
-    let registered = Registered::new(&port.clients, address);
+pub(super) async fn serve(handles: &Handles, Connection { stream, caller, stop }: Connection<'_>) {
+    let registered = Registered::new(&handles.own.clients, stream.address().to_string());
     let mut session = Session {
-        port,
+        handles,
+        port: handles.of(Credentials::default().identity()),
         caller,
         id: registered.id,
         socket: Socket::new(stream, caller),
@@ -70,7 +70,9 @@ pub(super) async fn serve(port: &Shared, Connection { stream, caller, stop }: Co
 }
 
 struct Session<'a> {
-    port: &'a Shared,
+    handles: &'a Handles,
+    /// The handles of the identity with which the client last authenticated.
+    port: Arc<Shared>,
     caller: &'a Caller,
     id: u64,
     socket: Socket<'a>,
@@ -106,8 +108,11 @@ impl State {
 
 impl Session<'_> {
     async fn serve_requests(&mut self) -> Result<std::convert::Infallible, Closed> {
-        let mut unauthenticated_since = None;
+        let (mut unauthenticated_since, mut changes) = (None, self.caller.changes());
         loop {
+            if changes.take() {
+                self.check_rights()?;
+            }
             let is_authenticated = self.is_authenticated();
             unauthenticated_since =
                 (!is_authenticated).then(|| unauthenticated_since.unwrap_or_else(|| self.now()));
@@ -137,6 +142,7 @@ impl Session<'_> {
                 NO_AUTH,
             )?;
             tokio::select! {
+                () = changes.arrival() => {}
                 filled = self.socket.fill() => filled?,
                 message = self.state.channels.next(self.caller) => self.deliver(message)?,
                 () = sleep(left), if !is_authenticated => return Err(NO_AUTH.into()),
@@ -154,21 +160,6 @@ impl Session<'_> {
             self.write(&message?);
         }
         Ok(())
-    }
-
-    /// Admits the client of a port without passwords, once it has sent a command or needs memory
-    /// for one.
-    fn enter(&mut self, is_active: bool) -> Answer<()> {
-        if is_active && self.state.credentials.is_none() && !self.caller.needs_token() {
-            self.state.credentials = Some(self.caller.authenticate(b"").map_err(|_| NO_SLOT)?);
-        }
-        Ok(())
-    }
-
-    /// Returns whether the client's password is still valid, or none is required.
-    fn is_authenticated(&self) -> bool {
-        !self.caller.needs_token()
-            || self.state.credentials.as_ref().is_some_and(|it| it.is_valid())
     }
 
     fn is_only_subscriber(&self) -> bool {
@@ -264,6 +255,7 @@ impl Session<'_> {
     }
 
     fn queue(&mut self, request: Request) -> Answer<()> {
+        self.check_queued(request.name, &request.words)?;
         let words = self.state.transaction.keep(self.caller, &request.words)?;
         self.state.transaction.queued.get_or_insert_default().push(Request { words, ..request });
         Ok(())
@@ -281,12 +273,12 @@ impl Session<'_> {
         is_write: bool,
         of: Option<Uuid>,
     ) -> Answer<Outcome> {
-        let run = pin!(scripts::run(self.port, batch, is_write, of));
+        let run = pin!(scripts::run(&self.port, batch, is_write, of));
         until_caller_leaves(self.socket.closed(), run).await
     }
 
     async fn run_batch(&mut self) -> Result<(), Closed> {
-        let (mut requests, port) = (std::mem::take(&mut self.batch), self.port);
+        let mut requests = std::mem::take(&mut self.batch);
         let mut batch =
             self.batch_of(requests.iter_mut().map(|it| std::mem::take(&mut it.words)).collect());
         (self.batch_bytes, self.batch_memory) = (0, 0);
@@ -295,19 +287,28 @@ impl Session<'_> {
             let outcome = self.store(&mut batch, requests.iter().any(|it| it.is_write), None).await;
             let took = self.now() - started;
             let Ok(Outcome { replies, numbered, end, .. }) = outcome else {
+                // The store runs a pipeline up to its first denied command, so this is the first.
+                if let Some(denial) =
+                    outcome.clone().err().filter(|it| it.text().starts_with("NOPERM"))
+                {
+                    let (denied, _) = (requests.remove(0), batch.commands.remove(0));
+                    self.reply(denied.name, denied.is_write, Err(denial), took);
+                    self.flush_if_full().await?;
+                    continue;
+                }
                 requests.iter().for_each(|it| {
                     self.reply(it.name, it.is_write, outcome.clone().map(|_| OK), took)
                 });
                 break;
             };
-            port.store.cursors.remember(&numbered);
+            self.port.store.cursors.remember(&numbered);
             let done = replies.len().min(requests.len());
             batch.commands.drain(..done);
             for (number, (request, reply)) in (1..).zip(requests.drain(..done).zip(replies)) {
                 let mut answer = Ok(Reply::Encoded(reply));
                 if let (End::Blocked(blocked), true) = (&end, number == done) {
                     answer = Box::pin(self.wait(&request, blocked)).await?.unwrap_or(answer);
-                    port.clients.lock().get(self.id).unblock = None;
+                    self.port.clients.lock().get(self.id).unblock = None;
                 }
                 self.reply(request.name, request.is_write, answer, took);
             }
@@ -352,8 +353,9 @@ impl Session<'_> {
     }
 
     async fn answer(&mut self, name: &str, args: &mut Args<'_>) -> Answer {
-        let port = self.port;
+        let port = &Arc::clone(&self.port);
         match name {
+            "acl" => self.acl(args),
             "client" if args.flag("REPLY") => {
                 self.state.silenced = match args.option(&["ON", "OFF", "SKIP"]) {
                     Some("ON") => 0,
@@ -364,7 +366,7 @@ impl Session<'_> {
                 };
                 Ok(OK)
             }
-            "client" => port.clients.lock().answer(self.id, args),
+            "client" => port.clients.lock().answer(self.id, &self.caller.credentials(), args),
             "command" => introspection::command(args),
             "config" if args.len() == 1 && args.flag("RESETSTAT") => {
                 info::reset(port, self.caller.traffic()).await
@@ -383,6 +385,7 @@ impl Session<'_> {
             "pubsub" => channels::describe(&port.node, args),
             "reset" => {
                 self.state = State::default();
+                self.caller.sign_out();
                 port.clients.lock().get(self.id).reset();
                 Ok(Reply::Status("RESET"))
             }
@@ -420,43 +423,6 @@ impl Session<'_> {
         self.port.clients.lock().get(self.id).database = database;
     }
 
-    fn authenticate(&mut self, words: &[Bytes]) -> Answer<()> {
-        let (is_default, password) = match words {
-            [_] if !self.caller.needs_token() => return Err(
-                "ERR AUTH <password> called without any password configured for the default user."
-                    .into(),
-            ),
-            [password] => (true, password),
-            [user, password] => (user == "default", password),
-            _ => return Err(Error::SYNTAX),
-        };
-        require(is_default, WRONG_PASSWORD)?;
-        let credentials = self.caller.authenticate(password).map_err(|denied| match denied {
-            Denied::Full(_) => NO_SLOT,
-            Denied::Token => WRONG_PASSWORD,
-        })?;
-        self.state.credentials = Some(credentials);
-        Ok(())
-    }
-
-    fn hello(&mut self, args: &mut Args<'_>) -> Answer {
-        let (version, mut name) = (args.optional(Args::integer)?, None);
-        require(matches!(version, None | Some(2 | 3)), "NOPROTO unsupported protocol version")?;
-        while let Some(option) = args.option(&["AUTH", "SETNAME"]) {
-            match option {
-                "AUTH" => self.authenticate(args.words(2)?)?,
-                _ => name = Some(clients::name(args.word()?)?),
-            }
-        }
-        args.end()?;
-        require(self.is_authenticated(), NO_AUTH)?;
-        if let Some(name) = name {
-            self.port.clients.lock().get(self.id).name = name;
-        }
-        self.state.is_resp3 = version.map_or(self.state.is_resp3, |version| version == 3);
-        Ok(introspection::hello(self.id, self.state.is_resp3))
-    }
-
     /// Subscribes or unsubscribes. Each name gets a confirmation. The last confirmation is
     /// returned, and the earlier ones are written to the output buffer.
     async fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Answer {
@@ -469,7 +435,7 @@ impl Session<'_> {
             let channels = &mut self.state.channels;
             match command.ends_with("unsubscribe") {
                 true => channels.unsubscribe(self.caller, kind, name),
-                false => channels.subscribe(self.port, self.caller, kind, name).await?,
+                false => channels.subscribe(&self.port, self.caller, kind, name).await?,
             }
             self.port.clients.lock().get(self.id).is_subscribed = channels.len() > 0;
             if number < names.len() {

@@ -1,5 +1,6 @@
 //! Shell: Runs command batches on the store.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use uuid::Uuid;
 use super::cursors::Cursors;
 use super::plain_reads;
 use super::requeue::scalars;
+use crate::access::Identity;
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::command::extension::LEVEL;
@@ -32,11 +34,11 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
-    pub(super) cursors: Cursors,
+    pub(super) cursors: Arc<Cursors>,
     /// Whether the members are known to have agreed on feature level 4.
-    has_level_4: AtomicBool,
+    has_level_4: Arc<AtomicBool>,
     /// How many keys the reads of this port have found, and missed.
-    pub(super) lookups: [AtomicU64; 2],
+    pub(super) lookups: Arc<[AtomicU64; 2]>,
 }
 
 impl Store {
@@ -50,6 +52,16 @@ impl Store {
         let (rng, (cursors, has_level_4, lookups)) =
             (fastrand::Rng::with_seed(seed), Default::default());
         Self { kv, rng: Mutex::new(rng), cursors, has_level_4, lookups }
+    }
+
+    pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
+        Self {
+            kv: self.kv.on_behalf_of(identity.clone()),
+            rng: Mutex::new(self.rng.lock().fork()),
+            cursors: Arc::clone(&self.cursors),
+            has_level_4: Arc::clone(&self.has_level_4),
+            lookups: Arc::clone(&self.lookups),
+        }
     }
 
     pub(super) fn seed(&self) -> u64 {

@@ -4,6 +4,7 @@
 //! fields is stored as a JSON array, marked by a header.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::entries::Entries;
+use crate::access::{Identity, Verb};
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::commands::TOPIC_PREFIX;
@@ -48,11 +50,12 @@ pub(super) fn targets_topic(name: &str, words: &[Bytes]) -> bool {
 /// The port's handle to the log.
 pub(super) struct Topics {
     log: Log,
-    /// The receipts by delivery, and the deliveries from oldest to newest.
-    receipts: Mutex<(BTreeMap<Delivery, Receipt>, VecDeque<Delivery>)>,
-    long_ranges: Semaphore,
+    receipts: Arc<Mutex<Receipts>>,
+    long_ranges: Arc<Semaphore>,
 }
 
+/// The receipts by delivery, and the deliveries from oldest to newest.
+type Receipts = (BTreeMap<Delivery, Receipt>, VecDeque<Delivery>);
 /// The topic, consumer group and id of a record.
 type Delivery = (String, String, Id);
 
@@ -62,7 +65,12 @@ fn delivery(group: &Group, id: Id) -> Delivery {
 
 impl Topics {
     pub(super) fn new(log: Log) -> Self {
-        Self { log, receipts: Mutex::default(), long_ranges: Semaphore::new(LONG_RANGES_MAX) }
+        Self { log, receipts: Arc::default(), long_ranges: Semaphore::new(LONG_RANGES_MAX).into() }
+    }
+
+    pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
+        let (receipts, long_ranges) = (Arc::clone(&self.receipts), Arc::clone(&self.long_ranges));
+        Self { log: self.log.on_behalf_of(identity.clone()), receipts, long_ranges }
     }
 
     fn topic(&self, key: &[u8]) -> Answer<Topic> {
@@ -96,7 +104,12 @@ impl Topics {
                 self.range(caller, &self.topic(args.word()?)?, args, name == "xrevrange").await
             }
             "xread" | "xreadgroup" => self.read(&Reading::read(args)?).await,
-            "xack" => self.acknowledge(&self.group(args.word()?, args.word()?)?, args.rest()).await,
+            "xack" => {
+                let group = self.group(args.word()?, args.word()?)?;
+                // An id without a receipt never reaches the log.
+                caller.credentials().require(Verb::Consume, group.topic().name().as_bytes())?;
+                self.acknowledge(&group, args.rest()).await
+            }
             "xgroup" if args.flag("CREATE") => {
                 create(&self.group(args.word()?, args.word()?)?, args.word()?).await
             }

@@ -16,8 +16,9 @@ use tokio::time::timeout;
 use super::wire::{Decode, Decoded};
 use crate::codec::Sink;
 use crate::error::Effect;
-use crate::port::caller::{Caller, Denied};
+use crate::port::caller::{Caller, Rejection};
 use crate::port::charge::FREE_BYTES;
+use crate::port::credentials::Proof;
 use crate::port::grace::{GRACE, cut_off};
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
@@ -27,7 +28,8 @@ use crate::replica::until_caller_leaves;
 /// The idle timeout of a connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// A request/response protocol without authentication.
+/// A request/response protocol without authentication. It acts on behalf of the port's
+/// [anonymous](crate::port::credentials::anonymous) identity.
 pub(crate) trait Protocol: Send + Sync + 'static {
     /// See [`Port::NAME`].
     const NAME: &'static str;
@@ -107,13 +109,14 @@ impl<P: Protocol> Simple<P> {
         caller: &Caller,
         mut stop: watch::Receiver<()>,
     ) -> Result<Infallible, Ended> {
-        let mut decoder = P::Decoder::default();
+        let (mut decoder, mut is_admitted) = (P::Decoder::default(), false);
         loop {
             let decoded = decoder.decode(socket.input());
             let decoded = decoded.map_err(|error| Problem::invalid(error.to_string()))?;
             // A client is admitted with its first request, or as soon as that needs memory.
             if !matches!(decoded, Decoded::Wants(..=FREE_BYTES))
-                && let Err(Denied::Full(problem)) = caller.authenticate(b"")
+                && !std::mem::replace(&mut is_admitted, true)
+                && let Err(Rejection::Full(problem)) = caller.authenticate(Proof::Nothing)
             {
                 return Err(problem.into());
             }

@@ -9,6 +9,7 @@ pub use wire::{Decoder, Replies, Request};
 use super::connection::Protocol;
 use crate::codec::Sink;
 use crate::kv::Kv;
+use crate::port::credentials::anonymous;
 use crate::port::problem::Problem;
 
 /// The error text for a missing key.
@@ -21,8 +22,8 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub(crate) fn new(kv: Kv, replies: Replies) -> Self {
-        Self { kv, replies }
+    pub(crate) fn new(kv: &Kv, replies: Replies) -> Self {
+        Self { kv: kv.on_behalf_of(anonymous(Self::NAME)), replies }
     }
 
     async fn set(&self, key: Bytes, value: Bytes) -> Result<Bytes, Problem> {

@@ -16,6 +16,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::host::Host;
 use crate::log::{Log, ReadLimits, Record, Topic, group_of};
 use crate::node::Node;
+use crate::port::credentials::anonymous;
 use crate::port::problem::Problem;
 use crate::replica::Replica;
 use crate::transport::Address;
@@ -58,7 +59,8 @@ impl Service {
             let groups = u16::try_from(replicas.len()).ok()?;
             replicas.get(usize::from(group_of(&topic, groups))).cloned()
         });
-        Self { node: node.clone(), log: log.clone(), topic: log.topic(topic), replica }
+        let log = log.on_behalf_of(anonymous(Self::NAME));
+        Self { node: node.clone(), topic: log.topic(topic), log, replica }
     }
 
     /// Returns the leader's address for this protocol, if the leader is another node.

@@ -39,7 +39,7 @@ impl<'a> Peer<'a> {
         caller: &'a Caller,
         keys: Option<KeyPair>,
     ) -> Result<Self, Problem> {
-        let address = stream.get_ref().peer_addr().map(|it| it.to_string()).unwrap_or_default();
+        let address = stream.address().to_string();
         let (socket, decoder) = (Socket::new(stream, caller), Decoder::new(keys)?);
         let (retained, charge, deadline) = Default::default();
         Ok(Self { caller, address, socket, decoder, retained, charge, deadline })

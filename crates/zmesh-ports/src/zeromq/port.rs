@@ -1,23 +1,23 @@
 //! Shell: ZeroMQ as a [`Port`]: admits a socket, and runs the loop of its role.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::peer::Peer;
 use super::role::{Role, UNSUPPORTED};
 use super::shared::Shared;
 use super::{publisher, requester, subscriber, worker};
 use crate::error::{Effect, ErrorCode};
-use crate::keys::{self, PublicKey};
 use crate::kv::Kv;
 use crate::log::Log;
 use crate::node::Node;
-use crate::port::caller::Denied;
+use crate::port::caller::{Caller, Rejection};
+use crate::port::credentials::{Credentials, Proof};
+use crate::port::per_identity::PerIdentity;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 use crate::port::{Connection, Port};
@@ -26,18 +26,19 @@ use crate::transport::zmtp::{self, Codec};
 
 /// The timeout for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which the key of a connection is checked against the allow-list.
-const KEY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The ZeroMQ port.
 pub(crate) struct ZeroMq {
-    shared: Arc<Shared>,
+    /// The node's own handles, which no socket uses.
+    shared: Shared,
+    of_callers: PerIdentity<Shared>,
     refusals: Mutex<RefusalLog>,
 }
 
 impl ZeroMq {
     pub(crate) fn new(node: &Node, clients: (Kv, Log)) -> Self {
-        Self { shared: Arc::new(Shared::new(node, clients)), refusals: Mutex::default() }
+        let (of_callers, refusals) = Default::default();
+        Self { shared: Shared::new(node, clients), of_callers, refusals }
     }
 
     async fn serve_peer(
@@ -45,13 +46,15 @@ impl ZeroMq {
         peer: &mut Peer<'_>,
         mut stop: watch::Receiver<()>,
     ) -> Result<(), Ended> {
-        let (role, key) = tokio::select! {
+        let (role, credentials) = tokio::select! {
             admitted = timeout(HANDSHAKE_TIMEOUT, self.admit(peer)) => {
                 admitted.map_err(|_late| Ended::Gone)??
             }
             _ = stop.changed() => return Ok(()),
         };
-        let shared = &self.shared;
+        let shared =
+            &self.of_callers.get(credentials.identity(), |it| self.shared.on_behalf_of(it));
+        let caller = peer.caller;
         let served = async {
             match role {
                 Role::Publisher => {
@@ -66,44 +69,32 @@ impl ZeroMq {
         };
         tokio::select! {
             served = served => served,
-            problem = self.revoked(key) => Err(problem.into()),
+            problem = revoked(caller, &credentials) => Err(problem.into()),
         }
     }
 
     /// Runs the handshake. An ERROR command makes a socket stop reconnecting, so it is sent only
     /// if the socket itself must change.
-    async fn admit(&self, peer: &mut Peer<'_>) -> Result<(Role, Option<PublicKey>), Ended> {
+    async fn admit(&self, peer: &mut Peer<'_>) -> Result<(Role, Credentials), Ended> {
         let metadata = peer.handshake().await?;
-        if let Some(key) = metadata.key
-            && !self.allows(&key)
-        {
-            self.refusals.lock().of_key(&peer.address, key, &self.shared.node.allow_list());
+        let Ok(credentials) = peer.caller.identify(metadata.key.map_or(Proof::Nothing, Proof::Key))
+        else {
+            if let Some(key) = metadata.key {
+                self.refusals.lock().of_key(&peer.address, key, &self.shared.node.allow_list());
+            }
             peer.put_bytes(&zmtp::refusal())?;
             return Err(Ended::Gone);
-        }
+        };
         let Some(role) = Role::of(&metadata) else {
             peer.put_bytes(&zmtp::error(UNSUPPORTED))?;
             return Err(refused(UNSUPPORTED).into());
         };
-        if let Err(Denied::Full(problem)) = peer.caller.authenticate(b"") {
+        if let Err(Rejection::Full(problem)) = peer.caller.admit(credentials.clone()) {
             return Err(problem.into());
         }
         let properties = zmtp::properties(role.counterpart(), b"");
         peer.put_with(|codec, output| codec.admit(&properties, output))?;
-        Ok((role, metadata.key))
-    }
-
-    /// Waits until `key` has left the allow-list.
-    async fn revoked(&self, key: Option<PublicKey>) -> Problem {
-        let Some(key) = key else { return std::future::pending().await };
-        while self.allows(&key) {
-            sleep(KEY_CHECK_INTERVAL).await;
-        }
-        refused(format!("the key {key} is no longer allowed"))
-    }
-
-    fn allows(&self, key: &PublicKey) -> bool {
-        self.shared.node.allow_list().role(key) > keys::Role::Revoked
+        Ok((role, credentials))
     }
 }
 
@@ -126,6 +117,16 @@ impl Port for ZeroMq {
     fn refusal(&self, _: &Problem) -> Bytes {
         Bytes::new()
     }
+}
+
+/// Waits until a socket's key is revoked.
+async fn revoked(caller: &Caller, credentials: &Credentials) -> Problem {
+    let mut changes = caller.changes();
+    while credentials.is_valid() {
+        changes.arrival().await;
+        changes.take();
+    }
+    refused(format!("the key of {} is no longer allowed", credentials.identity().name()))
 }
 
 fn refused(message: impl Into<String>) -> Problem {

@@ -1,12 +1,14 @@
 //! Shell: The state that the connections of the ZeroMQ port share.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::peer::Peer;
 use super::pools::Pools;
+use crate::access::Identity;
 use crate::error::Effect;
 use crate::kv::Kv;
 use crate::log::Log;
@@ -17,18 +19,28 @@ use crate::transport::refusal_log::LogLimit;
 /// The minimum interval between two warnings of one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What all connections use.
+/// What the connections of one identity use. The handles act on its behalf.
 pub(super) struct Shared {
     pub(super) node: Node,
     pub(super) kv: Kv,
     pub(super) log: Log,
-    pub(super) pools: Pools,
-    warnings: Mutex<BTreeMap<&'static str, LogLimit>>,
+    pub(super) pools: Arc<Pools>,
+    warnings: Arc<Mutex<BTreeMap<&'static str, LogLimit>>>,
 }
 
 impl Shared {
     pub(super) fn new(node: &Node, (kv, log): (Kv, Log)) -> Self {
-        Self { node: node.clone(), kv, log, pools: Pools::default(), warnings: Mutex::default() }
+        Self { node: node.clone(), kv, log, pools: Arc::default(), warnings: Arc::default() }
+    }
+
+    pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
+        Self {
+            node: self.node.on_behalf_of(identity.clone()),
+            kv: self.kv.on_behalf_of(identity.clone()),
+            log: self.log.on_behalf_of(identity.clone()),
+            pools: Arc::clone(&self.pools),
+            warnings: Arc::clone(&self.warnings),
+        }
     }
 
     /// Logs an error that ZeroMQ gives no way to report to the socket.

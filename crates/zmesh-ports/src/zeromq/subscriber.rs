@@ -2,6 +2,9 @@
 //!
 //! All its subscriptions share one queue, which keeps each publisher's order. Like a PUB socket,
 //! the port drops messages rather than wait for a slow subscriber; the node counts them.
+//!
+//! A prefix rarely equals a rule's pattern, and ZeroMQ cannot refuse a subscription. So the port
+//! subscribes as the node, and a socket gets those messages that its identity may subscribe to.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -15,6 +18,7 @@ use super::peer::{BATCH_BYTES, Peer};
 use super::prefixes::{Prefixes, pattern};
 use super::request::quoted;
 use super::shared::{Shared, outcome};
+use crate::access::{Rights, Verb};
 use crate::error::Effect;
 use crate::memory::Priority;
 use crate::port::charge::Charge;
@@ -35,6 +39,7 @@ struct Subscriber<'a> {
     messages: Option<Subscription>,
     prefixes: Prefixes<PatternId>,
     charge: Charge,
+    rights: Rights,
 }
 
 /// Serves the socket until it disconnects, or until the port stops and the queue is empty.
@@ -43,11 +48,16 @@ pub(super) async fn serve(
     peer: &mut Peer<'_>,
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
-    let mut subscriber =
-        Subscriber { shared, messages: None, prefixes: Prefixes::new(), charge: Charge::default() };
+    let (mut changes, rights) = (peer.caller.changes(), peer.caller.credentials().rights());
+    let (prefixes, charge) = (Prefixes::new(), Charge::default());
+    let mut subscriber = Subscriber { shared, messages: None, prefixes, charge, rights };
     loop {
         tokio::select! {
             biased;
+            () = changes.arrival() => {
+                changes.take();
+                subscriber.rights = peer.caller.credentials().rights();
+            }
             decoded = peer.next() => subscriber.change(peer, decoded?).await,
             next = subscriber.next() => {
                 let Some(next) = next else { return Ok(()) };
@@ -93,6 +103,13 @@ impl Subscriber<'_> {
         let pattern = pattern(prefix).ok_or_else(|| {
             Problem::invalid(format!("no subject starts with {}", quoted(prefix)))
         })?;
+        // The subscription stays, because the socket would not repeat it once a rule allows it.
+        if !self.rights.overlaps(Verb::Subscribe, &pattern)
+            && let Err(problem) =
+                peer.caller.credentials().require(Verb::Subscribe, pattern.as_bytes())
+        {
+            self.shared.warn(peer, "a subscription of a ZeroMQ socket gets nothing", &problem);
+        }
         self.charge.set(peer.caller, Priority::Subscription, self.prefixes.memory(1))?;
         let id = match self.prefixes.id(&pattern) {
             Some(id) => Ok(id),
@@ -108,7 +125,7 @@ impl Subscriber<'_> {
             return messages.add(pattern).await;
         }
         // All sockets of this port publish as this node, and must receive each other's messages.
-        let first = self.shared.node.subscribe(pattern).echo();
+        let first = self.shared.node.itself().subscribe(pattern).echo();
         self.messages = Some(first.queue(QUEUED_MAX.0, QUEUED_MAX.1).await?);
         Ok(PatternId::FIRST)
     }
@@ -136,6 +153,7 @@ impl Subscriber<'_> {
 
     fn deliver(&self, peer: &mut Peer<'_>, next: Result<Message, Loss>) {
         let problem = match next {
+            Ok(message) if !self.rights.allows(Verb::Subscribe, message.subject()) => return,
             Ok(message) if self.prefixes.wants(message.subject().as_bytes(), message.pattern) => {
                 let subject = Bytes::copy_from_slice(message.subject().as_bytes());
                 let payload = for_client(peer.caller, message.format, message.payload);

@@ -18,6 +18,7 @@ use super::decoder::Decoded;
 use super::peer::Peer;
 use super::pools::{Job, Pool, Reply, Submitter, WAITING_MAX};
 use super::shared::{Shared, outcome};
+use crate::access::Verb;
 use crate::call::{Answer, Offer, OfferOptions};
 use crate::error::{Effect, ErrorCode};
 use crate::node::{Call, HandlerError};
@@ -59,6 +60,7 @@ pub(super) async fn serve(
     let clock = peer.caller.clock();
     let assignments = Assignments::new(clock.now(), shared.node.unique_id());
     let mut worker = Worker { shared, clock, served: Vec::new(), assignments, is_stopping: false };
+    let mut changes = peer.caller.changes();
     while !(worker.is_stopping && worker.assignments.is_idle()) {
         let deadline = worker.assignments.deadline();
         let expired = async {
@@ -70,6 +72,12 @@ pub(super) async fn serve(
         // Input is first, so that no call goes to a worker whose disconnect has arrived.
         tokio::select! {
             biased;
+            // A pool also holds the calls that have reached the offers of other identities.
+            () = changes.arrival() => {
+                changes.take();
+                let rights = peer.caller.credentials().rights();
+                worker.served.retain(|it| rights.allows(Verb::Serve, &it.pattern));
+            }
             decoded = peer.next() => {
                 if let Decoded::Message(frames) = decoded?
                     && let Err(problem) = worker.receive(peer, &frames)
@@ -158,7 +166,9 @@ impl Worker<'_> {
         let options = OfferOptions::new().concurrent(WAITING_MAX);
         let handler = move |call| handle(submitter.clone(), clock, call);
         let offer = self.shared.node.offer(pattern, options, handler);
-        let offer = offer.map_err(|error| Problem::invalid(format!("{pattern:.255}: {error}")))?;
+        let offer = offer.map_err(|error| {
+            Problem::new(error.code(), Effect::None, format!("{pattern:.255}: {error}"))
+        })?;
         Ok(Served { pattern: pattern.to_owned(), _offer: offer, pool })
     }
 }

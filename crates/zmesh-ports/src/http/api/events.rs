@@ -24,7 +24,7 @@ use crate::http::output::{Dropped, Output, Replies, Writer};
 use crate::http::problem::Problem;
 use crate::http::request::{Request, preferred};
 use crate::http::response::{self, Body, EVENTS};
-use crate::port::tokens::Credentials;
+use crate::port::credentials::Credentials;
 
 /// The interval between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);

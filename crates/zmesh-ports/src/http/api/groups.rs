@@ -88,7 +88,7 @@ pub(super) async fn fetch(
     let record = |writer: &mut Writer<'_>, fetched: &Fetched| {
         let mut json = fields(&fetched.record, &fetched.headers);
         json["tries"] = fetched.tries.into();
-        json["delivery"] = fetched.receipt.path(&group).into();
+        json["delivery"] = request.link(&fetched.receipt.path(&group)).into();
         writer.valued(json, fetched.record.value());
     };
     Ok(response::written(&mesh.replies, |writer| {

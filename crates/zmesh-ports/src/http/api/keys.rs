@@ -70,7 +70,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
         true => writer.json(&with_attributes(found, attributes)),
         false => writer.valued(with_attributes(found, attributes), &found.value),
     };
-    let fields = json!({ "revision": page.revision, "next": next });
+    let fields = json!({ "revision": page.revision, "next": next.map(|it| request.link(&it)) });
     Ok(response::written(&mesh.replies, |writer| {
         writer.object(&fields, "keys", |it| it.list(page.entries.iter().zip(&attributes), key));
     })?)

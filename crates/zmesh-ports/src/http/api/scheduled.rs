@@ -82,7 +82,8 @@ pub(super) async fn list(
     };
     let next = page.last().map(|last| {
         let (name, after) = (topic.name(), last.id);
-        format!("/v1/topics/{name}/scheduled?after={after}&limit={limit}&records={records}")
+        let query = format!("after={after}&limit={limit}&records={records}");
+        request.link(&format!("/v1/topics/{name}/scheduled?{query}"))
     });
     let row = |writer: &mut Writer<'_>, found: &ScheduledRecord| {
         let mut fields = found.clone();

@@ -29,7 +29,7 @@ pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Bo
     let mut queries = JoinSet::new();
     let peers = own.status.peers.iter().filter(|peer| peer.address.is_some());
     for peer in peers.take(PEERS_MAX).map(|peer| peer.node.clone()) {
-        let node = mesh.node.clone();
+        let node = mesh.own.node.clone();
         queries.spawn(async move { (overview(&node, &peer, PEER_TIMEOUT).await, peer) });
     }
     let (mut nodes, mut silent) = (vec![own], Vec::new());
@@ -54,5 +54,5 @@ async fn usage(mesh: &Mesh, silent: &[NodeId]) -> Option<Usage> {
         return Some(usage);
     }
     let replica = mesh.kv.client().replicas().into_iter().find(|it| !silent.contains(it))?;
-    mesh.kv.clone().with_timeout(PEER_TIMEOUT).usage_stale(&replica).await.ok()
+    mesh.own.kv.clone().with_timeout(PEER_TIMEOUT).usage_stale(&replica).await.ok()
 }

@@ -45,6 +45,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     let next = topics.last().filter(|_| topics.len() == usize::from(limit));
     let next =
         next.map(|(last, _)| format!("/v1/topics?prefix={prefix}&after={last}&limit={limit}"));
+    let next = next.map(|path| request.link(&path));
     let topics: Vec<_> = topics.iter().map(|(name, found)| view(name, found)).collect();
     Ok(response::json(StatusCode::OK, &json!({ "topics": topics, "next": next })))
 }
@@ -168,6 +169,7 @@ async fn read(mesh: &Mesh, request: &Request, topic: &Topic) -> Result<Response<
     let next = next.and_then(|next| topic.bookmark(next));
     let next =
         next.map(|next| format!("/v1/topics/{}/records?from={next}&limit={limit}", topic.name()));
+    let next = next.map(|path| request.link(&path));
     let record = |writer: &mut Writer<'_>, (found, headers): (&Stored, _)| {
         writer.valued(fields(found, headers), found.value());
     };

@@ -1,4 +1,7 @@
 //! Shell: Serves watches on keys as event streams.
+//!
+//! The shared feed has every key. A client that may read only a part of its range uses it as a
+//! signal, and gets the changes from the store, which filters them.
 
 use std::sync::Arc;
 
@@ -6,6 +9,7 @@ use hyper::Response;
 use tokio::sync::Semaphore;
 
 use super::events::{self, EventSender, event, last_event_id};
+use crate::access::{Access, Verb};
 use crate::http::entries::change;
 use crate::http::feed::{WatcherHandle, current_revision, page};
 use crate::http::mesh::Mesh;
@@ -15,10 +19,13 @@ use crate::http::request::Request;
 use crate::http::response::Body;
 use crate::http::watchers::{BACKLOG_BYTES_MAX, Keys};
 use crate::kv::{Error, KeyRange, Kv, Position, Query, Revision};
+use crate::port::credentials::Credentials;
 
 /// One client's watch.
 struct Watch {
     kv: Kv,
+    credentials: Credentials,
+    access: Access,
     range: KeyRange,
     /// The position of the first change not yet sent to the client.
     next: Position,
@@ -35,39 +42,59 @@ pub(super) async fn watch(
 ) -> Result<Response<Body>, Problem> {
     let resumed = last_event_id(request).map(str::parse::<Revision>).transpose();
     let resumed = resumed.map_err(|error| Problem::invalid(format!("Last-Event-ID: {error}")))?;
+    let (range, credentials) = (keys.range(), request.credentials.clone());
+    covers(&credentials, &range)?;
     let after = match resumed.or(after) {
         // Reading any key at that revision checks that its history has not been compacted.
-        Some(after) => mesh.kv.get("-").at(after).await.map(|_| after)?,
-        None => current_revision(&mesh.kv).await?,
+        Some(after) => mesh.own.kv.get("-").at(after).await.map(|_| after)?,
+        None => current_revision(&mesh.own.kv).await?,
     };
-    let (range, next) = (keys.range(), Position::after(after.number));
+    let next = Position::after(after.number);
     // Reject overlong keys before they reach the shared feed.
     Query::Events(page(range.clone(), next, 0)).encode().map_err(Error::from)?;
     let kv = mesh.kv.of_revision(after).pinned().await?;
     let (catching_up, replies) = (Arc::clone(&mesh.catching_up), mesh.replies.clone());
-    let watch = Watch { kv, range, next, catching_up, replies };
+    let watch =
+        Watch { kv, credentials, access: mesh.node.access(), range, next, catching_up, replies };
     events::respond(mesh, &mesh.streams, request, |out| watch.follow(mesh.feed.watch(keys), out))
+}
+
+/// Returns whether a client may read all keys of a range. Fails if it may read none.
+fn covers(credentials: &Credentials, KeyRange { start, end }: &KeyRange) -> Result<bool, Problem> {
+    let rights = credentials.rights();
+    if !rights.overlaps_range(Verb::Read, start, end) {
+        credentials.require(Verb::Read, start)?;
+    }
+    Ok(rights.check_range(Verb::Read, start, end).is_ok())
 }
 
 impl Watch {
     async fn follow(mut self, watcher: WatcherHandle, out: EventSender) {
         // A client that disconnects before the first change resumes from this id.
-        let mut text = self.position();
+        let (mut text, mut policy) = (self.position(), self.access.changes());
         while out.put(text).await {
-            out.wait(watcher.changed()).await;
+            let changed = async {
+                tokio::select! {
+                    () = watcher.changed() => {}
+                    Ok(()) = policy.changed() => {}
+                }
+            };
+            out.wait(changed).await;
+            let is_covered = match covers(&self.credentials, &self.range) {
+                Ok(is_covered) => is_covered,
+                Err(problem) => return out.fail(&problem).await,
+            };
             let mut changes = Vec::new();
             if let Some((backlog, seen)) = watcher.take() {
                 // If the feed and this watch follow different clusters, one of the clusters has
                 // been replaced. Query the store: the query fails if this watch's cluster is the
                 // old one.
                 let is_ours = seen.cluster == self.kv.client().cluster();
-                if !self
-                    .catch_up(if is_ours { backlog.from } else { self.next.revision }, &out)
-                    .await
-                {
+                let from = if is_covered { backlog.from } else { seen.number };
+                if !self.catch_up(if is_ours { from } else { self.next.revision }, &out).await {
                     return;
                 }
-                if is_ours {
+                if is_ours && is_covered {
                     changes = backlog.changes;
                     changes.retain(|(revision, _)| *revision >= self.next.revision);
                     self.next = self.next.max(Position::after(seen.number));

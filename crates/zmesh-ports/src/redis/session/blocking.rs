@@ -31,7 +31,8 @@ impl Session<'_> {
         blocked: &Blocked,
     ) -> Result<Option<Answer>, Closed> {
         self.socket.flush().await?;
-        let (port, mut batch) = (self.port, self.batch_of(vec![blocked.words.clone()]));
+        let (port, mut batch) =
+            (Arc::clone(&self.port), self.batch_of(vec![blocked.words.clone()]));
         let memory = memory_of(&blocked.words) + blocked.keys.len() * waiters::KEY_BYTES;
         let _charge = match self.socket.park(memory) {
             Ok(charge) => charge,
@@ -43,6 +44,7 @@ impl Session<'_> {
         port.clients.lock().get(self.id).unblock = Some(unblock);
         let mut expired = pin!(sleep(Duration::from_millis(blocked.millis)));
         let (mut ahead, mut turn) = (None, pin!(sleep(TURN_TIMEOUT)));
+        let mut changes = self.caller.changes();
         loop {
             tokio::select! {
                 biased;
@@ -54,15 +56,23 @@ impl Session<'_> {
                     ahead.take().into_iter().for_each(|index| waiter.overtake(index));
                 }
                 () = woken.notified() => {}
+                () = changes.arrival() => {}
                 error = port.waiters.failed() => return Ok(Some(Err(error))),
             }
-            if !waiter.has_change() {
+            // After a change of the policy, the query tells whether the client may still wait.
+            let (has_new_rights, has_change) = (changes.take(), waiter.has_change());
+            if has_new_rights {
+                self.check_rights()?;
+            } else if !has_change {
                 continue;
             }
             let mut outcome = {
                 let probe = pin!(port.store.probe(&mut batch));
                 until_caller_leaves(self.socket.closed(), probe).await
             };
+            if !has_change && outcome.is_ok() {
+                continue;
+            }
             if outcome.as_ref().is_ok_and(|it| it.end == End::Writes) {
                 let former = std::mem::replace(&mut ahead, waiter.ahead());
                 if ahead.is_some() {
