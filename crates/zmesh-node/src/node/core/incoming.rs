@@ -49,9 +49,12 @@ impl<T> Core<T> {
         self.frame_sender = None;
         let mut envelopes = Envelopes::new(frame);
         while let Some(bytes) = envelopes.next() {
-            match Envelope::decode_with_headers(bytes, &limits) {
+            match Envelope::decode_after(bytes, &limits, &self.last_headers) {
                 Ok((envelope, headers)) => {
                     self.counters.received += 1;
+                    if !headers.is_empty() {
+                        self.last_headers.clone_from(&headers);
+                    }
                     self.accept(now, route, sender, envelope, headers);
                 }
                 Err(error) => {
@@ -233,7 +236,7 @@ impl<T> Core<T> {
         now: Time,
         route: Route,
         envelope: Envelope,
-        headers: Headers,
+        mut headers: Headers,
         lateness: Duration,
     ) {
         let for_us = envelope.to == self.settings.identity.incarnation;
@@ -281,9 +284,10 @@ impl<T> Core<T> {
             CANCEL_SUBJECT if self.cancel_forwarded(now, route, &envelope.payload) => return,
             _ => {}
         }
+        let sender = self.sender(route, None, &mut headers);
         self.outputs.push_back(Output::Deliver(Delivery {
             peer,
-            role: self.role(route),
+            sender,
             route,
             request: envelope.request,
             subject: envelope.subject,
