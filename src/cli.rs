@@ -19,6 +19,8 @@ use failure::{Exit, Failure};
 use interrupt::interrupted;
 use output::Output;
 
+mod access;
+mod backup;
 mod bench;
 mod call;
 mod check;
@@ -194,6 +196,9 @@ enum Command {
     /// Generate keys and manage the allow-list.
     #[command(subcommand)]
     Key(key::Command),
+    /// Manage identities, permissions and quotas.
+    #[command(subcommand)]
+    Access(access::Command),
     /// Send a request to whichever node serves its subject, and print the reply.
     Call(call::Args),
     /// Send a request to a chosen node, and print the reply.
@@ -216,8 +221,11 @@ enum Command {
     Recover(recover::Args),
     /// Export the cluster's keys and topics to a text file.
     Dump(dump::Args),
-    /// Import a dump into a cluster.
+    /// Import a dump or a scheduled backup into a cluster.
     Restore(restore::Args),
+    /// List the scheduled backups, or take one now.
+    #[command(subcommand)]
+    Backup(backup::Command),
     /// Validate or print a configuration.
     #[command(subcommand)]
     Config(config::Command),
@@ -315,7 +323,8 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
         // A node sets up log output from its configuration.
         Command::Serve(_) => {}
-        Command::Bench(_)
+        Command::Access(_)
+        | Command::Bench(_)
         | Command::Check(_)
         | Command::Cluster(_)
         | Command::Completions(_)
@@ -337,12 +346,14 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         | Command::Call(_)
         | Command::Request(_)
         | Command::Restore(_)
+        | Command::Backup(_)
         | Command::Status(_)
         | Command::Subscribe(_)
         | Command::Tick(_)
         | Command::Version => context.start_log()?,
     }
     match command {
+        Command::Access(command) => wait(access::run(command, context)),
         Command::Bench(args) => wait(bench::run(args, context)),
         Command::Check(args) => wait(check::run(args, context)),
         Command::Cluster(command) => wait(cluster::run(command, context)),
@@ -360,6 +371,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Peers(args) => wait(peers::run(args, context)),
         Command::Dump(args) => wait(dump::run(args, context)),
         Command::Restore(args) => wait(restore::run(args, context)),
+        Command::Backup(command) => wait(backup::run(command, context)),
         Command::Publish(args) => wait(publish::run(args, context)),
         Command::Recover(args) => recover::run(args, context),
         Command::Repair(args) => repair::run(args, context),

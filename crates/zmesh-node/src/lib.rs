@@ -9,6 +9,8 @@
 #![cfg_attr(not(feature = "replica"), allow(dead_code, unreachable_pub))]
 
 pub mod access;
+#[doc(hidden)]
+pub mod backup;
 pub mod call;
 #[cfg(feature = "document")]
 pub mod document;

@@ -4,6 +4,8 @@
 //! short-lived. At most a thousand topics, a thousand consumer groups and a thousand cursors are
 //! reported.
 
+mod access;
+mod backups;
 mod consumers;
 mod memory;
 mod messaging;
@@ -68,6 +70,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     memory::memory(mesh.node.budget(), &mut text);
     messaging::publications(&mesh.node, &mut text);
     messaging::sites(&mesh.node, &mut text);
+    access::access(&mesh.node, &mut text);
     numbers.replicas(&mut text);
     numbers.store(&mut text);
     numbers.consumers(&mut text);
@@ -75,6 +78,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     if let Some(host) = &mesh.host {
         outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
     }
+    backups::backups(&mesh.node, &mut text);
     durations(mesh, &mut text);
     requests(mesh, traffic, &mut text);
     tcp(&mesh.tcp.lock(), &mut text);
