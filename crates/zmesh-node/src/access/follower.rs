@@ -24,7 +24,7 @@ use crate::log::Log;
 use crate::node::{
     Event, Events, HUB_POLICY_LABEL, HandlerError, Node, RegisterError, UPLINK_LABEL,
 };
-use crate::protocol::system::Labels;
+use crate::protocol::system::{LABELS_MAX, Labels};
 
 const SUBJECT: &str = "_access.policy";
 /// The label of members and gateways. Only a peer's key may set it.
@@ -264,8 +264,16 @@ impl Follower {
     fn announce(&self, node: &Node, survey: &Survey) {
         let version = self.version().map(|version| version.to_string());
         let is_source = survey.sources.iter().any(|it| matches!(it.kind, Kind::Hub | Kind::Own));
-        node.set_system_label(LABEL, version.clone().filter(|_| is_source));
-        node.set_system_label(HUB_POLICY_LABEL, version.filter(|_| survey.is_hub));
+        for (label, is_due) in [(LABEL, is_source), (HUB_POLICY_LABEL, survey.is_hub)] {
+            let version = version.clone().filter(|_| is_due);
+            // Peers would reject all labels of a node that has too many.
+            let is_full = |all: Labels| all.len() >= LABELS_MAX && !all.contains_key(label);
+            if version.is_some() && is_full(node.labels()) {
+                tracing::error!("cannot announce the access policy: this node has too many labels");
+            } else {
+                node.set_system_label(label, version);
+            }
+        }
     }
 
     fn version(&self) -> Option<Version> {
