@@ -4,6 +4,7 @@
 //! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver`
 //! and `dispatch` are the shell around it.
 
+mod admission;
 mod any;
 mod body;
 mod builder;
@@ -80,7 +81,8 @@ pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as en
 pub use self::handler_queue::Keep;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
-    PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
+    HUB_POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL,
+    UPLINK_LABEL, VISITOR_LABEL,
 };
 pub(crate) use self::register::SERVED_MAX;
 pub use self::register::{HandlerId, On, RegisterError};
@@ -158,8 +160,8 @@ struct Handle {
     memory: Arc<Memory>,
     keys: Option<KeyPair>,
     finished: watch::Receiver<bool>,
-    /// The per-node state of the `site`, `publish`, `call` and `replica` modules.
-    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 4]>,
+    /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
+    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 5]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
     weak: Option<Arc<Self>>,
 }
@@ -280,9 +282,9 @@ impl Node {
         self.handle.shared.with(|core, now| core.connect(now, address))
     }
 
-    /// Replaces the allow-list: only peers on the new list may connect. Joined peers whose keys are
-    /// not on the list are disconnected immediately. Has no effect on a node that was started
-    /// without keys or without an allow-list.
+    /// Replaces the allow-list: only peers on the new list, or with an identity in the cluster's
+    /// access policy, may connect. Other joined peers are disconnected immediately. Has no effect on
+    /// a node that was started without keys or without an allow-list.
     pub fn allow(&self, allowed: AllowList) {
         self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
     }
