@@ -292,7 +292,8 @@ impl Node {
         subject: &str,
         payload: Bytes,
     ) -> Result<(), TickError> {
-        self.send_tick(to.as_ref(), subject, &Ok(Body::raw(payload, Headers::new(), None)), true)
+        let body = Body::raw(payload, Headers::new(), self.behalf.clone());
+        self.send_tick(to.as_ref(), subject, &Ok(body), true)
     }
 
     /// Like [`system_tick`](Self::system_tick), but only if the peer currently has this label;
@@ -316,7 +317,8 @@ impl Node {
         headers: &Headers,
         announced: Option<&RequiredLabel>,
     ) -> Result<(), TickError> {
-        let message = Message { headers, ..Message::of_system(subject, payload) };
+        let behalf = self.acts_for();
+        let message = Message { headers, behalf, ..Message::of_system(subject, payload) };
         self.handle.shared.with(|core, now| {
             let announces = |announced| core.peers().announces(to.as_str(), announced);
             match announced.and_then(announces) {

@@ -121,6 +121,9 @@ pub(super) async fn publish_except(
     }
     // Yield periodically, so that the node can send while a task publishes in a loop.
     tokio::task::consume_budget().await;
+    // The message was checked for whom it is published. Subscribers check this node.
+    let itself = node.acts_for().map(|_| node.itself());
+    let node = itself.as_ref().unwrap_or(node);
     let service = Service::of(node);
     let try_offer = || service.offer(node, from, content, &is_skipped);
     let offer = match try_offer() {
