@@ -25,7 +25,7 @@ const LAYERS: &[&[&str]] = &[
     &["wal"],
     &["consensus"],
     &["replica"],
-    &["kv", "log", "publish"],
+    &["kv", "log", "publish", "restriction"],
     &["access", "call", "document", "service"],
     &["status", "relay"],
     &["host", "start"],

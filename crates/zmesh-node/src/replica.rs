@@ -27,6 +27,7 @@ mod labels;
 mod levels;
 mod locator;
 mod operation;
+mod owner;
 mod roster;
 mod stamp;
 mod submission;
@@ -34,6 +35,8 @@ mod successor;
 
 #[cfg(not(feature = "replica"))]
 mod absent;
+#[cfg(feature = "replica")]
+mod admission;
 #[cfg(feature = "replica")]
 mod announce;
 #[cfg(feature = "replica")]
@@ -50,6 +53,8 @@ mod driver;
 mod handle;
 #[cfg(feature = "replica")]
 mod hashes;
+#[cfg(feature = "replica")]
+mod inspection;
 #[cfg(feature = "replica")]
 mod machine;
 #[cfg(feature = "replica")]
@@ -135,6 +140,9 @@ pub use handle::WeakReplica;
 pub use handle::{Replica, block_on};
 #[cfg(feature = "replica")]
 pub use hashes::StateHash;
+#[cfg(feature = "replica")]
+#[doc(hidden)]
+pub use inspection::{Checked, Inspection, Inspector};
 #[cfg(feature = "replica")]
 pub use machine::{
     Alarm, Effects, FEATURE_LEVEL, Image, InvalidSnapshot, Machine, image_bytes, understand_only,

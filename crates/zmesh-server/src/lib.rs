@@ -12,6 +12,7 @@ pub mod mirror;
 #[doc(hidden)]
 pub mod mutant;
 mod relay;
+mod restriction;
 #[cfg(feature = "testing")]
 pub mod testing;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::ack::Applied;
-use super::error::ReplicaError;
+
 use super::operation::{Operation, Response};
 use crate::node::{HandlerError, Node};
 
@@ -43,15 +43,16 @@ impl Replica {
         _node: &Node,
         _name: &'static str,
         _bytes: Bytes,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<(), HandlerError> {
         match *self {}
     }
 
-    pub(crate) async fn wait(
+    pub(crate) async fn wait_as(
         &self,
+        _node: &Node,
         _query: Bytes,
         _timeout: Duration,
-    ) -> Result<Applied, ReplicaError> {
+    ) -> Result<Applied, HandlerError> {
         match *self {}
     }
 }

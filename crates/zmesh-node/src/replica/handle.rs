@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::ack::Applied;
 use super::ack::{Acknowledged, Acks};
+use super::admission::{Admission, Asker};
 use super::core::Reply;
 use super::error::ReplicaError;
 use super::machine::Machine;
@@ -113,7 +114,9 @@ impl Replica {
     {
         let others = settings.members.iter().filter(|_| !settings.join);
         let others = others.filter(|member| *member != node.id());
-        let shared = Arc::new(Shared::new(node.clock(), others.cloned().collect()).on(node));
+        let admission = Admission::new(name, Arc::clone(node.guard()), machine.inspector());
+        let shared =
+            Arc::new(Shared::new(node.clock(), admission, others.cloned().collect()).on(node));
         service::register(node, name, &shared)?;
         let (running, of_node) = (Arc::clone(&shared), node.clone());
         node.spawn(async move {
@@ -372,8 +375,19 @@ impl Replica {
         node: &Node,
         name: &'static str,
         bytes: Bytes,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<(), HandlerError> {
         service::send(node, name, &self.handle.shared, bytes).await
+    }
+
+    /// Like [`wait`](Self::wait), with the rights of whomever `node` acts for.
+    pub(crate) async fn wait_as(
+        &self,
+        node: &Node,
+        query: Bytes,
+        timeout: Duration,
+    ) -> Result<Applied, HandlerError> {
+        let shared = &self.handle.shared;
+        service::wait(shared, (node, &Asker::Local), query, shared.clock.now() + timeout).await
     }
 
     /// The agreed feature level as of this replica's applied index; see

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::applied_log::AppliedLog;
+use super::inspection::Inspector;
 use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
@@ -73,6 +74,19 @@ pub trait Machine {
     /// ids; see [`Sessions`](super::Sessions).
     fn inquire(&self, _id: CommandId, _is_under_way: bool) -> Bytes {
         Bytes::new()
+    }
+
+    /// Like [`inquire`](Self::inquire), for a caller that sees only the commands of `owner`.
+    #[doc(hidden)]
+    fn inquire_as(&self, id: CommandId, _owner: u64, is_in_flight: bool) -> Bytes {
+        self.inquire(id, is_in_flight)
+    }
+
+    /// Which rights the commands and queries need. Without an inspector, all need the right to call
+    /// the service's name.
+    #[doc(hidden)]
+    fn inspector(&self) -> Option<&'static dyn Inspector> {
+        None
     }
 
     /// All active timers. Called when the replica becomes the leader.

@@ -6,6 +6,8 @@
 //! operation is retried only if it definitely had no effect. It is never forwarded to a node that
 //! has the leader's name but belongs to another cluster.
 //!
+//! Every replica on the way [checks](super::admission) the operation under its caller's identity.
+//!
 //! | subject | |
 //! |---|---|
 //! | `_NAME.command` | a command, forwarded to the leader |
@@ -30,6 +32,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 
 use super::ack::Acks;
+use super::admission::{Admitted, Asker, Purpose};
 use super::caller::has_caller_left;
 use super::core::Reply;
 use super::error::ReplicaError;
@@ -53,6 +56,9 @@ use large_replies::{encode_if_fits, encode_when_fits};
 
 mod fast_path;
 mod large_replies;
+mod waiting;
+
+pub(super) use waiting::wait;
 
 /// Maximum number of concurrent operations. The core limits their resource use.
 const OPERATIONS_MAX: usize = 65_536;
@@ -167,7 +173,8 @@ async fn query_stale(
     call: Call,
 ) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
-    let query = call.payload;
+    let (sender, admission) = (call.peer.sender(), &shared.admission);
+    let query = admission.admit_sender(sender, Operation::Query, call.payload, Purpose::Run)?.bytes;
     let reply = shared.operate(|reply| Input::ReadStale { query, reply }).await;
     let applied = reply.map_err(|error| refusal(&error, None))?;
     encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
@@ -180,8 +187,9 @@ async fn query_wait(
 ) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let deadline = shared.clock.now() + time_to_work(&shared, call.peer.time_left());
-    let reply = shared.wait(call.payload, deadline).await;
-    let applied = reply.map_err(|error| refusal(&error, None))?;
+    let (own, asker) =
+        (node.upgrade().ok_or_else(gone)?, Asker::Remote(call.peer.sender().clone()));
+    let applied = wait(&shared, (&own, &asker), call.payload, deadline).await?;
     encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
 }
 
@@ -200,7 +208,7 @@ fn submit(shared: &Shared, operation: Operation, bytes: Bytes, deadline: Time, r
             None => return malformed(reply),
         },
         Operation::Inquire => match decode_id(bytes) {
-            Some(id) => Input::Inquire { id, deadline, reply },
+            Some((id, owner)) => Input::Inquire { id, owner, deadline, reply },
             None => return malformed(reply),
         },
         Operation::Member(verb) => Input::Member { verb, name: bytes, deadline, reply },
@@ -232,12 +240,14 @@ impl Service {
         let shared = self.replica.upgrade().ok_or_else(gone)?;
         let node = self.node.upgrade().ok_or_else(gone)?;
         let deadline = shared.clock.now() + time_to_work(&shared, left);
-        let forwarder = Forwarder { name: self.name, operation: self.operation, node, shared };
+        let asker = Asker::Remote(call.peer.sender().clone());
+        let forwarder =
+            Forwarder { name: self.name, operation: self.operation, node, shared, asker };
         let held = forwarder.shared.hold(bytes.len());
         let Some(_held) = held else { return Err(forwarder.refuse(&ReplicaError::ProposalsFull)) };
         let response = match direct {
             true => {
-                let reply = forwarder.run_locally(bytes, deadline).await;
+                let reply = forwarder.run_locally(bytes, deadline).await?;
                 reply.map(Response::Applied).map_err(|error| forwarder.refuse(&error))
             }
             false => forwarder.route(bytes, deadline).await,
@@ -250,12 +260,14 @@ impl Service {
         let (Some(shared), Some(node)) = (self.replica.upgrade(), self.node.upgrade()) else {
             return Ok(Bytes::new());
         };
-        let forwarder = Forwarder { name: self.name, operation: self.operation, node, shared };
+        let asker = Asker::Remote(call.peer.sender().clone());
+        let forwarder =
+            Forwarder { name: self.name, operation: self.operation, node, shared, asker };
         let shared = Arc::clone(&forwarder.shared);
         let held = shared.hold(call.payload.len());
         let taken = match held {
             Some(_) => forwarder.send_unacknowledged(call.payload, direct).await,
-            None => Err(ReplicaError::ProposalsFull),
+            None => Err(refusal(&ReplicaError::ProposalsFull, None)),
         };
         if let Err(error) = taken {
             tracing::debug!(%error, "dropped a fire-and-forget command");
@@ -269,15 +281,15 @@ impl Service {
 ///
 /// # Errors
 ///
-/// [`ReplicaError`]: the command was not submitted.
+/// [`HandlerError`]: the command was not submitted.
 pub(super) async fn send(
     node: &Node,
     name: &'static str,
     shared: &Arc<Shared>,
     bytes: Bytes,
-) -> Result<(), ReplicaError> {
+) -> Result<(), HandlerError> {
     let (node, shared) = (node.clone(), Arc::clone(shared));
-    Forwarder { name, operation: Operation::Command, node, shared }
+    Forwarder { name, operation: Operation::Command, node, shared, asker: Asker::Local }
         .send_unacknowledged(bytes, false)
         .await
 }
@@ -293,7 +305,7 @@ pub(super) async fn operate(
 ) -> Result<Response, HandlerError> {
     let deadline = shared.clock.now() + timeout;
     let (node, shared) = (node.clone(), Arc::clone(shared));
-    Forwarder { name, operation, node, shared }.route(bytes, deadline).await
+    Forwarder { name, operation, node, shared, asker: Asker::Local }.route(bytes, deadline).await
 }
 
 /// Routes one operation to the leader.
@@ -302,6 +314,7 @@ struct Forwarder {
     operation: Operation,
     node: Node,
     shared: Arc<Shared>,
+    asker: Asker,
 }
 
 /// The replica that an operation is forwarded to: the leader, or a relay.
@@ -312,34 +325,49 @@ struct Hop<'a> {
 }
 
 impl Forwarder {
-    async fn run_locally(&self, bytes: Bytes, deadline: Time) -> Reply {
+    fn admit(&self, bytes: Bytes, purpose: Purpose) -> Result<Admitted, HandlerError> {
+        self.shared.admission.admit((&self.node, &self.asker), self.operation, bytes, purpose)
+    }
+
+    /// Returns the replica's reply, or a denial.
+    async fn run_locally(&self, bytes: Bytes, deadline: Time) -> Result<Reply, HandlerError> {
+        let purpose = if self.shared.leads() { Purpose::Run } else { Purpose::Verify };
+        let Admitted { bytes, review } = self.admit(bytes, purpose)?;
         let (ticket, answer) = Ticket::awaited();
         submit(&self.shared, self.operation, bytes, deadline, ticket);
-        match self.operation == Operation::Command {
+        let reply = match self.operation == Operation::Command {
             true => self.shared.committing(answer).await,
             false => answer.await,
+        };
+        match reply {
+            Ok(applied) => self.shared.admission.review(review.as_ref(), applied).map(Ok),
+            Err(error) => Ok(Err(error)),
         }
     }
 
     /// Proposes a command locally or forwards it to the leader, without reporting the outcome.
-    async fn send_unacknowledged(&self, bytes: Bytes, direct: bool) -> Result<(), ReplicaError> {
+    async fn send_unacknowledged(&self, bytes: Bytes, direct: bool) -> Result<(), HandlerError> {
         let leader = self.shared.leadership().leader;
-        match leader {
+        let sent = match leader {
             Some(leader) if leader != *self.node.id() && !direct => {
+                self.admit(bytes.clone(), Purpose::Verify)?;
                 let subject = self.operation.subject(self.name) + ".direct";
                 let announced = self.locator().and_then(|locator| locator.announced());
-                let sent = self.node.system_tick_if_announced(&leader, &subject, &bytes, announced);
+                let node = self.asker.forwarding(&self.node);
+                let sent = node.system_tick_if_announced(&leader, &subject, &bytes, announced);
                 sent.map_err(|_| ReplicaError::NotLeader { leader: Some(leader) })
             }
             Some(_) | None => {
                 // The requested level is irrelevant, because no caller waits for a response.
-                let (_, command) = Acks::split(bytes).ok_or(ReplicaError::CommandEmpty)?;
+                let (_, command) =
+                    Acks::split(self.admit(bytes, Purpose::Run)?.bytes).unwrap_or_default();
                 let deadline = self.shared.clock.now() + self.shared.request_timeout;
                 let acks = Acks::None;
                 let input = |reply| Input::Propose { command, acks, deadline, reply };
                 self.shared.operate(input).await.map(drop)
             }
-        }
+        };
+        sent.map_err(|error| refusal(&error, None))
     }
 
     /// Tries locally or at the leader until the operation succeeds, fails permanently or times out.
@@ -352,7 +380,7 @@ impl Forwarder {
                     Ok(answer) => return Ok(Response::Encoded(answer)),
                     Err(refusal) => refusal,
                 },
-                None => match self.run_locally(bytes.clone(), deadline).await {
+                None => match self.run_locally(bytes.clone(), deadline).await? {
                     Ok(applied) => return Ok(Response::Applied(applied)),
                     Err(error) if is_gone(&error) => return Err(self.refuse(&error)),
                     Err(error) => self.refuse(&error),
@@ -403,9 +431,10 @@ impl Forwarder {
         bytes: Bytes,
         deadline: Time,
     ) -> Result<Bytes, HandlerError> {
+        self.admit(bytes.clone(), Purpose::Verify)?;
         let left = deadline.saturating_since(self.shared.clock.now());
-        let kind = self.operation.kind(&bytes);
-        let reply = locator.request(&self.node, (&to, &subject), bytes, kind, left).await;
+        let (kind, node) = (self.operation.kind(&bytes), self.asker.forwarding(&self.node));
+        let reply = locator.request(&node, (&to, &subject), bytes, kind, left).await;
         reply.map_err(|error| failed(self.operation, error))
     }
 
@@ -464,10 +493,10 @@ fn refusal(error: &ReplicaError, leader: Option<(NodeId, String)>) -> HandlerErr
     HandlerError::new(error.code(), message)
 }
 
-/// Decodes a command id from `session u64 | serial u64`, little endian.
-fn decode_id(mut bytes: Bytes) -> Option<CommandId> {
+/// Decodes a command id from `session u64 | serial u64`, little endian. Its owner may follow.
+fn decode_id(mut bytes: Bytes) -> Option<(CommandId, Bytes)> {
     let (session, serial) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
-    bytes.is_empty().then_some(CommandId { session, serial })
+    matches!(bytes.len(), 0 | 8).then_some((CommandId { session, serial }, bytes))
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@
 //!
 //! A client that writes only once uses a [named command](names) instead of opening a session.
 //!
+//! A session or name with an [owner](super::owner) does not exist for other owners.
+//!
 //! Pure and deterministic. Invariants: each sequence number of a session is applied at most once; a
 //! session's id is the [number](Effects::number) of the command that opened it, and is never
 //! reused.
@@ -22,6 +24,7 @@ use bytes::Bytes;
 
 use super::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use super::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
+use super::owner;
 use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{self, Logged, Stamp};
 use crate::replica::submission::CommandId;
@@ -38,7 +41,7 @@ use super::submission::{
 /// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
 const LEAP: u64 = 1 << 40;
 /// The size of a submission without its command.
-const ENVELOPE_BYTES_MAX: usize = 25;
+const ENVELOPE_BYTES_MAX: usize = 25 + owner::PREFIX_BYTES;
 
 /// Limits on session state. They are part of the replicated state machine, so they must be equal on
 /// all replicas.
@@ -90,6 +93,7 @@ pub struct Sessions<M> {
 /// The session of one client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Session {
+    owner: u64,
     idle: Duration,
     /// The [number](Effects::number) of the session's latest submission.
     active: u64,
@@ -146,8 +150,13 @@ impl<M: Machine> Sessions<M> {
     /// Looks up the outcome of a command in the applied state, which does not cover commands in
     /// progress.
     pub fn inquire_into(&self, id: CommandId) -> Inquiry {
+        self.look_up(id, 0)
+    }
+
+    fn look_up(&self, id: CommandId, owner: u64) -> Inquiry {
         if id.is_name() {
-            return match self.names.find(id) {
+            return match self.names.find(id, owner) {
+                Some(named) if named.owner != owner => Inquiry::Forgotten,
                 Some(Named { index, response, .. }) => {
                     Inquiry::Done { index: *index, response: response.clone() }
                 }
@@ -155,7 +164,7 @@ impl<M: Machine> Sessions<M> {
                 None => Inquiry::Forgotten,
             };
         }
-        let Some(session) = self.sessions.get(&id.session) else { return Inquiry::Expired };
+        let Some(session) = self.session(id.session, owner) else { return Inquiry::Expired };
         if id.serial < session.lowest {
             return Inquiry::Forgotten;
         }
@@ -165,7 +174,16 @@ impl<M: Machine> Sessions<M> {
         }
     }
 
-    fn submit(&mut self, index: u64, submission: Submission, effects: &mut Effects) -> Outcome {
+    fn session(&self, id: u64, owner: u64) -> Option<&Arc<Session>> {
+        self.sessions.get(&id).filter(|session| session.admits(owner))
+    }
+
+    fn submit(
+        &mut self,
+        index: u64,
+        (owner, submission): (u64, Submission),
+        effects: &mut Effects,
+    ) -> Outcome {
         match submission {
             // Respond exactly like builds that do not support this submission.
             Submission::Above { .. } if effects.level() < 2 => {
@@ -176,7 +194,9 @@ impl<M: Machine> Sessions<M> {
                 Outcome::Done { index, response: Bytes::new() }
             }
             Submission::End { session } => {
-                self.end(session, effects);
+                if self.session(session, owner).is_some() {
+                    self.end(session, effects);
+                }
                 Outcome::Done { index, response: Bytes::new() }
             }
             Submission::Expire { session, seen } => {
@@ -189,10 +209,10 @@ impl<M: Machine> Sessions<M> {
             }
             Submission::Numbered { id, lowest, command } => {
                 let result = match id.is_name() && effects.level() >= NAMES_LEVEL {
-                    true => self.named(index, (id, lowest), &command, effects),
+                    true => self.named(index, (owner, id, lowest), &command, effects),
                     // Below `NAMES_LEVEL`, a name is treated as an unknown session, as in earlier
                     // builds.
-                    false => self.numbered(index, id, lowest, &command, effects),
+                    false => self.numbered(index, (owner, id, lowest), &command, effects),
                 };
                 if result.as_ref().map(|(applied, _)| *applied) != Ok(index) {
                     self.inner.skip(index, &command);
@@ -208,7 +228,7 @@ impl<M: Machine> Sessions<M> {
             }
             Submission::Open { idle } => {
                 let id = index + self.lift;
-                self.open(id, idle, effects);
+                self.open(id, owner, idle, effects);
                 Outcome::Done { index: id, response: Bytes::new() }
             }
         }
@@ -218,13 +238,12 @@ impl<M: Machine> Sessions<M> {
     fn numbered(
         &mut self,
         index: u64,
-        id: CommandId,
-        lowest: u64,
+        (owner, id, lowest): (u64, CommandId, u64),
         command: &Bytes,
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
-        let session = self.sessions.get_mut(&id.session).ok_or(SessionError::Expired)?;
-        let session = Arc::make_mut(session);
+        let session = self.sessions.get_mut(&id.session).filter(|it| it.admits(owner));
+        let session = Arc::make_mut(session.ok_or(SessionError::Expired)?);
         session.active = index + self.lift;
         session.acknowledge(lowest);
         if id.serial < session.lowest {
@@ -263,28 +282,29 @@ impl<M: Machine> Sessions<M> {
     fn named(
         &mut self,
         index: u64,
-        (id, began): (CommandId, u64),
+        (owner, id, began): (u64, CommandId, u64),
         command: &Bytes,
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
-        if let Some(known) = self.names.recall(id, began)? {
+        if let Some(known) = self.names.recall(id, owner, began)? {
             return Ok((known.index, known.response.clone()));
         }
         let response = self.apply_inner(index, command, effects);
         if !effects.is_stale {
-            let named = Named { id, index, began, response: response.clone() };
+            let named = Named { id, owner, index, began, response: response.clone() };
             self.names.keep(named, &self.limits);
         }
         Ok((index, response))
     }
 
-    fn open(&mut self, id: u64, idle: Duration, effects: &mut Effects) {
+    fn open(&mut self, id: u64, owner: u64, idle: Duration, effects: &mut Effects) {
         while self.sessions.len() >= self.limits.sessions.max(1) {
             let longest = self.sessions.iter().min_by_key(|(_, session)| session.active);
             let Some((&longest, _)) = longest else { break };
             self.end(longest, effects);
         }
         let session = Session {
+            owner,
             idle: idle.clamp(IDLE_MIN, IDLE_MAX),
             active: id,
             lowest: 0,
@@ -352,15 +372,21 @@ impl<M: Machine> Machine for Sessions<M> {
                 return Outcome::Done { index, response: Bytes::new() }.encode();
             }
         }
+        let (owner, _) = owner::detach(command);
         let outcome = match Submission::decode(command) {
-            Ok(submission) => self.submit(index, submission, effects),
+            // Builds without stamps do not know owners either.
+            Ok(_) if owner.is_some() && effects.level() < stamp::LEVEL => {
+                self.skip(index, command);
+                Outcome::Refused(SessionError::Malformed)
+            }
+            Ok(submission) => self.submit(index, (owner.unwrap_or(0), submission), effects),
             Err(error) => Outcome::Refused(error),
         };
         outcome.encode()
     }
 
     fn skip(&mut self, index: u64, command: &Bytes) {
-        if let Some(command) = inner_command(command) {
+        if let Some(command) = Submission::command_of(command) {
             self.inner.skip(index, &command);
         }
     }
@@ -374,7 +400,7 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
-        self.inner.prefetch_commands(&mut commands.filter_map(|it| inner_command(&it)));
+        self.inner.prefetch_commands(&mut commands.filter_map(|it| Submission::command_of(&it)));
     }
 
     fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
@@ -397,8 +423,12 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn inquire(&self, id: CommandId, is_in_flight: bool) -> Bytes {
-        let known = self.inquire_into(id);
-        let is_unknown_name = id.is_name() && !matches!(known, Inquiry::Done { .. });
+        self.inquire_as(id, 0, is_in_flight)
+    }
+
+    fn inquire_as(&self, id: CommandId, owner: u64, is_in_flight: bool) -> Bytes {
+        let known = self.look_up(id, owner);
+        let is_unknown_name = id.is_name() && self.names.find(id, owner).is_none();
         if is_in_flight && (is_unknown_name || known == Inquiry::NotSeen) {
             return Inquiry::InProgress.encode();
         }
@@ -423,12 +453,15 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
-        inner_command(command).is_some_and(|command| self.inner.may_start_ttl(&command))
+        Submission::command_of(command).is_some_and(|command| self.inner.may_start_ttl(&command))
     }
 
     fn stage(&self, command: &Bytes) -> Stage {
-        let is_applied = |id| matches!(self.inquire_into(id), Inquiry::Done { .. });
-        match inner_command(command).map_or(Stage::Plain, |command| self.inner.stage(&command)) {
+        let owner = || owner::detach(command).0.unwrap_or(0);
+        let is_applied = |id| matches!(self.look_up(id, owner()), Inquiry::Done { .. });
+        match Submission::command_of(command)
+            .map_or(Stage::Plain, |command| self.inner.stage(&command))
+        {
             Stage::Unprepared if self.command_id(command).is_some_and(is_applied) => Stage::Plain,
             stage @ (Stage::Plain | Stage::Prepared | Stage::Unprepared) => stage,
         }
@@ -438,7 +471,7 @@ impl<M: Machine> Machine for Sessions<M> {
         let mut prepare = self.inner.preparer(now, bytes_max.saturating_sub(ENVELOPE_BYTES_MAX));
         Box::new(move |submission, is_trial| {
             // The command is the last field of a submission.
-            let command = inner_command(submission).unwrap_or_default();
+            let command = Submission::command_of(submission).unwrap_or_default();
             let envelope = &submission[..submission.len() - command.len()];
             Some(match prepare(&command, is_trial)? {
                 Attempt::Interrupted => Attempt::Interrupted,
@@ -490,6 +523,11 @@ impl<M: Machine> Machine for Sessions<M> {
 }
 
 impl Session {
+    /// Whether a caller may use the session. One without an owner has every right.
+    fn admits(&self, owner: u64) -> bool {
+        owner == 0 || owner == self.owner
+    }
+
     fn acknowledge(&mut self, lowest: u64) {
         if lowest <= self.lowest {
             return;
@@ -525,7 +563,8 @@ impl AppliedLog for InnerLog<'_> {
     fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError> {
         let AppliedCommands { commands, next } = self.0.commands(from, bytes_max)?;
         let inside = commands.into_iter();
-        let inside = inside.filter_map(|(index, bytes)| Some((index, inner_command(&bytes)?)));
+        let inside =
+            inside.filter_map(|(index, bytes)| Some((index, Submission::command_of(&bytes)?)));
         Ok(AppliedCommands { commands: inside.collect(), next })
     }
 
@@ -535,18 +574,6 @@ impl AppliedLog for InnerLog<'_> {
 
     fn depends_on_now(&self) {
         self.0.depends_on_now();
-    }
-}
-
-/// Extracts the inner state machine's command from a submission, if there is one.
-fn inner_command(submission: &Bytes) -> Option<Bytes> {
-    match Submission::decode(submission).ok()? {
-        Submission::Numbered { command, .. } | Submission::Once { command } => Some(command),
-        Submission::Above { .. }
-        | Submission::End { .. }
-        | Submission::Expire { .. }
-        | Submission::Mark
-        | Submission::Open { .. } => None,
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use uuid::Uuid;
 
 use super::ack::Acks;
+use super::admission::Admission;
 use super::core::Reply;
 use super::error::{ReplicaError, StopCause, Stopped};
 use super::locator::Locator;
@@ -72,7 +73,7 @@ pub enum Progress {
 /// An input for the driver.
 pub(super) enum Input {
     Frame { from: NodeId, frame: Bytes },
-    Inquire { id: CommandId, deadline: Time, reply: Ticket },
+    Inquire { id: CommandId, owner: Bytes, deadline: Time, reply: Ticket },
     Member { verb: Verb, name: Bytes, deadline: Time, reply: Ticket },
     Propose { command: Bytes, acks: Acks, deadline: Time, reply: Ticket },
     Read { query: Bytes, deadline: Time, reply: Ticket },
@@ -101,6 +102,7 @@ impl Input {
 
 /// The state that the handle, the handlers and the driver share.
 pub(super) struct Shared {
+    pub(super) admission: Admission,
     pub(super) clock: Clock,
     inbox: Mutex<Inbox>,
     pub(super) wake: Notify,
@@ -191,9 +193,10 @@ enum Gate {
 }
 
 impl Shared {
-    pub(super) fn new(clock: Clock, missing: Vec<NodeId>) -> Self {
+    pub(super) fn new(clock: Clock, admission: Admission, missing: Vec<NodeId>) -> Self {
         let no_leader = Leadership { role: None, term: 0, leader: None };
         Self {
+            admission,
             clock,
             inbox: Mutex::default(),
             wake: Notify::new(),
@@ -467,7 +470,9 @@ mod tests {
     /// always fits.
     #[tokio::test]
     async fn held_operations_are_limited_in_bytes_and_released_when_answered() {
-        let shared = Arc::new(Shared::new(Clock::start(), Vec::new()));
+        let guard = Arc::new(crate::guard::Guard::new(Clock::start()));
+        let admission = Admission::new("s", guard, None);
+        let shared = Arc::new(Shared::new(Clock::start(), admission, Vec::new()));
         let first = shared.hold(HELD_BYTES_MAX + 1).expect("nothing else is held");
         assert!(shared.hold(1).is_none(), "over the limit");
         drop(first);

@@ -23,7 +23,8 @@
 //! with the highest bit set to distinguish it from a session id. Builds that predate names find no
 //! such session, and reject the command as expired. Newer builds do the same below feature level 3.
 //!
-//! In the log, a submission may follow the leader's [stamp](super::stamp), which decoding skips.
+//! In the log, a submission may follow the leader's [stamp](super::stamp) and its
+//! [owner](super::owner), which decoding skips.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -31,7 +32,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::stamp::Stamp;
+use super::owner;
 use crate::error::ErrorCode;
 
 /// The minimum idle timeout of a session, regardless of what its client requests.
@@ -329,7 +330,7 @@ impl Submission {
     ///
     /// [`SessionError::Malformed`]: the bytes are not a valid submission. This includes an empty command, a sequence number of 0 or below `lowest`, and a number above the limit.
     pub fn decode(bytes: &Bytes) -> Result<Self, SessionError> {
-        let mut input = Stamp::detach(bytes).map_or_else(|| bytes.clone(), |(_, rest)| rest);
+        let (_, mut input) = owner::detach(bytes);
         let kind = input.try_get_u8().map_err(|_| SessionError::Malformed)?;
         if kind == ONCE {
             return if input.is_empty() {
@@ -358,6 +359,23 @@ impl Submission {
             _ => return Err(SessionError::Malformed),
         };
         if input.is_empty() { Ok(submission) } else { Err(SessionError::Malformed) }
+    }
+
+    /// The state machine's command in an encoded submission, if there is one.
+    pub(super) fn command_of(bytes: &Bytes) -> Option<Bytes> {
+        match Self::decode(bytes).ok()? {
+            Self::Numbered { command, .. } | Self::Once { command } => Some(command),
+            Self::Above { .. }
+            | Self::End { .. }
+            | Self::Expire { .. }
+            | Self::Mark
+            | Self::Open { .. } => None,
+        }
+    }
+
+    /// Whether an encoded submission concerns only its caller, and has neither stamp nor owner.
+    pub(super) fn is_of_client(bytes: &[u8]) -> bool {
+        matches!(bytes.first().copied(), Some(END | NUMBERED | ONCE | OPEN))
     }
 
     /// Whether an encoded submission has the same effect however often it is applied.

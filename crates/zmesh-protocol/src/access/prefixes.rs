@@ -20,6 +20,10 @@ impl<T> Prefixes<T> {
         self.entries.is_empty()
     }
 
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.entries.values()
+    }
+
     /// The entries whose prefixes `name` has, longest first.
     pub(super) fn of<'a>(&'a self, name: &[u8]) -> impl Iterator<Item = &'a T> {
         self.lengths.iter().rev().filter_map(move |length| self.entries.get(name.get(..*length)?))

@@ -29,11 +29,12 @@ impl Span {
 }
 
 /// A set of names.
-#[derive(Debug, Default)]
-pub(super) struct Ranges(Vec<Span>);
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Ranges(Vec<Span>);
 
 impl Ranges {
-    pub(super) fn new(mut spans: Vec<Span>) -> Self {
+    pub fn new(mut spans: Vec<Span>) -> Self {
         spans.sort();
         let mut merged: Vec<Span> = Vec::new();
         for span in spans {
@@ -46,22 +47,22 @@ impl Ranges {
         Self(merged)
     }
 
-    pub(super) fn spans(&self) -> &[Span] {
+    pub fn spans(&self) -> &[Span] {
         &self.0
     }
 
-    pub(super) fn contains(&self, name: &[u8]) -> bool {
+    pub fn contains(&self, name: &[u8]) -> bool {
         self.after(name).first().is_some_and(|span| &span.start[..] <= name)
     }
 
     /// Whether every name from `start` to `end` is in the set.
-    pub(super) fn covers(&self, start: &[u8], end: &[u8]) -> bool {
+    pub fn covers(&self, start: &[u8], end: &[u8]) -> bool {
         let covers = |span: &Span| &span.start[..] <= start && reaches(&span.end, end);
         !is_before(start, end) || self.after(start).first().is_some_and(covers)
     }
 
     /// The parts of the set from `start` to `end`, in order.
-    pub(super) fn within(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = Span> {
+    pub fn within(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = Span> {
         let spans = if is_before(start, end) { self.after(start) } else { &[] };
         spans.iter().take_while(move |span| is_before(&span.start, end)).map(move |span| Span {
             start: Bytes::copy_from_slice(start.max(&span.start[..])),

@@ -117,6 +117,11 @@ impl Rights {
         self.0.as_ref().map(|limited| &limited.identity)
     }
 
+    /// The identities whose rules restrict these rights.
+    pub fn identities(&self) -> impl Iterator<Item = &Identity> {
+        self.restricted().map(|limited| &limited.identity)
+    }
+
     /// Whether the identity may apply `verb` to a subject, key or topic. For a subject pattern, one
     /// rule must cover all that it matches.
     #[inline]
@@ -193,6 +198,12 @@ impl Rights {
     /// The quotas that a write to `key` must not exceed.
     pub fn byte_quotas<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a ByteQuota> {
         let of_prefixes = self.grants().take(1).flat_map(move |it| it.of_prefixes.bytes.of(key));
+        self.grants().filter_map(|it| it.bytes.as_ref()).chain(of_prefixes)
+    }
+
+    /// The quotas of bytes that apply to some key, whether or not the identity may write it.
+    pub fn all_byte_quotas(&self) -> impl Iterator<Item = &ByteQuota> {
+        let of_prefixes = self.grants().take(1).flat_map(|it| it.of_prefixes.bytes.values());
         self.grants().filter_map(|it| it.bytes.as_ref()).chain(of_prefixes)
     }
 

@@ -23,14 +23,16 @@ use super::command::{
     Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response, Settled,
 };
 use super::layout::{Row, header_row, is_inner};
-use crate::codec::Malformed;
+
 #[cfg(feature = "lua")]
 use crate::replica::Preparer;
 use crate::replica::{
-    Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stage, Stamp,
+    Alarm, AppliedLog, Effects, Image, Inspector, InvalidSnapshot, Logged, Machine, Stage, Stamp,
 };
+use crate::restriction::Restriction;
 
 mod backlogs;
+mod batches;
 mod capacity;
 mod draft;
 mod events;
@@ -39,11 +41,13 @@ mod feeds;
 mod fence;
 mod history;
 mod index;
+mod inspector;
 mod key;
 mod keyspace;
 mod leases;
 mod loading;
 mod merge;
+mod meter;
 mod mirrors;
 mod moment;
 #[doc(hidden)]
@@ -56,6 +60,7 @@ mod purge;
 mod queries;
 #[doc(hidden)]
 pub mod redis;
+mod restricted;
 mod scan_order;
 mod scripted;
 mod snapshot;
@@ -75,13 +80,14 @@ use draft::{Access, Changes, Draft, Drafted};
 use index::Index;
 use keyspace::Keyspace;
 use leases::{Leases, Timing};
+use meter::Meter;
 use moment::Moment;
 use notifications::GENERIC;
 use outbox::Outputs;
 use pins::Pins;
 use queries::Request;
-use redis::batch::{BATCH, Batch, KILL, PREPARED, SCRIPTED};
-use redis::scripts::{Mode, Scripting};
+use redis::batch::{BATCH, KILL, PREPARED, SCRIPTED};
+use redis::scripts::Scripting;
 use store::{NewValue, Store};
 use transaction::Transactor;
 use version::cost;
@@ -102,6 +108,9 @@ pub struct KvMachine {
     pins: Pins,
     policy_observer: policy::Observer,
     gauge: Gauge,
+    meter: Meter,
+    /// That of the command that is being applied.
+    restriction: Option<Restriction>,
     /// Whether the stamp of the entry that is being applied has started the clock.
     is_first_stamp: bool,
     /// Runs scripts while this replica is the leader.
@@ -170,16 +179,21 @@ impl KvMachine {
             }
             Command::Grant { ttl } => {
                 let timing = Timing { now, timers: &mut self.index.timers, effects };
-                let granted = self.leases.grant(revision, ttl, timing).map_err(failed)?;
+                let owner = self.restriction.as_ref().map_or(0, |it| it.owner);
+                let granted = self.leases.grant(revision, (owner, ttl), timing).map_err(failed)?;
                 return Ok(Response::Leases { revision: self.revision(), leases: vec![granted] });
             }
             Command::Keep { lease } => {
+                self.check_lease(lease)?;
                 let timing = Timing { now, timers: &mut self.index.timers, effects };
                 let kept = self.leases.keep(revision, lease, timing).map_err(failed)?;
                 return Ok(Response::Leases { revision: self.revision(), leases: vec![kept] });
             }
             Command::Limits(limits) => self.store.limit(limits, self.store.ceiling),
-            Command::Revoke { lease } => self.end_lease(revision, lease, effects)?,
+            Command::Revoke { lease } => {
+                self.check_lease(lease)?;
+                self.end_lease(revision, lease, effects)?;
+            }
             Command::Set { key, value } => self.write_one(revision, key, Some(value), effects)?,
             Command::Transaction(transaction) => {
                 return self.transact(revision, &transaction.into(), effects);
@@ -229,7 +243,8 @@ impl KvMachine {
         let added = value.as_ref().map_or(0, |value| cost(key.len(), value.len()));
         let has_header = self.index.headers > 0 && self.store.get(&header_row(&key)).is_some();
         // The common case needs no draft.
-        if !has_header && !self.index.notified.is_on() && self.store.fits_quota(added, 0) {
+        let is_plain = !has_header && !self.index.notified.is_on() && self.restriction.is_none();
+        if is_plain && self.store.fits_quota(added, 0) {
             let new = value.map(|value| NewValue { value, lease: 0, is_new: false });
             self.commit(revision, [(key, new)], false);
             return Ok(());
@@ -263,6 +278,7 @@ impl KvMachine {
         outputs: Option<Outputs<'_>>,
         effects: &Effects,
     ) -> Result<Settled, Response> {
+        self.check_attachments(edit)?;
         let moment = Moment::new(self.time, None);
         let is_logical = self.has_clock() && !edit.names_reserved_row();
         let before = if is_logical { self.view(&moment) } else { View::rows(&self.store) };
@@ -275,6 +291,7 @@ impl KvMachine {
                     self.gauge.reject(&self.store);
                 }
             })?;
+        self.check_quotas(&drafted.changes)?;
         match is_logical {
             true => self.commit_draft(revision, drafted),
             false => self.commit_rows(revision, drafted.changes, effects),
@@ -309,31 +326,6 @@ impl KvMachine {
 
     fn keyspace<'a>(&'a self, moment: &'a Moment, access: Access) -> Keyspace<'a> {
         Keyspace::new(Draft::new(&self.store, &self.index, moment.has_clock(), access), moment)
-    }
-
-    /// Runs a batch of Redis commands, and returns the changes and the response.
-    fn run_batch(
-        &self,
-        batch: &Bytes,
-        moment: &Moment,
-        may_write: bool,
-        scripting: &mut Scripting,
-    ) -> (Drafted, Bytes) {
-        let batch = match Batch::decode(batch.clone()) {
-            Ok(batch) if batch.database.is_none() || moment.has_clock() => batch,
-            Ok(_) | Err(Malformed) => {
-                return (Drafted::default(), Response::Refused(Malformed.into()).encode());
-            }
-        };
-        let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
-        let draft = Draft::new(&self.store, &self.index, moment.has_clock(), Access::Redis);
-        let mut keyspace = Keyspace::new(draft, if moment.has_clock() { moment } else { &of_port });
-        if matches!(scripting.mode, Mode::Replay) {
-            // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
-            keyspace.now = keyspace.now.min(batch.now);
-        }
-        let (drafted, outcome) = redis::run(keyspace, &batch, may_write, scripting);
-        (drafted, outcome.encode())
     }
 
     /// Commits changes that were made to rows rather than keys. Overwriting or deleting a string
@@ -386,13 +378,14 @@ impl KvMachine {
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
         leaves_traces: bool,
     ) {
-        let Self { store, leases, index, .. } = self;
+        let Self { store, leases, index, meter, .. } = self;
         let is_traced = |row: &[u8]| leaves_traces && Row::of(row).key().is_some();
         let mut has_marks_changed = false;
         store.commit(revision, changes, is_traced, |before, after| {
             has_marks_changed |= mirrors::is_mark(after.key());
             index.replaced(before, after);
             leases.replaced(before, after);
+            meter.replaced(before, after);
         });
         if has_marks_changed {
             self.index.has_mirrors = mirrors::any(&self.store);
@@ -433,9 +426,16 @@ impl Machine for KvMachine {
         let revision = effects.number(index);
         self.revision_offset.observe(index, revision);
         let refused = |reason: InvalidCommand| Response::Refused(reason).encode();
+        let restricted = Restriction::detach(command).filter(|_| self.has_clock());
+        let (restriction, inner) = restricted.unzip();
+        let command = inner.as_ref().unwrap_or(command);
+        for quota in restriction.iter().flat_map(|it| &it.quotas) {
+            self.meter.track(&self.store, quota);
+        }
+        self.restriction = restriction;
         let response = if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {
             let (drafted, response) = self.run_batch(
-                command,
+                (command, self.restriction.as_ref()),
                 &Moment::new(self.time, None),
                 true,
                 &mut Scripting::default(),
@@ -456,6 +456,7 @@ impl Machine for KvMachine {
             let change = |it| self.change(revision, it, effects).unwrap_or_else(|it| it).encode();
             Command::decode(command).map_or_else(refused, change)
         };
+        self.restriction = None;
         self.update_gauge();
         response
     }
@@ -473,14 +474,15 @@ impl Machine for KvMachine {
     }
 
     fn poll_query(&self, bytes: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
-        match Request::decode(bytes) {
+        let (restriction, request) = Request::decode_restricted(bytes);
+        match request {
             Ok(Request::Native { query: Query::AtLeast { revision, .. }, .. })
                 if self.revision() < revision =>
             {
                 None
             }
             Ok(Request::Native { query: Query::Events(query), lens, .. }) => {
-                match self.store.events(&query, lens) {
+                match self.events(&query, lens, restriction.as_ref()) {
                     Ok(found) if !self.store.is_answered(&query, &found) => None,
                     found => Some(found.map_or_else(failed, Response::Events).encode()),
                 }
@@ -495,7 +497,8 @@ impl Machine for KvMachine {
     }
 
     fn may_answer(&self, query: &Bytes, since: u64) -> bool {
-        match Request::decode(query) {
+        // Without its restriction, a query matches more changes.
+        match Request::decode(&query.slice_ref(Restriction::skip(query))) {
             Ok(Request::Native { query: Query::AtLeast { revision, .. }, .. }) => {
                 self.revision() >= revision
             }
@@ -532,13 +535,18 @@ impl Machine for KvMachine {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
+        let command = Restriction::skip(command);
         command.first() == Some(&BATCH)
             || ExtendedCommand::is_one(command)
             || OutboxCommand::starts_ttl(command)
     }
 
     fn stage(&self, command: &Bytes) -> Stage {
-        scripted::stage(command)
+        scripted::stage(Restriction::skip(command))
+    }
+
+    fn inspector(&self) -> Option<&'static dyn Inspector> {
+        Some(&inspector::StoreInspector)
     }
 
     #[cfg(feature = "lua")]

@@ -27,7 +27,10 @@ use super::relayed::{LEVEL as RELAY_LEVEL, RelayCommand, RelayQuery, Reply};
 use super::schedule::{ScheduleQuery, release};
 use crate::log::batch::Batch;
 use crate::log::command::query::PAGE_ROWS_MAX;
-use crate::replica::{Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Logged, Machine, Stamp};
+use crate::replica::{
+    Alarm, AppliedLog, Effects, Image, Inspector, InvalidSnapshot, Logged, Machine, Stamp,
+};
+use crate::restriction::Restriction;
 use groups::{apply_timer_changes, wrap_timer};
 use key_scans::KeyScan;
 use part::Part;
@@ -39,6 +42,7 @@ use topic::{Location, Topic};
 
 mod clock;
 mod groups;
+mod inspector;
 pub(in crate::log) mod key_scans;
 mod mirrors;
 pub(crate) mod paging;
@@ -400,7 +404,8 @@ impl LogMachine {
             }
             Query::Cursors { topic, after, limit } => {
                 let topic = self.topics.get(&topic).ok_or(Refusal::TopicUnknown)?;
-                let (cursors, more) = page(&topic.cursors, &[], &after, limit, |offset| *offset);
+                let (cursors, more) =
+                    page(&topic.cursors, &[], &after, limit, |_, offset| Some(*offset));
                 Ok(Answer::Cursors { cursors, more })
             }
             Query::Dirty { after } => Ok(Answer::Dirty(self.dirty(&after))),
@@ -424,7 +429,7 @@ impl LogMachine {
             }
             Query::Topics { prefix, after, limit } => {
                 let (topics, more) =
-                    page(&self.topics, &prefix, &after, limit, |topic| topic.view());
+                    page(&self.topics, &prefix, &after, limit, |_, topic| Some(topic.view()));
                 Ok(Answer::Topics { topics, more })
             }
         }
@@ -504,6 +509,9 @@ impl Machine for LogMachine {
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
+        if let Some((restriction, query)) = Restriction::detach(query) {
+            return self.list_only(&restriction.topics, &query).encode();
+        }
         if let Some(query) = RelayQuery::peek(query) {
             return self.answer_relayed(&query).encode();
         }
@@ -544,6 +552,10 @@ impl Machine for LogMachine {
 
     fn recovered(&self) -> Option<Bytes> {
         RelayCommand::Recovered.encode().ok()
+    }
+
+    fn inspector(&self) -> Option<&'static dyn Inspector> {
+        Some(&inspector::LogInspector)
     }
 
     fn log_floor(&self) -> Option<u64> {
@@ -590,7 +602,7 @@ fn page<V, R>(
     prefix: &[u8],
     after: &Bytes,
     limit: u16,
-    row: impl Fn(&V) -> R,
+    row: impl Fn(&Bytes, &V) -> Option<R>,
 ) -> (Vec<(Bytes, R)>, bool) {
     let limit = usize::from(limit.clamp(1, PAGE_ROWS_MAX));
     let is_after = |name: &[u8]| after.is_empty() || name > after.as_ref();
@@ -599,7 +611,7 @@ fn page<V, R>(
     let mut rows = rows
         .skip_while(|(name, _)| !is_after(name))
         .take_while(|(name, _)| name.starts_with(prefix))
-        .map(|(name, value)| (name.clone(), row(value)));
+        .filter_map(|(name, value)| row(name, value).map(|row| (name.clone(), row)));
     let page = rows.by_ref().take(limit).collect();
     (page, rows.next().is_some())
 }

@@ -98,11 +98,13 @@ impl Client {
         limit: Duration,
     ) -> Result<(NodeId, Applied), ClientError> {
         let (deadline, own) = (self.clock.now() + limit, self.node.id());
-        let error = match replica.wait(query.clone(), limit).await {
+        let error = match replica.wait_as(&self.node, query.clone(), limit).await {
             Ok(applied) => return Ok((own.clone(), applied)),
-            Err(error) => ClientError::from(error),
+            Err(error) => ClientError::answered(error.code, error.message),
         };
-        if error.code() == ErrorCode::OtherCluster || !self.has_time(deadline) {
+        if matches!(error.code(), ErrorCode::OtherCluster | ErrorCode::Refused)
+            || !self.has_time(deadline)
+        {
             return Err(error);
         }
         let locator = Locators::of(&self.node).get(self.name, replica.cluster());

@@ -37,7 +37,8 @@ impl Client {
         let bytes = Acks::None.around(Submission::Once { command }.encode());
         if let Some(replica) = &self.local {
             ClientError::check(self.cluster, replica.cluster())?;
-            replica.send(&self.node, self.name, bytes).await?;
+            let sent = replica.send(&self.node, self.name, bytes).await;
+            sent.map_err(|error| ClientError::answered(error.code, error.message))?;
             return Ok(self.node.id().clone());
         }
         let route = self.current_route().map_err(|undecided| undecided.error)?;

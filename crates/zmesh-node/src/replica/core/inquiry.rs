@@ -18,7 +18,17 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Accepts or rejects an inquiry about a command. It behaves like [`Self::read`], with the
     /// response from [`Machine::inquire`].
     pub fn inquire(&mut self, id: CommandId, deadline: Time, ticket: T) {
-        self.read_as(Some(id), Bytes::new(), deadline, ticket);
+        self.inquire_as((id, Bytes::new()), deadline, ticket);
+    }
+
+    /// Like [`inquire`](Self::inquire), with the encoded [owner](crate::replica::owner) if any.
+    pub(in crate::replica) fn inquire_as(
+        &mut self,
+        (id, owner): (CommandId, Bytes),
+        deadline: Time,
+        ticket: T,
+    ) {
+        self.read_as(Some(id), owner, deadline, ticket);
     }
 
     /// Whether the command is queued or proposed here, and undecided. A linear scan suffices, since

@@ -23,6 +23,7 @@ use crate::consensus::Log;
 use crate::replica::ack::Acks;
 use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
+use crate::replica::owner;
 use crate::replica::preparation::{Attempt, Preparation, Stage};
 use crate::replica::stamp::Stamp;
 use crate::time::Time;
@@ -151,8 +152,12 @@ impl<T> Default for Preparing<T> {
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Queues a command. A retry takes the place of its abandoned original.
     pub(super) fn await_preparation(&mut self, operation: Operation<T>) {
-        let is_original =
-            |it: &&mut Operation<T>| it.is_abandoned() && it.id.is_some() && it.id == operation.id;
+        let is_original = |it: &&mut Operation<T>| {
+            it.is_abandoned()
+                && it.id.is_some()
+                && it.id == operation.id
+                && owner::detach(&it.bytes).0 == owner::detach(&operation.bytes).0
+        };
         let original = self.preparing.started().find(is_original);
         match original {
             Some(original) => self.command_bytes -= std::mem::replace(original, operation).size,

@@ -13,6 +13,7 @@ use crate::replica::ack::AckLevel;
 use crate::replica::ack::Applied;
 use crate::replica::error::ReplicaError;
 use crate::replica::machine::Machine;
+use crate::replica::owner;
 use crate::replica::submission::CommandId;
 use crate::time::Time;
 
@@ -173,7 +174,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let now = self.log_now().filter(|_| read.waited != Waited::Tick);
         let Evaluated { response, depends_on_now } = match read.id {
             Some(id) => {
-                let response = Ok(self.machine.inquire(id, self.is_in_flight(id)));
+                let owner = owner::of_inquiry(&read.bytes);
+                let response = Ok(self.machine.inquire_as(id, owner, self.is_in_flight(id)));
                 Evaluated { response, depends_on_now: false }
             }
             None => self.evaluate(&read.bytes, now),

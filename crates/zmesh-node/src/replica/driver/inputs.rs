@@ -36,7 +36,9 @@ impl<M: Machine> Driver<M> {
                     reply.answer(Err(ReplicaError::NoQuorum));
                 }
                 Input::Frame { from, frame } => self.frame(&from, &frame),
-                Input::Inquire { id, deadline, reply } => self.core.inquire(id, deadline, reply),
+                Input::Inquire { id, owner, deadline, reply } => {
+                    self.core.inquire_as((id, owner), deadline, reply);
+                }
                 Input::Member { verb, name, deadline, reply } => {
                     match self.member_change(verb, &name) {
                         Ok(change) => self.core.change_member(change, deadline, reply),

@@ -4,12 +4,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_protocol::access::Rights;
 
 use super::large_replies::encode_if_fits;
 use super::{
     Forwarder, OPERATIONS_MAX, Service, is_gone, refusal, should_retry, submit, time_to_work,
 };
+use crate::node::Sender;
 use crate::node::shortcut::{Offer, Responder};
+use crate::replica::admission::{Admitted, Asker, Purpose};
 use crate::replica::core::Reply;
 use crate::replica::operation::{Operation, Response};
 use crate::replica::shared::{HELD_BYTES_MAX, Held};
@@ -27,25 +30,36 @@ impl Service {
         let Some(held) = shared.hold(offer.payload().len().max(HELD_BYTES_MIN)) else { return };
         let (began, bytes) = (shared.clock.now(), offer.payload().clone());
         let deadline = began + time_to_work(&shared, offer.deadline().map(|end| end - began));
-        let (service, responder) = (Arc::clone(self), offer.take());
+        let (sender, responder) = (offer.sender().clone(), offer.take());
+        let admitted =
+            shared.admission.admit_sender(&sender, self.operation, bytes.clone(), Purpose::Run);
+        let Admitted { bytes: admitted, review } = match admitted {
+            Ok(admitted) => admitted,
+            Err(denial) => return responder.send(Err(denial)),
+        };
         let accepted = FastOperation {
-            service,
+            service: Arc::clone(self),
+            sender,
+            review,
             direct,
-            bytes: bytes.clone(),
+            bytes,
             began,
             deadline,
             responder,
             held,
         };
         let ticket = Ticket::calling(|reply| accepted.complete(reply));
-        submit(&shared, self.operation, bytes, deadline, ticket);
+        submit(&shared, self.operation, admitted, deadline, ticket);
     }
 }
 
 /// An operation that the leader's driver responds to directly.
 struct FastOperation {
     service: Arc<Service>,
+    sender: Sender,
+    review: Option<Rights>,
     direct: bool,
+    /// The operation as its caller sent it.
     bytes: Bytes,
     began: Time,
     deadline: Time,
@@ -57,7 +71,8 @@ impl FastOperation {
     /// Responds to the client. If leadership was lost meanwhile, the operation is forwarded as on
     /// any follower.
     fn complete(self, reply: Reply) {
-        let Self { service, direct, bytes, began, deadline, responder, held } = self;
+        let Self { service, sender, review, direct, bytes, began, deadline, responder, held } =
+            self;
         let Service { name, operation, .. } = *service;
         if operation == Operation::Command
             && let Some(shared) = service.replica.upgrade()
@@ -67,15 +82,20 @@ impl FastOperation {
         let route = responder.route();
         let error = match reply {
             Ok(applied) => {
-                let response = Response::Applied(applied);
-                return responder.send(encode_if_fits(&service.node, route, operation, response));
+                let reviewed = match review.as_ref().and_then(|_| service.replica.upgrade()) {
+                    Some(shared) => shared.admission.review(review.as_ref(), applied),
+                    None => Ok(applied),
+                };
+                let encode =
+                    |it| encode_if_fits(&service.node, route, operation, Response::Applied(it));
+                return responder.send(reviewed.and_then(encode));
             }
             Err(error) => error,
         };
         let (Some(shared), Some(node)) = (service.replica.upgrade(), service.node.upgrade()) else {
             return responder.send(Err(refusal(&error, None)));
         };
-        let forwarder = Forwarder { name, operation, node, shared };
+        let forwarder = Forwarder { name, operation, node, shared, asker: Asker::Remote(sender) };
         let refusal = forwarder.refuse(&error);
         let is_late = forwarder.shared.clock.now() >= deadline;
         if direct || is_late || is_gone(&error) || !should_retry(operation, &refusal) {

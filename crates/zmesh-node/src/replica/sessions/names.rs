@@ -30,8 +30,8 @@ pub(super) struct Names {
     /// The cached commands in apply order, shared copy-on-write with snapshots that are being
     /// written.
     kept: Queue<Named>,
-    /// The log index of each name.
-    indexes: BTreeMap<CommandId, u64>,
+    /// The log index of each name, by its owner.
+    indexes: BTreeMap<(CommandId, u64), u64>,
     bytes: usize,
     /// The log index of the last evicted name.
     forgotten: u64,
@@ -41,6 +41,7 @@ pub(super) struct Names {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Named {
     pub(super) id: CommandId,
+    pub(super) owner: u64,
     pub(super) index: u64,
     /// The client's start index or, for a write with an idempotency key, its content hash.
     pub(super) began: u64,
@@ -63,16 +64,26 @@ impl Names {
         self.kept.clone()
     }
 
-    pub(super) fn find(&self, id: CommandId) -> Option<&Named> {
-        let index = self.indexes.get(&id)?;
+    /// Each owner has its own names. But a command with an owner and one without may be the same,
+    /// from before and after a change of the policy, so each finds the other.
+    pub(super) fn find(&self, id: CommandId, owner: u64) -> Option<&Named> {
+        let index = match owner {
+            0 => self.indexes.range((id, 0)..=(id, u64::MAX)).next()?.1,
+            _ => self.indexes.get(&(id, owner)).or_else(|| self.indexes.get(&(id, 0)))?,
+        };
         self.kept.get(self.kept.partition_point(|named| named.index < *index))
     }
 
     /// Looks up an earlier application of the command. Returns `None` if it was definitely not
     /// applied.
-    pub(super) fn recall(&self, id: CommandId, began: u64) -> Result<Option<&Named>, SessionError> {
-        match self.find(id) {
-            Some(named) if named.began == began => Ok(Some(named)),
+    pub(super) fn recall(
+        &self,
+        id: CommandId,
+        owner: u64,
+        began: u64,
+    ) -> Result<Option<&Named>, SessionError> {
+        match self.find(id, owner) {
+            Some(named) if (named.owner, named.began) == (owner, began) => Ok(Some(named)),
             Some(_) => Err(SessionError::Mismatch),
             None if began < self.forgotten => Err(SessionError::Expired),
             None => Ok(None),
@@ -82,13 +93,13 @@ impl Names {
     /// Appends an applied command, and evicts the oldest ones if the limits are exceeded.
     pub(super) fn keep(&mut self, named: Named, limits: &SessionLimits) {
         self.bytes += named.bytes();
-        self.indexes.insert(named.id, named.index);
+        self.indexes.insert((named.id, named.owner), named.index);
         self.kept.push_back(named);
         // The newest command is kept regardless of its size.
         while self.kept.len() > 1 && self.is_over(1, limits) {
             let Some(oldest) = self.kept.pop_front() else { break };
             self.bytes -= oldest.bytes();
-            self.indexes.remove(&oldest.id);
+            self.indexes.remove(&(oldest.id, oldest.owner));
             self.forgotten = oldest.index;
         }
     }

@@ -1,13 +1,15 @@
 //! The snapshot encoding of sessions, which precedes the inner state machine's snapshot.
 //!
 //! ```text
-//! sessions  version u8 | lift u64, from version 2 on | names, of version 3 | count u64 | session...
+//! sessions  version u8 | lift u64, from version 2 on | names, from 3 on | count u64 | session...
 //!           | CRC32C u32 over everything before
 //! names     index of the last evicted name u64 | count u64 | name...
 //! name      name [16] | index u64 | began u64 | response bytes u64 | response
 //! session   id u64 | idle ms u64 | active u64 | lowest u64 | count u64 | kept...
 //! kept      serial u64 | index u64 | body bytes u64 | body CRC32C u32 | response bytes u64 | response
 //! ```
+//!
+//! In version 4, each name and each session begins with its owner (u64).
 //!
 //! The writer uses the lowest version that can represent the state, so that equal states produce
 //! equal bytes in every build. Numbers are little endian. Pure; the input is validated, and memory
@@ -24,11 +26,12 @@ use super::{Fingerprint, Kept, Session, SessionLimits};
 use crate::cow::Queue;
 use crate::replica::submission::{CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
-/// The format versions. `LIFTED` adds the offset between log indexes and assigned numbers, and
-/// `NAMED` adds the cache of named commands.
+/// The format versions. `LIFTED` adds the offset between log indexes and assigned numbers,
+/// `NAMED` the cache of named commands, and `OWNED` the owners.
 const PLAIN: u8 = 1;
 const LIFTED: u8 = 2;
 const NAMED: u8 = 3;
+const OWNED: u8 = 4;
 
 type Map = BTreeMap<u64, Arc<Session>>;
 
@@ -39,8 +42,11 @@ pub(super) fn write(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let mut out = Summing { inner: out, checksum: 0 };
+    let has_owners =
+        names.iter().any(|it| it.owner != 0) || sessions.values().any(|it| it.owner != 0);
     // A name is only evicted by a newer one, so the cache is never empty after an eviction.
     let version = match lift {
+        _ if has_owners => OWNED,
         _ if !names.is_empty() => NAMED,
         0 => PLAIN,
         _ => LIFTED,
@@ -52,7 +58,8 @@ pub(super) fn write(
     if version >= NAMED {
         out.put_u64(forgotten)?;
         out.put_u64(names.len() as u64)?;
-        for Named { id, index, began, response } in names.iter() {
+        for Named { id, owner, index, began, response } in names.iter() {
+            has_owners.then(|| out.put_u64(*owner)).transpose()?;
             for number in [id.session, id.serial, *index, *began, response.len() as u64] {
                 out.put_u64(number)?;
             }
@@ -61,6 +68,7 @@ pub(super) fn write(
     }
     out.put_u64(sessions.len() as u64)?;
     for (id, session) in sessions {
+        has_owners.then(|| out.put_u64(session.owner)).transpose()?;
         let idle = u64::try_from(session.idle.as_millis()).unwrap_or(u64::MAX);
         for number in [*id, idle, session.active, session.lowest, session.kept.len() as u64] {
             out.put_u64(number)?;
@@ -84,7 +92,7 @@ pub(super) fn read(
 ) -> Result<(u64, Names, Map), InvalidSnapshot> {
     let mut input = Summing { inner: snapshot, checksum: 0 };
     let [version] = input.take::<1>()?;
-    if !(PLAIN..=NAMED).contains(&version) {
+    if !(PLAIN..=OWNED).contains(&version) {
         return Err(InvalidSnapshot::new("unknown version of the sessions"));
     }
     let lift = if version >= LIFTED { input.take_u64()? } else { 0 };
@@ -92,12 +100,12 @@ pub(super) fn read(
         return Err(InvalidSnapshot::new("invalid number offset"));
     }
     let names = match version {
-        NAMED => read_names(&mut input, limits)?,
+        NAMED | OWNED => read_names(&mut input, version, limits)?,
         _ => Names::default(),
     };
     let mut sessions = Map::new();
     for _ in 0..input.take_u64()? {
-        let (id, session) = read_session(&mut input)?;
+        let (id, session) = read_session(&mut input, version)?;
         if sessions.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return Err(InvalidSnapshot::new("sessions are not in order"));
         }
@@ -112,20 +120,22 @@ pub(super) fn read(
 
 fn read_names(
     input: &mut Summing<&mut dyn Read>,
+    version: u8,
     limits: &SessionLimits,
 ) -> Result<Names, InvalidSnapshot> {
     let forgotten = input.take_u64()?;
     let (mut names, mut last) = (Names::forgotten_up_to(forgotten), forgotten);
     for _ in 0..input.take_u64()? {
+        let owner = read_owner(input, version)?;
         let id = CommandId { session: input.take_u64()?, serial: input.take_u64()? };
         let (index, began, response_bytes) =
             (input.take_u64()?, input.take_u64()?, input.take_u64()?);
         let response = input.take_bytes(response_bytes)?.into();
-        if !id.is_name() || index <= last || names.find(id).is_some() {
+        if !id.is_name() || index <= last || names.find(id, owner).is_some() {
             return Err(InvalidSnapshot::new("invalid command name"));
         }
         last = index;
-        names.keep(Named { id, index, began, response }, limits);
+        names.keep(Named { id, owner, index, began, response }, limits);
     }
     match names.forgotten() == forgotten {
         true => Ok(names),
@@ -133,14 +143,21 @@ fn read_names(
     }
 }
 
-fn read_session(input: &mut Summing<&mut dyn Read>) -> Result<(u64, Session), InvalidSnapshot> {
-    let id = input.take_u64()?;
+fn read_owner(input: &mut Summing<&mut dyn Read>, version: u8) -> Result<u64, InvalidSnapshot> {
+    if version == OWNED { input.take_u64() } else { Ok(0) }
+}
+
+fn read_session(
+    input: &mut Summing<&mut dyn Read>,
+    version: u8,
+) -> Result<(u64, Session), InvalidSnapshot> {
+    let (owner, id) = (read_owner(input, version)?, input.take_u64()?);
     let idle = Duration::from_millis(input.take_u64()?);
     let (active, lowest) = (input.take_u64()?, input.take_u64()?);
     if active < id || !(IDLE_MIN..=IDLE_MAX).contains(&idle) {
         return Err(InvalidSnapshot::new("invalid session"));
     }
-    let mut session = Session { idle, active, lowest, kept: BTreeMap::new(), kept_bytes: 0 };
+    let mut session = Session { owner, idle, active, lowest, kept: BTreeMap::new(), kept_bytes: 0 };
     for _ in 0..input.take_u64()? {
         let (serial, index, bytes) = (input.take_u64()?, input.take_u64()?, input.take_u64()?);
         let body = Fingerprint { bytes, checksum: u32::from_le_bytes(input.take()?) };

@@ -27,6 +27,7 @@ use super::store::{NewValue, Store};
 use super::version::{Version, charge};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
 use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row, header_row, stored_key};
+use crate::restriction::Restriction;
 
 mod notices;
 mod trims;
@@ -53,6 +54,8 @@ pub(super) struct Draft<'a> {
     /// Whether the rules of feature level 4 apply.
     pub(super) has_clock: bool,
     pub(super) access: Access,
+    /// Limits the keys that Redis commands find by themselves, and the calls of scripts.
+    pub(super) restriction: Option<&'a Restriction>,
     /// The selected Redis database.
     pub(super) database: u8,
     pub(super) changes: Changes,
@@ -125,6 +128,7 @@ impl<'a> Draft<'a> {
             index,
             has_clock,
             access,
+            restriction: None,
             database: 0,
             changes: Changes::new(),
             undo: Vec::new(),

@@ -36,8 +36,13 @@ pub(super) enum Lens {
 type Change<'a> = (&'a [u8], Option<Found<'a>>, Option<Found<'a>>);
 
 impl Store {
-    /// Reads a page of changes, starting at the query's position.
-    pub(super) fn events(&self, query: &EventQuery, lens: Lens) -> Result<Events, Failure> {
+    /// Reads a page of changes, starting at the query's position, of the rows that are shown.
+    pub(super) fn events(
+        &self,
+        query: &EventQuery,
+        lens: Lens,
+        is_shown: impl Fn(&[u8]) -> bool,
+    ) -> Result<Events, Failure> {
         if self.is_compacted(query.from) {
             return Err(Failure::Compacted { first: self.first });
         }
@@ -49,7 +54,7 @@ impl Store {
         let mut stopped = end;
         for (number, event) in self.events.range(start.min(end), end).enumerate() {
             let change = match lens {
-                _ if !lens.may_match(&query.range, event.key()) => None,
+                _ if !(lens.may_match(&query.range, event.key()) && is_shown(event.key())) => None,
                 Lens::Keys => self.key_change(event),
                 Lens::RowsOfKeys if !self.is_owned(event, &query.range, &mut owners) => None,
                 Lens::Rows | Lens::RowsOfKeys => row_change(event),

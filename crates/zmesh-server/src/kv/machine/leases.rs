@@ -42,6 +42,8 @@ pub(super) struct Leases {
 /// A lease's TTL and last renewal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Terms {
+    /// That of the [restriction](crate::restriction::Restriction) under which it was granted, or 0.
+    pub(super) owner: u64,
     pub(super) ttl: Duration,
     /// The revision of the command that last granted or renewed the lease.
     pub(super) kept: u64,
@@ -82,14 +84,14 @@ impl Leases {
     pub(super) fn grant(
         &mut self,
         index: u64,
-        ttl: Duration,
+        (owner, ttl): (u64, Duration),
         mut timing: Timing<'_>,
     ) -> Result<Lease, Failure> {
         if self.open.len() >= LEASES_MAX {
             return Err(Failure::LeaseFull);
         }
         let ttl = ttl.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX);
-        let mut terms = Terms { ttl, kept: index, deadline: 0 };
+        let mut terms = Terms { owner, ttl, kept: index, deadline: 0 };
         timing.start(index, &mut terms);
         self.open.insert(index, terms);
         Ok(self.describe(index, terms))
@@ -132,9 +134,11 @@ impl Leases {
     ) -> Result<Vec<Bytes>, Failure> {
         let (_, terms) = self.open.remove(&lease).ok_or(Failure::LeaseUnknown { lease })?;
         timing.stop(lease, terms);
-        let attached = self.attached.get(&lease);
-        let keys = attached.into_iter().flatten().map(|key| Bytes::copy_from_slice(key.bytes()));
-        Ok(keys.collect())
+        Ok(self.attached(lease).map(Bytes::copy_from_slice).collect())
+    }
+
+    pub(super) fn attached(&self, lease: u64) -> impl Iterator<Item = &[u8]> {
+        self.attached.get(&lease).into_iter().flatten().map(Key::bytes)
     }
 
     /// Checks that `more` additional keys can be attached to a lease.
@@ -163,9 +167,13 @@ impl Leases {
         }
     }
 
-    pub(super) fn after(&self, id: u64) -> impl Iterator<Item = Lease> {
+    /// The leases after `id`, of one owner or of all.
+    pub(super) fn after(&self, id: u64, owner: Option<u64>) -> impl Iterator<Item = Lease> {
         let range = (std::ops::Bound::Excluded(id), std::ops::Bound::Unbounded);
-        self.open.range(range).map(|(id, terms)| self.describe(*id, *terms))
+        self.open
+            .range(range)
+            .filter(move |(_, terms)| owner.is_none_or(|it| it == terms.owner))
+            .map(|(id, terms)| self.describe(*id, *terms))
     }
 
     pub(super) fn alarms(&self) -> Vec<Alarm> {

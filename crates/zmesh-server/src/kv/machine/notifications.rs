@@ -99,6 +99,20 @@ impl Notification {
     }
 }
 
+/// A row of notifications with only those of the keys for which `is_kept` holds.
+pub(super) fn retain(mut row: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> Result<Bytes, Malformed> {
+    let mut out = BytesMut::new();
+    out.put_name(&row.name()?);
+    while !row.is_empty() {
+        let start = row;
+        let (_, _, key) = (row.u8()?, row.name()?, row.key()?);
+        if is_kept(&key) {
+            out.put_slice(&start[..start.len() - row.len()]);
+        }
+    }
+    Ok(out.freeze())
+}
+
 /// Decodes a row of notifications into channels and payloads.
 ///
 /// # Errors

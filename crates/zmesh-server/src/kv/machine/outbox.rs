@@ -124,6 +124,7 @@ impl KvMachine {
                 return response.map_or_else(|failure| failure.encode(), OutboxResponse::encode);
             }
             OutboxCommand::CreateFeed { source, feed } => draft.create_feed(source, &feed),
+            OutboxCommand::DeleteFeed { name } if !self.may_delete_feed(&name) => Ok(0),
             OutboxCommand::DeleteFeed { name } => Ok(draft.delete_feed(&name)),
             OutboxCommand::CopyKeys { topic } => {
                 draft.copy_keys(self.view(&moment), stamp, &topic);

@@ -4,7 +4,10 @@
 
 use bytes::Bytes;
 
-use super::super::command::{Annotation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Selection};
+use super::super::command::{
+    Annotation, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Selection,
+};
+use super::merge::directed;
 use super::view::{Found, View};
 
 /// Maximum keys scanned for a page at a past revision.
@@ -17,14 +20,23 @@ pub(super) const ENTRY_BYTES: usize = 40;
 impl View<'_> {
     /// Reads a page of keys, and the attributes of its entries.
     pub(super) fn page(self, selection: &Selection) -> (Page, Vec<Annotation>) {
+        self.page_of(selection, std::slice::from_ref(&selection.range))
+    }
+
+    /// Like [`page`](Self::page), for some parts of the selection's range, which are sorted.
+    pub(super) fn page_of(
+        self,
+        selection: &Selection,
+        parts: &[KeyRange],
+    ) -> (Page, Vec<Annotation>) {
         let (limit, bytes_max) = limits(selection.limit, selection.bytes_max);
         let page = Page { revision: self.revision, ..Page::default() };
         let mut builder =
             PageBuilder { selection, limit, bytes_max, bytes: 0, page, annotations: Vec::new() };
         let (is_past, mut skipped) = (self.revision < self.store.revision, 0);
-        for (scanned, (key, found)) in
-            self.range(&selection.range, selection.is_reverse).enumerate()
-        {
+        let parts = directed(parts.iter(), selection.is_reverse);
+        let keys = parts.flat_map(|part| self.range(part, selection.is_reverse));
+        for (scanned, (key, found)) in keys.enumerate() {
             let is_enough = (is_past && scanned == SCANNED_MAX) || skipped == COUNTED_MAX;
             if is_enough || found.is_some_and(|found| !builder.take(found)) {
                 builder.page.next = Some(Bytes::copy_from_slice(key));

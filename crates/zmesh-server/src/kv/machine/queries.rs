@@ -15,8 +15,10 @@ use super::events::Lens;
 use super::moment::Moment;
 use super::redis::batch::BATCH;
 use super::redis::scripts::Scripting;
+use super::restricted::{filter_outbox, listed, notified};
 use super::view::View;
 use super::{KvMachine, capacity, failed};
+use crate::restriction::Restriction;
 
 /// A decoded query.
 #[derive(Debug)]
@@ -35,6 +37,14 @@ pub(super) enum Request {
 }
 
 impl Request {
+    /// Decodes a query that may have a restriction.
+    pub(super) fn decode_restricted(
+        bytes: &Bytes,
+    ) -> (Option<Restriction>, Result<Self, InvalidCommand>) {
+        let (restriction, inner) = Restriction::detach(bytes).unzip();
+        (restriction, Self::decode(inner.as_ref().unwrap_or(bytes)))
+    }
+
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         if let Some((as_of, query)) = Annotated::split_query(bytes) {
             return Ok(Self::Native { query: Query::decode(&query)?, lens: Lens::Keys, as_of });
@@ -55,18 +65,27 @@ impl Request {
 
 impl KvMachine {
     pub(super) fn answer(&self, bytes: &Bytes, moment: &Moment) -> Bytes {
-        match Request::decode(bytes) {
-            Ok(Request::Batch) => self.run_batch(bytes, moment, false, &mut Scripting::default()).1,
+        let (restriction, request) = Request::decode_restricted(bytes);
+        let restriction = restriction.as_ref();
+        match request {
+            Ok(Request::Batch) => {
+                let batch = (&bytes.slice_ref(Restriction::skip(bytes)), restriction);
+                self.run_batch(batch, moment, false, &mut Scripting::default()).1
+            }
             Ok(Request::Native { query, lens, as_of }) => {
                 let mut annotations = Vec::new();
-                let reader = Reader { machine: self, lens, moment, as_of };
+                let reader = Reader { machine: self, lens, moment, as_of, restriction };
                 let response = reader.answer(&query, &mut annotations).unwrap_or_else(failed);
                 match lens {
                     Lens::Keys => Annotated { time: moment.time, annotations, response }.encode(),
                     Lens::Rows | Lens::RowsOfKeys => response.encode(),
                 }
             }
-            Ok(Request::Outbox(query)) => self.answer_outbox(&query).encode(),
+            Ok(Request::Outbox(query)) => {
+                let mut response = self.answer_outbox(&query);
+                restriction.inspect(|restriction| filter_outbox(restriction, &mut response));
+                response.encode()
+            }
             Ok(Request::Policy) => self.policy.answer(),
             Ok(Request::Usage) => self.usage(moment).encode(),
             Err(reason) => Response::Refused(reason).encode(),
@@ -110,6 +129,7 @@ struct Reader<'a> {
     lens: Lens,
     moment: &'a Moment,
     as_of: u64,
+    restriction: Option<&'a Restriction>,
 }
 
 impl Reader<'_> {
@@ -128,11 +148,15 @@ impl Reader<'_> {
             Query::Entry { key, revision: at } => match self.view(*at, &then)?.get(key) {
                 Some(found) if !self.hides(key, *at) => {
                     annotations.extend(found.annotation(0));
-                    Response::Entry { revision, entry: found.entry() }
+                    let mut entry = found.entry();
+                    entry.value = self.shown(entry.value);
+                    Response::Entry { revision, entry }
                 }
                 _ => Response::Absent { revision },
             },
-            Query::Events(events) => Response::Events(store.events(events, self.lens)?),
+            Query::Events(events) => {
+                Response::Events(self.machine.events(events, self.lens, self.restriction)?)
+            }
             Query::Get { key } => match self.view(0, &then)?.get(key) {
                 Some(found) if !self.hides(key, 0) => {
                     let value =
@@ -140,7 +164,7 @@ impl Reader<'_> {
                     annotations.extend(found.annotation(0));
                     Response::Value {
                         revision: found.row.revision,
-                        value: Bytes::copy_from_slice(value),
+                        value: self.shown(Bytes::copy_from_slice(value)),
                     }
                 }
                 _ => Response::Absent { revision },
@@ -150,11 +174,18 @@ impl Reader<'_> {
             }
             Query::Leases { after, limit } => {
                 let limit = (*limit).clamp(1, PAGE_LIMIT_MAX) as usize;
-                Response::Leases { revision, leases: leases.after(*after).take(limit).collect() }
+                let leases = leases.after(*after, self.restriction.map(|it| it.owner));
+                Response::Leases { revision, leases: leases.take(limit).collect() }
             }
             Query::List(selection) => {
+                let view = self.view(selection.revision, &then)?;
                 let page;
-                (page, *annotations) = self.view(selection.revision, &then)?.page(selection);
+                (page, *annotations) = match self.restriction {
+                    Some(it) => {
+                        view.page_of(selection, &listed(view, &it.readable, &selection.range))
+                    }
+                    None => view.page(selection),
+                };
                 Response::Page(page)
             }
             Query::State if self.lens == Lens::Keys => {
@@ -162,6 +193,11 @@ impl Reader<'_> {
             }
             Query::State => Response::State(store.state()),
         })
+    }
+
+    /// A single value. Only a row of notifications is read with a restriction.
+    fn shown(&self, value: Bytes) -> Bytes {
+        self.restriction.map(|it| notified(&it.readable, &value)).unwrap_or(value)
     }
 
     /// The moment for a past revision. Unless the query gives one, keys are as they were stored.

@@ -14,6 +14,7 @@ mod lookups;
 #[cfg(feature = "lua")]
 pub(super) mod lua;
 pub mod reply;
+pub(super) mod restricted;
 pub mod script_cache;
 pub mod scripts;
 mod watch;

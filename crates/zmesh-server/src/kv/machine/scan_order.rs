@@ -61,17 +61,26 @@ impl ScanOrder {
     }
 
     /// About `count` keys of a database, and the cursor of the rest. The index must be complete.
-    pub(super) fn page(&self, from: Place, count: usize) -> (Vec<Bytes>, Option<u32>) {
+    /// Keys that are not shown affect neither.
+    pub(super) fn page(
+        &self,
+        from: Place,
+        count: usize,
+        is_shown: impl Fn(&[u8]) -> bool,
+    ) -> (Vec<Bytes>, Option<u32>) {
         let state = self.lock();
         let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
         let rows = state.rows.range((from, Key::new(b""))..).map(|(entry, ())| entry);
         for (place, row) in rows.take_while(|(place, _)| place.database == from.database) {
+            let Some((_, key)) = Place::of(row.bytes()).filter(|(_, key)| is_shown(key)) else {
+                continue;
+            };
             // A cursor cannot point between keys with the same hash.
             if last.replace(place) != Some(place) && (keys.len() >= count || bytes > PAGE_BYTES) {
                 return (keys, Some(place.cursor));
             }
             bytes += row.bytes().len();
-            keys.extend(Place::of(row.bytes()).map(|(_, key)| Bytes::copy_from_slice(key)));
+            keys.push(Bytes::copy_from_slice(key));
         }
         (keys, None)
     }

@@ -41,8 +41,12 @@ impl KvMachine {
             return Outcome { end: End::Failed(NO_LUA), ..Outcome::default() }.encode();
         }
         let (moment, mut scripting) = (Moment::new(self.time, None), Scripting::new(Mode::Replay));
-        let (drafted, response) =
-            self.run_batch(&command.slice(1..), &moment, true, &mut scripting);
+        let (drafted, response) = self.run_batch(
+            (&command.slice(1..), self.restriction.as_ref()),
+            &moment,
+            true,
+            &mut scripting,
+        );
         match scripting.is_stale {
             true => effects.reject_as_stale(),
             false => self.commit_draft(revision, drafted),

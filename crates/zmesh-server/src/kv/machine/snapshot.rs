@@ -8,6 +8,7 @@
 //!           | leases u64 | lease... | versions u64 | version...
 //!           | if bit 7 of the version is set: bytes u64 | the access policy as JSON
 //! lease     id u64 | time to live in ms u64 | kept u64 | from version 3: deadline u64
+//!           | if bit 6 of the version is set: owner u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
 //!           | key | value
 //! ```
@@ -43,6 +44,8 @@ const TIMED: u8 = 3;
 const CAPPED: u8 = 4;
 /// Added to the version if the store has an access policy.
 const WITH_POLICY: u8 = 0x80;
+/// Added to the version if a lease has an owner.
+const WITH_OWNERS: u8 = 0x40;
 
 /// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(machine: &KvMachine) -> Image {
@@ -64,6 +67,8 @@ fn write(
 ) -> io::Result<()> {
     let is_timed = time.now > 0;
     let uncapped = if is_timed { TIMED } else { UNTIMED };
+    let has_owners = leases.values().any(|terms| terms.owner != 0);
+    let flags = flags | if has_owners { WITH_OWNERS } else { 0 };
     out.write_all(&[store.ceiling.map_or(uncapped, |_| CAPPED) | flags])?;
     write_numbers(out, &[store.revision, store.first])?;
     write_numbers(out, &store.configured.numbers())?;
@@ -77,6 +82,7 @@ fn write(
     for (id, terms) in leases.iter() {
         let ttl = u64::try_from(terms.ttl.as_millis()).unwrap_or(u64::MAX);
         write_numbers(out, &[*id, ttl, terms.kept, terms.deadline][..3 + usize::from(is_timed)])?;
+        write_numbers(out, has_owners.then_some(terms.owner).as_slice())?;
     }
     write_numbers(out, &[store.version_count()])?;
     store.try_for_each(|version| write_version(out, version))
@@ -105,7 +111,8 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let mut format = [0];
     input.read_exact(&mut format)?;
     let has_policy = format[0] & WITH_POLICY != 0;
-    format[0] &= !WITH_POLICY;
+    let has_owners = format[0] & WITH_OWNERS != 0;
+    format[0] &= !(WITH_POLICY | WITH_OWNERS);
     let is_timed = matches!(format, [TIMED | CAPPED]);
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
@@ -123,7 +130,7 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
         ensure(ceiling.is_some(), "invalid ceiling")?;
         store.limit(limits, ceiling);
     }
-    let leases = read_leases(input, is_timed)?;
+    let leases = read_leases(input, is_timed, has_owners)?;
     let mut machine = KvMachine { store, leases, time, ..KvMachine::default() };
     ensure(first <= revision, "the oldest revision is after the latest")?;
     read_versions(input, &mut machine)?;
@@ -145,7 +152,11 @@ fn read_settings(input: &mut dyn Read) -> Result<(LogTime, Eviction), InvalidSna
     Ok((time, eviction.ok_or_else(|| InvalidSnapshot::new("unknown eviction policy"))?))
 }
 
-fn read_leases(input: &mut dyn Read, is_timed: bool) -> Result<Leases, InvalidSnapshot> {
+fn read_leases(
+    input: &mut dyn Read,
+    is_timed: bool,
+    has_owners: bool,
+) -> Result<Leases, InvalidSnapshot> {
     let mut leases = Leases::default();
     for _ in 0..number(input)? {
         let (id, ttl, kept) = (number(input)?, number(input)?, number(input)?);
@@ -154,8 +165,10 @@ fn read_leases(input: &mut dyn Read, is_timed: bool) -> Result<Leases, InvalidSn
         let is_valid = (LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&ttl) && kept >= id && id > 0;
         let last = leases.open.iter().next_back().map_or(0, |(last, _)| *last);
         ensure(is_valid && id > last && is_timed == (deadline > 0), "invalid lease")?;
-        leases.open.insert(id, Terms { ttl, kept, deadline });
+        let owner = if has_owners { number(input)? } else { 0 };
+        leases.open.insert(id, Terms { owner, ttl, kept, deadline });
     }
+    ensure(has_owners == leases.open.values().any(|it| it.owner != 0), "no lease has an owner")?;
     Ok(leases)
 }
 

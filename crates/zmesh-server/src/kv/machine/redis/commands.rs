@@ -15,6 +15,7 @@ mod keys;
 mod lists;
 mod locks;
 mod members;
+pub(in crate::kv::machine) mod needs;
 mod pops;
 mod rdb;
 mod scan;

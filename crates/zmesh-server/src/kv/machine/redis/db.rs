@@ -5,6 +5,7 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
+use zmesh_protocol::access::Ranges;
 
 use super::super::capacity::Priority;
 use super::super::draft::{Limit, STEP};
@@ -22,6 +23,7 @@ use crate::kv::layout::{
     stored_key,
 };
 use crate::kv::mirror::is_of_system;
+use crate::restriction::within;
 
 /// Maximum size of a blocking command. It is limited because the outcome includes the command and
 /// its keys.
@@ -175,8 +177,24 @@ impl<'a> Db<'a> {
     }
 
     /// Iterates over the selected database's keys in a range, with their types. The type is `None`
-    /// for keys hidden from clients.
+    /// for keys hidden from all clients. Those that the caller may not read are left out.
     pub(super) fn keys(
+        &self,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = (&[u8], Option<Kind>)> + use<'_, 'a> {
+        let parts = match self.readable() {
+            Some(readable) => within(readable, range),
+            None => vec![range.clone()],
+        };
+        parts.into_iter().flat_map(move |part| self.all_keys(&part))
+    }
+
+    /// The keys that the caller may read, unless that is all.
+    pub(super) fn readable(&self) -> Option<&'a Ranges> {
+        self.draft.restriction.map(|it| &it.readable).filter(|keys| !keys.covers(b"", b""))
+    }
+
+    fn all_keys(
         &self,
         range: &KeyRange,
     ) -> impl Iterator<Item = (&[u8], Option<Kind>)> + use<'_, 'a> {
@@ -199,6 +217,9 @@ impl<'a> Db<'a> {
     /// The number of keys in the selected database. Without a clock, it includes expired ones that
     /// have not been swept.
     pub(super) fn size(&self) -> usize {
+        if self.readable().is_some() {
+            return self.keys(&KeyRange::all()).filter(|(_, kind)| kind.is_some()).count();
+        }
         let draft = &self.draft;
         let (store, index, changes) = (draft.store, draft.index, &draft.changes);
         draft.spend(changes.len() * STEP);

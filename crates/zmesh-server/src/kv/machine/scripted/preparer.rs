@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::super::draft::{Access, Drafted};
@@ -13,6 +14,7 @@ use super::super::{KvMachine, redis};
 use crate::kv::command::LogTime;
 use crate::kv::layout::Row;
 use crate::replica::{Attempt, Preparer};
+use crate::restriction::Restriction;
 
 /// The size after which a round starts no further batch.
 const ROUND_BYTES: usize = 4 << 20;
@@ -38,14 +40,20 @@ impl KvMachine {
             if let Some(drafted) = last.take() {
                 copy.commit_copy(drafted);
             }
-            let Ok(batch) = Batch::decode(command.slice(1..)) else {
+            let inner = command.slice_ref(Restriction::skip(command));
+            let envelope = &command[..command.len() - inner.len()];
+            // A restriction that cannot be read allows nothing.
+            copy.restriction =
+                (!envelope.is_empty()).then(|| Restriction::detach(command).unwrap_or_default().0);
+            let bytes_max = bytes_max.saturating_sub(envelope.len());
+            let Ok(batch) = Batch::decode(inner.slice(1..)) else {
                 return Some(Attempt::Prepared(command.clone()));
             };
             let started = *started.get_or_insert_with(Instant::now);
             let Some((drafted, batch)) = copy.prepare(batch, started, bytes_max, is_trial) else {
                 return Some(Attempt::Interrupted);
             };
-            let prepared = batch.encode_as(PREPARED);
+            let prepared = Bytes::from([envelope, &[PREPARED], &batch.encode()].concat());
             (last, bytes) = (Some(drafted), bytes + prepared.len());
             Some(Attempt::Prepared(prepared))
         })
@@ -65,7 +73,8 @@ impl KvMachine {
             Recorder::new(Arc::clone(&self.interpreter), &batch, started, bytes_max, is_trial);
         let mut scripting = Scripting::new(Mode::Record(Box::new(recorder)));
         let moment = Moment::new(self.time, None);
-        let keyspace = self.keyspace(&moment, Access::Redis);
+        let mut keyspace = self.keyspace(&moment, Access::Redis);
+        keyspace.draft.restriction = self.restriction.as_ref();
         let (drafted, outcome) = redis::run(keyspace, &batch, true, &mut scripting);
         if batch.watched.is_none() {
             batch.commands.truncate(outcome.replies.len());

@@ -11,6 +11,7 @@ use super::super::reply::{Answer, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::keys::{SAME_KEY, database, relocate, visible};
 use crate::kv::layout::{DATABASE_COUNT, split_key};
+use crate::kv::machine::index::Tally;
 use crate::kv::machine::purge;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -80,7 +81,10 @@ fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
     args.option(&["SYNC", "ASYNC"]);
     args.end()?;
+    // Its caller may write all keys, even those that it may not read.
+    let restriction = db.draft.restriction.take();
     let has_more = if db.draft.has_clock { flush_whole(db, only) } else { flush_step(db) };
+    db.draft.restriction = restriction;
     if has_more {
         (db.end, db.flushed) = (End::Again, only);
     }
@@ -129,10 +133,22 @@ fn describe(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
         let is_unused = database != 0 && tally.keys == 0;
         let keys = if is_unused { 0 } else { db.within(database, |db| db.size()) };
         if keys > 0 {
+            let tally = if db.readable().is_some() {
+                db.within(database, |db| tally_readable(db))
+            } else {
+                tally
+            };
             let mean = tally.expiries.checked_div(tally.expiring as u128).unwrap_or(0);
             let (expires, ttl) = (tally.expiring, mean.saturating_sub(db.now.into()));
             lines += &format!("db{database}:keys={keys},expires={expires},avg_ttl={ttl}\n");
         }
     }
     Ok(Reply::from(lines))
+}
+
+/// The expiry times of the keys that the caller may read.
+fn tally_readable(db: &Db<'_>) -> Tally {
+    let expiries = Vec::from_iter(visible(db).filter_map(|key| db.stored_header(&key)?.expiry));
+    let sum = expiries.iter().copied().map(u128::from).sum();
+    Tally { expiring: expiries.len(), expiries: sum, ..Tally::default() }
 }

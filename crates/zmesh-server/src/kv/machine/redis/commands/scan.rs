@@ -38,7 +38,9 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     if !order.build(db.draft.store, if db.is_query { INDEXED_MAX } else { usize::MAX }) {
         return Ok(Reply::pair(from.cursor.to_string(), Reply::Array(Vec::new())));
     }
-    let (stored, next) = order.page(from, scan.count);
+    let readable = db.readable();
+    let is_shown = |key: &[u8]| readable.is_none_or(|keys| keys.contains(key));
+    let (stored, next) = order.page(from, scan.count, is_shown);
     db.draft.spend(db.draft.changes.len() * STEP);
     let drafted = db.draft.changes.keys().filter_map(|row| Place::of(row)).filter(|(place, _)| {
         place.database == from.database && *place >= from && next.is_none_or(|it| place.cursor < it)
@@ -46,7 +48,8 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let mut keys: BTreeSet<Bytes> =
         drafted.map(|(_, key)| Bytes::copy_from_slice(key)).chain(stored).collect();
     keys.retain(|key| {
-        let kind = if from.database == 0 && is_of_system(key) { None } else { db.find(key) };
+        let is_hidden = from.database == 0 && is_of_system(key) || !is_shown(key);
+        let kind = if is_hidden { None } else { db.find(key) };
         is_wanted(db, &scan, key, kind.map(|it| it.kind))
     });
     Ok(Reply::pair(next.unwrap_or(0).to_string(), Reply::array(keys)))
@@ -55,7 +58,7 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 /// The whole result, if the pattern's literal prefix leaves few keys to examine.
 fn all_of_few(db: &Db<'_>, scan: &Scan) -> Option<Reply> {
     let prefix = scan.glob.prefix();
-    let few = if prefix.is_empty() { scan.count.min(FEW) } else { FEW };
+    let few = if prefix.is_empty() && db.readable().is_none() { scan.count.min(FEW) } else { FEW };
     let keys: Vec<_> = db.keys(&KeyRange::prefix(prefix)).take(few + 1).collect();
     let wanted = keys.iter().filter(|(key, kind)| is_wanted(db, scan, key, *kind));
     (keys.len() <= few).then(|| Reply::array(wanted.map(|(key, _)| *key)))

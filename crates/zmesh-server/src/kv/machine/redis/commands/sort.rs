@@ -123,6 +123,18 @@ impl<'a> Options<'a> {
     }
 }
 
+/// The keys of a command: its source, the prefixes of those that it looks up, and its target.
+pub(super) fn keys<'a>(
+    args: &mut Args<'a>,
+) -> Answer<(&'a Bytes, Vec<&'a [u8]>, Option<&'a Bytes>)> {
+    let (key, Options { by, gets, target, .. }) = (args.word()?, Options::read(args, true)?);
+    let prefixes = gets.into_iter().chain([by]).filter_map(|pattern| match pattern {
+        Pattern::Constant | Pattern::Element => None,
+        Pattern::Key { prefix, .. } => Some(prefix),
+    });
+    Ok((key, prefixes.collect(), target))
+}
+
 /// The elements of a collection, in its own order.
 fn elements(db: &mut Db<'_>, key: &Bytes) -> Answer<Vec<Bytes>> {
     let Some(object) = db.find(key) else { return Ok(Vec::new()) };

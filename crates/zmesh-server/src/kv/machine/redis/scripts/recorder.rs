@@ -14,6 +14,7 @@ use super::super::commands::{self, RECORD, TOPIC_PREFIX};
 use super::super::db::Db;
 use super::super::lua::{Compiled, INTERRUPTED, Interpreter, Invocation, Stopwatch};
 use super::super::reply::{Answer, Error, Reply, require};
+use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
 use super::{Record, Session, digest, encoded, needs_lua};
 use crate::codec::Writer;
@@ -210,6 +211,9 @@ impl Recording<'_, '_> {
     fn call(&mut self, words: Vec<Bytes>, is_resp3: bool, may_write: bool) -> Answer<Bytes> {
         if let Err(refusal) = admit(&words, may_write) {
             return Ok(encoded(&refusal.into(), false));
+        }
+        if let Some(restriction) = self.db.draft.restriction {
+            check_call(restriction, &words)?;
         }
         let reply = self.session.call(self.db, &words)?;
         let resp2 = encoded(&reply, false);

@@ -1,0 +1,256 @@
+//! Shell: Applies the access policy to the operations of a replica's clients.
+//!
+//! A follower checks an operation, and forwards it unchanged under its caller's identity. Only the
+//! replica that runs it charges the rate quotas and uses the rewritten form.
+//!
+//! Invariant: an operation that is denied here was not proposed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use zmesh_protocol::access::{Cause, Denied, Identity, Rights, Verb};
+
+use super::ack::{Acks, Applied};
+use super::inspection::{Checked, Inspection, Inspector};
+use super::operation::{Operation, split_followers};
+use super::owner;
+use super::submission::{Outcome, Submission};
+use crate::guard::Guard;
+use crate::keys::Role;
+use crate::node::{HandlerError, Node, Sender};
+
+/// The checks of one replicated service.
+pub(super) struct Admission {
+    name: &'static str,
+    guard: Arc<Guard>,
+    /// Without one, every operation needs the right to call the service.
+    inspector: Option<&'static dyn Inspector>,
+}
+
+/// Who asks for an operation.
+#[derive(Clone, Debug)]
+pub(super) enum Asker {
+    /// A handle of this node, with whomever it acts for.
+    Local,
+    Remote(Sender),
+}
+
+/// An operation that may run.
+#[derive(Debug)]
+pub(super) struct Admitted {
+    pub(super) bytes: Bytes,
+    /// The caller's rights, if the response has to be [reviewed](Admission::review).
+    pub(super) review: Option<Rights>,
+}
+
+/// What a replica does with an operation that it has checked.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Purpose {
+    /// It forwards the operation, or is running it already.
+    Verify,
+    Run,
+}
+
+impl Asker {
+    /// Returns a handle whose requests are checked under the asker's identity.
+    pub(super) fn forwarding(&self, node: &Node) -> Node {
+        match self {
+            Self::Remote(sender) if is_client(sender) => node.on_behalf_of_sender(sender),
+            Self::Local | Self::Remote(_) => node.clone(),
+        }
+    }
+
+    /// Whether a change of the policy can affect the asker.
+    pub(super) fn is_named(&self, node: &Node) -> bool {
+        match self {
+            Self::Local => node.acts_for().is_some(),
+            Self::Remote(sender) => sender.identity().is_some(),
+        }
+    }
+
+    /// The same asker, with the rights that it has now.
+    pub(super) fn current(&self, node: &Node) -> Self {
+        match self {
+            Self::Local => Self::Local,
+            Self::Remote(sender) => Self::Remote(node.resolve(sender)),
+        }
+    }
+}
+
+impl Admission {
+    pub(super) fn new(
+        name: &'static str,
+        guard: Arc<Guard>,
+        inspector: Option<&'static dyn Inspector>,
+    ) -> Self {
+        Self { name, guard, inspector }
+    }
+
+    /// Checks an operation in its wire format, and records a denial.
+    pub(super) fn admit(
+        &self,
+        (node, asker): (&Node, &Asker),
+        operation: Operation,
+        bytes: Bytes,
+        purpose: Purpose,
+    ) -> Result<Admitted, HandlerError> {
+        match (asker, node.behalf()) {
+            (Asker::Remote(sender), _) => self.admit_sender(sender, operation, bytes, purpose),
+            (Asker::Local, None) => Ok(Admitted { bytes, review: None }),
+            (Asker::Local, Some(identity)) => {
+                let rights = node.own_rights().of(node.acts_for());
+                let client = Some(identity).filter(|identity| !identity.is_admin());
+                self.admit_as((&rights, client), operation, bytes, purpose)
+            }
+        }
+    }
+
+    /// Like [`admit`](Self::admit), for a request from the mesh.
+    #[inline]
+    pub(super) fn admit_sender(
+        &self,
+        sender: &Sender,
+        operation: Operation,
+        bytes: Bytes,
+        purpose: Purpose,
+    ) -> Result<Admitted, HandlerError> {
+        let client = sender.identity().filter(|_| is_client(sender));
+        self.admit_as((sender.rights(), client), operation, bytes, purpose)
+    }
+
+    /// Records the denials that only the state machine could decide.
+    pub(super) fn review(
+        &self,
+        rights: Option<&Rights>,
+        applied: Applied,
+    ) -> Result<Applied, HandlerError> {
+        if let Some((rights, inspector)) = rights.zip(self.inspector)
+            && let Some(Outcome::Done { response, .. }) = Outcome::decode(&applied.response)
+        {
+            let inspection = Inspection::new(rights, &self.guard, false);
+            inspector.review(&inspection, &response).map_err(|denied| self.refuse(&denied))?;
+        }
+        Ok(applied)
+    }
+
+    /// `client` is the caller, unless it is an administrator.
+    #[inline]
+    fn admit_as(
+        &self,
+        (rights, client): (&Rights, Option<&Identity>),
+        operation: Operation,
+        bytes: Bytes,
+        purpose: Purpose,
+    ) -> Result<Admitted, HandlerError> {
+        if let Some(client) = client.filter(|_| operation == Operation::Command) {
+            self.check_reserved(client, &bytes).map_err(|denied| self.refuse(&denied))?;
+        }
+        if rights.allows_every_topic() {
+            return Ok(Admitted { bytes, review: None });
+        }
+        let mut inspection = Inspection::new(rights, &self.guard, purpose == Purpose::Run);
+        let admitted = self.inspect(&mut inspection, operation, bytes);
+        let charged = admitted.and_then(|admitted| inspection.charge().map(|()| admitted));
+        charged.map_err(|denied| self.refuse(&denied))
+    }
+
+    fn check_reserved(&self, client: &Identity, bytes: &Bytes) -> Result<(), Denied> {
+        let command = Acks::split(bytes.clone()).and_then(|(_, it)| Submission::command_of(&it));
+        match self.inspector.zip(command).and_then(|(it, command)| it.reserved(&command)) {
+            Some(what) => {
+                Err(Denied::new(client.clone(), Verb::Write, what.as_bytes(), Cause::Reserved))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn inspect(
+        &self,
+        inspection: &mut Inspection<'_>,
+        operation: Operation,
+        bytes: Bytes,
+    ) -> Result<Admitted, Denied> {
+        let bytes = match operation {
+            Operation::Command => return self.inspect_submission(inspection, bytes),
+            _ if inspection.rights().is_unrestricted() => bytes,
+            Operation::Inquire => owner::attach_to_inquiry(inspection.owner(), &bytes),
+            Operation::Member(_) => {
+                inspection.require_administrator(Verb::Manage, "the members")?;
+                bytes
+            }
+            Operation::ParallelQuery => {
+                let query = split_followers(bytes.clone()).unwrap_or_default().1;
+                let followers = &bytes[..bytes.len() - query.len()];
+                let replaced = self.inspect_query(inspection, &query)?;
+                replaced.map_or_else(|| bytes.clone(), |it| [followers, &it].concat().into())
+            }
+            Operation::Query | Operation::Wait => {
+                self.inspect_query(inspection, &bytes)?.unwrap_or(bytes)
+            }
+        };
+        Ok(Admitted { bytes, review: None })
+    }
+
+    fn inspect_query(&self, inspection: &mut Inspection<'_>, query: &Bytes) -> Checked {
+        match self.inspector {
+            Some(inspector) => inspector.query(inspection, query),
+            None => inspection.require(Verb::Call, self.name.as_bytes()).map(|()| None),
+        }
+    }
+
+    fn inspect_command(&self, inspection: &mut Inspection<'_>, command: &Bytes) -> Checked {
+        match self.inspector {
+            Some(inspector) => inspector.command(inspection, command),
+            None => inspection.require(Verb::Call, self.name.as_bytes()).map(|()| None),
+        }
+    }
+
+    fn inspect_submission(
+        &self,
+        inspection: &mut Inspection<'_>,
+        bytes: Bytes,
+    ) -> Result<Admitted, Denied> {
+        let submission = Acks::split(bytes.clone()).unwrap_or_default().1;
+        if !Submission::is_of_client(&submission) {
+            inspection.require_administrator(Verb::Manage, "the replicas")?;
+        }
+        let (command, replaced) = match Submission::command_of(&submission) {
+            Some(command) => (command.len(), self.inspect_command(inspection, &command)?),
+            // A session changes no data, but it can displace those of others.
+            None => (0, self.inspect_session(inspection).map(|()| None)?),
+        };
+        let owner = inspection.owner();
+        if owner == 0 {
+            return Ok(Admitted { bytes, review: None });
+        }
+        // The command is the last field of a submission.
+        let acks = &bytes[..bytes.len() - submission.len()];
+        let (head, command) = submission.split_at(submission.len() - command);
+        let parts = [acks, &owner::prefix(owner), head, replaced.as_deref().unwrap_or(command)];
+        let review = replaced.is_some().then(|| inspection.rights().clone());
+        Ok(Admitted { bytes: parts.concat().into(), review })
+    }
+
+    /// Requires that the caller could use a session for something.
+    fn inspect_session(&self, inspection: &mut Inspection<'_>) -> Result<(), Denied> {
+        if self.inspector.is_none() {
+            return inspection.require(Verb::Call, self.name.as_bytes());
+        }
+        let verbs = [Verb::Write, Verb::Read, Verb::Append, Verb::Consume, Verb::Manage];
+        let held = verbs.into_iter().find(|it| inspection.rights().overlaps_range(*it, b"", b""));
+        inspection.require_some(held.unwrap_or(Verb::Write), b"", b"")
+    }
+
+    #[cold]
+    fn refuse(&self, denied: &Denied) -> HandlerError {
+        // The meter has recorded its own denial.
+        if denied.cause != Cause::Rate {
+            self.guard.denied(denied);
+        }
+        HandlerError::new(denied.code(), denied.to_string())
+    }
+}
+
+fn is_client(sender: &Sender) -> bool {
+    matches!(sender.role(), Role::Client | Role::Revoked)
+}

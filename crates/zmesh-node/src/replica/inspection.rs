@@ -1,0 +1,127 @@
+//! Checks the commands and queries of a caller against its rights, before the replica sees them.
+//!
+//! A state machine never reads the policy, because replicas receive it at different times. What a
+//! check cannot decide without the state, it attaches to the operation, which is then the same on
+//! every replica.
+
+// Shell: the rate quotas read the clock.
+
+use bytes::Bytes;
+use zmesh_protocol::access::{Denied, Rights, TokenHash, Verb};
+
+use crate::guard::Guard;
+
+/// The result of a check: `None` to run the operation as it is, or what to run instead.
+#[doc(hidden)]
+pub type Checked = Result<Option<Bytes>, Denied>;
+
+/// Knows which rights the operations of a state machine need. It must deny those that it does not
+/// know.
+#[doc(hidden)]
+pub trait Inspector: Sync {
+    /// Checks a command. A policy exists, but it may not be enforced.
+    fn command(&self, inspection: &mut Inspection<'_>, command: &Bytes) -> Checked;
+
+    /// Checks a query of a caller whose rights are restricted.
+    fn query(&self, inspection: &mut Inspection<'_>, query: &Bytes) -> Checked;
+
+    /// What a command changes, if no client may submit it even without a policy.
+    fn reserved(&self, _command: &[u8]) -> Option<&'static str> {
+        None
+    }
+
+    /// Reports the denials in the response to a command that the check has replaced. An error
+    /// replaces the response, and means that the command has changed nothing.
+    fn review(&self, _inspection: &Inspection<'_>, _response: &Bytes) -> Result<(), Denied> {
+        Ok(())
+    }
+}
+
+/// The check of one request.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Inspection<'a> {
+    rights: &'a Rights,
+    guard: &'a Guard,
+    /// Whether operations count against rate quotas here, and there are such quotas.
+    is_metered: bool,
+    /// What the current operation is charged to: its first write, or else its first use of a right.
+    charged: Option<(Verb, Bytes)>,
+}
+
+impl<'a> Inspection<'a> {
+    pub(super) fn new(rights: &'a Rights, guard: &'a Guard, charges: bool) -> Self {
+        Self { rights, guard, is_metered: charges && rights.has_rate_quota(), charged: None }
+    }
+
+    /// Requires a right to one key, topic or subject.
+    pub fn require(&mut self, verb: Verb, name: &[u8]) -> Result<(), Denied> {
+        self.rights.check(verb, name).map(|()| self.note(verb, name))
+    }
+
+    /// Requires a right to all keys from `start` to `end`.
+    pub fn require_all(&mut self, verb: Verb, start: &[u8], end: &[u8]) -> Result<(), Denied> {
+        self.rights.check_range(verb, start, end).map(|()| self.note(verb, start))
+    }
+
+    /// Requires a right to some key from `start` to `end`.
+    pub fn require_some(&mut self, verb: Verb, start: &[u8], end: &[u8]) -> Result<(), Denied> {
+        if !self.rights.overlaps_range(verb, start, end) {
+            self.rights.check_range(verb, start, end)?;
+        }
+        self.note(verb, start);
+        Ok(())
+    }
+
+    /// Requires what no rule can grant.
+    pub fn require_administrator(&self, verb: Verb, what: &str) -> Result<(), Denied> {
+        self.rights.check_unrestricted(verb, what)
+    }
+
+    /// Counts one operation against the rate quotas, if it has used a right. The replica does this
+    /// at the end of a request.
+    pub fn charge(&mut self) -> Result<(), Denied> {
+        let charged = self.charged.take();
+        charged.map_or(Ok(()), |(verb, name)| self.guard.charge(self.rights, verb, &name))
+    }
+
+    /// Forgets an operation that is not run.
+    pub fn discard(&mut self) {
+        self.charged = None;
+    }
+
+    /// Records a denial that does not fail the request.
+    pub fn report(&self, denied: &Denied) {
+        self.guard.denied(denied);
+    }
+
+    /// The rights of the caller.
+    pub fn rights(&self) -> &'a Rights {
+        self.rights
+    }
+
+    /// The number that marks the caller's sessions and leases. It is 0 exactly if the caller's
+    /// rights are not restricted.
+    pub fn owner(&self) -> u64 {
+        let hashes = self.rights.identities().map(|it| digest(it.name().as_str().as_bytes()));
+        hashes.reduce(u64::wrapping_add).map_or(0, |owner| owner.max(1))
+    }
+
+    /// Derives a random seed from one that the caller has chosen, so that it cannot steer the result.
+    pub fn scramble(&self, seed: u64) -> u64 {
+        digest(&seed.to_le_bytes())
+    }
+
+    fn note(&mut self, verb: Verb, name: &[u8]) {
+        let replaces = |(first, _): &(Verb, Bytes)| *first == Verb::Read && verb == Verb::Write;
+        if self.is_metered && self.charged.as_ref().is_none_or(replaces) {
+            self.charged = Some((verb, Bytes::copy_from_slice(name)));
+        }
+    }
+}
+
+/// The first 64 bits of a SHA-256 hash.
+fn digest(bytes: &[u8]) -> u64 {
+    let [a, b, c, d, e, f, g, h, ..] = *TokenHash::of(bytes).as_bytes();
+    u64::from_le_bytes([a, b, c, d, e, f, g, h])
+}

@@ -1,0 +1,51 @@
+//! The owner that a leader attaches to the submissions of a caller whose rights are restricted.
+//!
+//! ```text
+//! owned     9 | owner u64 | submission                    of feature level 4; it follows the stamp
+//! inquiry   session u64 | serial u64 | owner u64
+//! ```
+//!
+//! An owner is a hash of the caller's name. Without one, the owner is 0.
+//!
+//! Pure. Numbers are little endian.
+
+use bytes::Bytes;
+
+use super::stamp::Stamp;
+
+/// The size of an owner before a submission.
+pub(super) const PREFIX_BYTES: usize = 9;
+
+const OWNED: u8 = 9;
+const ID_BYTES: usize = 16;
+
+/// The bytes that precede a submission of `owner`.
+pub(super) fn prefix(owner: u64) -> [u8; PREFIX_BYTES] {
+    let mut prefix = [OWNED; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&owner.to_le_bytes());
+    prefix
+}
+
+/// Separates the owner, if there is one, from a log entry. The submission has no stamp.
+pub(super) fn detach(entry: &Bytes) -> (Option<u64>, Bytes) {
+    let entry = Stamp::detach(entry).map_or_else(|| entry.clone(), |(_, rest)| rest);
+    match entry.first_chunk::<PREFIX_BYTES>() {
+        Some(&[OWNED, ref owner @ ..]) => {
+            (Some(u64::from_le_bytes(*owner)), entry.slice(PREFIX_BYTES..))
+        }
+        Some(_) | None => (None, entry),
+    }
+}
+
+/// Adds an owner to the id of a command. The result is empty, and so malformed, if the id is.
+pub(super) fn attach_to_inquiry(owner: u64, id: &[u8]) -> Bytes {
+    match id.len() == ID_BYTES {
+        true => [id, &owner.to_le_bytes()].concat().into(),
+        false => Bytes::new(),
+    }
+}
+
+/// The owner in what follows the id of an inquiry.
+pub(super) fn of_inquiry(rest: &[u8]) -> u64 {
+    rest.try_into().map_or(0, u64::from_le_bytes)
+}

@@ -1,0 +1,273 @@
+//! Which rights the commands of the store need. [`queries`] has those of its queries.
+//!
+//! A condition and a returned value are reads. Both branches of a transaction are checked, because
+//! the state is not known yet. Only administrators name the rows that are not keys.
+//!
+//! Pure. Invariant: bytes are decoded as the state machine decodes them, and denied if that fails.
+
+mod batches;
+mod queries;
+
+use bytes::Bytes;
+use zmesh_protocol::access::Verb::{self, Append, Consume, Manage, Read, Write};
+use zmesh_protocol::access::{Cause, Denied, Rights};
+
+use super::redis::batch::{BATCH, SCRIPTED};
+use super::restricted::DENIED;
+use crate::kv::command::edit::{Edit, Step};
+use crate::kv::command::extension::ExtendedCommand;
+use crate::kv::command::outbox::OutboxCommand;
+use crate::kv::command::policy::PolicyCommand;
+use crate::kv::command::{Command, Failure, KeyRange, Operation, Response, is_internal};
+use crate::kv::mirror::MARKS;
+use crate::replica::{Checked, Inspection, Inspector};
+use crate::restriction::{self, Allowance, Restriction};
+
+/// The checks of the store.
+pub(super) struct StoreInspector;
+
+/// The check of one command or query.
+struct Check<'a, 'r> {
+    inspection: &'a mut Inspection<'r>,
+    /// What the state machine must know, if anything.
+    restriction: Option<Restriction>,
+}
+
+impl Inspector for StoreInspector {
+    fn command(&self, inspection: &mut Inspection<'_>, command: &Bytes) -> Checked {
+        // The audit topic is protected even while the policy is not enforced.
+        if inspection.rights().is_unrestricted() && !OutboxCommand::is_one(command) {
+            return Ok(None);
+        }
+        let mut check = Check { inspection, restriction: None };
+        let replaced = check.command(command)?;
+        Ok(check.finish(command, replaced))
+    }
+
+    fn query(&self, inspection: &mut Inspection<'_>, query: &Bytes) -> Checked {
+        let mut check = Check { inspection, restriction: None };
+        let replaced = check.query(query)?;
+        Ok(check.finish(query, replaced))
+    }
+
+    fn reserved(&self, command: &[u8]) -> Option<&'static str> {
+        PolicyCommand::is_one(Restriction::skip(command)).then_some("the access policy")
+    }
+
+    fn review(&self, inspection: &Inspection<'_>, response: &Bytes) -> Result<(), Denied> {
+        let rights = inspection.rights();
+        let Ok(Response::Failed { operation: DENIED, failure }) = Response::decode(response) else {
+            batches::denials(rights, response).iter().for_each(|it| inspection.report(it));
+            return Ok(());
+        };
+        if let Failure::LeaseUnknown { lease } = failure {
+            let denied = denial(rights, Write, format!("lease {lease}").as_bytes(), Cause::NoRule);
+            denied.iter().for_each(|denied| inspection.report(denied));
+        }
+        let Failure::Quota { bytes_max } = failure else { return Ok(()) };
+        let quota = rights.all_byte_quotas().find(|quota| quota.bytes_max == bytes_max);
+        let start = quota.and_then(|quota| quota.spans.first()).map(|span| span.start.clone());
+        denial(rights, Write, &start.unwrap_or_default(), Cause::Bytes).map_or(Ok(()), Err)
+    }
+}
+
+impl Check<'_, '_> {
+    fn command(&mut self, bytes: &Bytes) -> Checked {
+        let checked = if matches!(bytes.first(), Some(&(BATCH | SCRIPTED))) {
+            return self.batch(bytes, true);
+        } else if ExtendedCommand::is_one(bytes) {
+            ExtendedCommand::decode(bytes).map(|command| self.extended(&command))
+        } else if OutboxCommand::is_one(bytes) {
+            OutboxCommand::decode(bytes).map(|command| self.outbox(&command))
+        } else {
+            Command::decode(bytes).map(|command| self.native(command))
+        };
+        checked.unwrap_or_else(|_| self.unknown(Write)).map(|()| None)
+    }
+
+    fn native(&mut self, command: Command) -> Result<(), Denied> {
+        match command {
+            Command::Clear { key } | Command::Set { key, .. } => self.write(&key),
+            Command::Compact { .. } => self.administrator(Write, "the history"),
+            Command::Expire { .. } => self.administrator(Write, "the expiry of leases"),
+            Command::Grant { .. } => {
+                self.restrict();
+                self.inspection.require_some(Write, b"", b"")
+            }
+            // Not charged, so that an exhausted rate does not cost the caller its locks.
+            Command::Keep { .. } | Command::Revoke { .. } => {
+                self.restrict_writes();
+                Ok(())
+            }
+            Command::Limits(_) => self.administrator(Write, "the store's limits"),
+            Command::Transaction(transaction) => self.edit(&transaction.into()),
+        }
+    }
+
+    fn extended(&mut self, command: &ExtendedCommand) -> Result<(), Denied> {
+        match command {
+            ExtendedCommand::Ceiling(_) | ExtendedCommand::Eviction(_) => {
+                self.administrator(Write, "the store's limits")
+            }
+            ExtendedCommand::Edit(edit) => self.edit(edit),
+            // A pin holds all keys in memory, and may displace that of a backup.
+            ExtendedCommand::Pin { .. } | ExtendedCommand::Unpin { .. } => {
+                self.inspection.require_all(Read, b"", b"")
+            }
+        }
+    }
+
+    fn outbox(&mut self, command: &OutboxCommand) -> Result<(), Denied> {
+        match command {
+            OutboxCommand::Transact { edit, outputs, .. } => {
+                self.edit(edit)?;
+                for output in outputs {
+                    let appended = output.parcels.iter().map(|it| (Append, &it.topic));
+                    let consumed = output.jobs.iter().map(|it| (Consume, &it.group.topic));
+                    for (verb, topic) in appended.chain(consumed) {
+                        self.inspection.require(verb, topic)?;
+                    }
+                }
+                Ok(())
+            }
+            OutboxCommand::CreateFeed { feed, .. } => {
+                self.range(Read, &KeyRange::prefix(feed.prefix.clone()))?;
+                self.inspection.require(Append, feed.topic.as_bytes())
+            }
+            OutboxCommand::DeleteFeed { .. } => {
+                self.restrict_feeds();
+                self.inspection.require_some(Append, b"", b"")
+            }
+            OutboxCommand::Discard { topic, .. } => self.inspection.require(Manage, topic),
+            OutboxCommand::Restore { parcel, .. } => {
+                self.inspection.require(Append, &parcel.topic)?;
+                self.administrator(Write, "the outbox")
+            }
+            OutboxCommand::Block { .. }
+            | OutboxCommand::Confirm { .. }
+            | OutboxCommand::CopyKeys { .. }
+            | OutboxCommand::Forget { .. }
+            | OutboxCommand::Processed { .. } => self.administrator(Write, "the outbox"),
+        }
+    }
+
+    fn edit(&mut self, edit: &Edit) -> Result<(), Denied> {
+        edit.conditions.iter().try_for_each(|condition| self.read(condition.key()))?;
+        edit.steps().try_for_each(|step| match step {
+            Step::Operation(operation) => self.operation(operation),
+            Step::ClearAll { range } => self.range(Write, range),
+            // It returns the key's entry, but without the value.
+            Step::Expire { key, .. } | Step::Patch { key, .. } | Step::Publish { key, .. } => {
+                self.write(key)
+            }
+            // Staged elements belong to no key, and expire unless they are published.
+            Step::Discard { .. } | Step::Stage { .. } => {
+                self.inspection.require_some(Write, b"", b"")
+            }
+        })
+    }
+
+    fn operation(&mut self, operation: &Operation) -> Result<(), Denied> {
+        let (key, reads) = match operation {
+            Operation::Add { key, .. } => (key, true),
+            Operation::Clear { key, wants_previous } => (key, *wants_previous),
+            Operation::ClearRange { range } => return self.range(Write, range),
+            Operation::Get { key } => return self.read(key),
+            Operation::List { selection } => return self.range(Read, &selection.range),
+            Operation::Set { key, lease, wants_previous, .. } => {
+                if lease.is_some() {
+                    self.restrict_writes();
+                }
+                (key, *wants_previous)
+            }
+        };
+        self.write(key)?;
+        if reads { self.read(key) } else { Ok(()) }
+    }
+
+    fn read(&mut self, key: &[u8]) -> Result<(), Denied> {
+        if is_internal(key) {
+            self.administrator(Read, "the store's own rows")?;
+        }
+        self.inspection.require(Read, key)
+    }
+
+    fn write(&mut self, key: &[u8]) -> Result<(), Denied> {
+        if is_internal(key) {
+            self.administrator(Write, "the store's own rows")?;
+        }
+        self.inspection.require(Write, key)?;
+        // The mark of a mirror makes the keys with its prefix read-only.
+        if let Some(prefix) = key.strip_prefix(MARKS) {
+            self.range(Write, &KeyRange::prefix(prefix.to_vec()))?;
+        }
+        for quota in self.rights().byte_quotas(super::meter::name(key)) {
+            self.limit(quota.into());
+        }
+        Ok(())
+    }
+
+    fn range(&mut self, verb: Verb, range: &KeyRange) -> Result<(), Denied> {
+        self.inspection.require_all(verb, &range.start, &range.end)
+    }
+
+    fn administrator(&self, verb: Verb, what: &str) -> Result<(), Denied> {
+        self.inspection.require_administrator(verb, what)
+    }
+
+    fn unknown(&self, verb: Verb) -> Result<(), Denied> {
+        self.administrator(verb, "the store with an unknown operation")
+    }
+
+    /// Puts the restriction, if there is one, before the operation or its replacement.
+    fn finish(self, operation: &Bytes, replaced: Option<Bytes>) -> Option<Bytes> {
+        match self.restriction {
+            Some(restriction) => Some(restriction.attach(replaced.as_ref().unwrap_or(operation))),
+            None => replaced,
+        }
+    }
+}
+
+impl<'r> Check<'_, 'r> {
+    fn rights(&self) -> &'r Rights {
+        self.inspection.rights()
+    }
+
+    fn restrict(&mut self) -> &mut Restriction {
+        let owner = || Restriction { owner: self.inspection.owner(), ..Restriction::default() };
+        self.restriction.get_or_insert_with(owner)
+    }
+
+    fn restrict_reads(&mut self) {
+        let rights = self.rights();
+        let readable = &mut self.restrict().readable;
+        if readable.spans().is_empty() {
+            *readable = restriction::keys(rights, Read);
+        }
+    }
+
+    fn restrict_writes(&mut self) {
+        let rights = self.rights();
+        let writable = &mut self.restrict().writable;
+        if writable.spans().is_empty() {
+            *writable = restriction::keys(rights, Write);
+        }
+    }
+
+    fn restrict_feeds(&mut self) {
+        self.restrict_reads();
+        self.restrict().topics = restriction::topics(self.rights(), &[Append]);
+    }
+
+    fn limit(&mut self, quota: Allowance) {
+        let quotas = &mut self.restrict().quotas;
+        if !quotas.contains(&quota) {
+            quotas.push(quota);
+        }
+    }
+}
+
+/// A denial that the state machine has decided.
+fn denial(rights: &Rights, verb: Verb, what: &[u8], cause: Cause) -> Option<Denied> {
+    Some(Denied::new(rights.identity()?.clone(), verb, what, cause))
+}

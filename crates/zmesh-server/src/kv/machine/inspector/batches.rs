@@ -1,0 +1,112 @@
+//! Checks a batch of Redis commands.
+//!
+//! A transaction is denied as a whole. A pipeline ends before its first command that is denied, and
+//! is denied only if that is its first. The port sends the rest again, as after any short batch.
+//!
+//! Pure.
+
+use bytes::Bytes;
+use zmesh_protocol::access::Verb::{Read, Write};
+use zmesh_protocol::access::{Cause, Denied, Rights};
+
+use super::super::meter::name;
+use super::super::redis::batch::{Batch, End, Outcome, SCRIPTED};
+use super::super::redis::commands::needs::{Need, needs};
+use super::super::redis::restricted::{QUOTA, denial_of_script};
+use super::{Check, denial};
+use crate::kv::command::KeyRange;
+use crate::replica::Checked;
+
+impl Check<'_, '_> {
+    pub(super) fn batch(&mut self, bytes: &Bytes, may_write: bool) -> Checked {
+        let is_scripted = bytes.first() == Some(&SCRIPTED);
+        let Ok(mut batch) = Batch::decode(bytes.slice(usize::from(is_scripted)..)) else {
+            return self.unknown(Write).map(|()| None);
+        };
+        let count = batch.commands.len();
+        match &batch.watched {
+            Some(watched) => {
+                watched.iter().try_for_each(|(_, key)| self.inspection.require(Read, name(key)))?;
+                batch.commands.iter().try_for_each(|words| self.redis(words, may_write))?;
+            }
+            None => {
+                let allowed = self.pipeline(&batch.commands, may_write)?;
+                batch.commands.truncate(allowed);
+            }
+        }
+        if may_write {
+            // The seed determines the ids of new collections, which must not be those of others.
+            batch.seed = self.inspection.scramble(batch.seed);
+        }
+        let encode = || if is_scripted { batch.encode_as(SCRIPTED) } else { batch.encode() };
+        Ok((may_write || batch.commands.len() < count).then(encode))
+    }
+
+    /// Returns how many of the commands may run.
+    fn pipeline(&mut self, commands: &[Vec<Bytes>], may_write: bool) -> Result<usize, Denied> {
+        for (number, words) in commands.iter().enumerate() {
+            if let Err(denied) =
+                self.redis(words, may_write).and_then(|()| self.inspection.charge())
+            {
+                self.inspection.discard();
+                return if number == 0 { Err(denied) } else { Ok(number) };
+            }
+        }
+        Ok(commands.len())
+    }
+
+    fn redis(&mut self, words: &[Bytes], may_write: bool) -> Result<(), Denied> {
+        needs(words).into_iter().try_for_each(|need| match need {
+            Need::Administrator => self.administrator(Write, "the settings and scripts of all"),
+            Need::Key(verb, key) => {
+                self.inspection.require(verb, key)?;
+                if may_write && verb == Write {
+                    self.rights().byte_quotas(key).for_each(|quota| self.limit(quota.into()));
+                }
+                Ok(())
+            }
+            Need::Listing => {
+                self.restrict_reads();
+                self.inspection.require_some(Read, b"", b"")
+            }
+            Need::Prefix(verb, prefix) => self.range(verb, &KeyRange::prefix(prefix.to_vec())),
+            Need::Script(key) => self.script(key),
+        })
+    }
+
+    /// A script may do whatever its caller may. It is charged to its first key.
+    fn script(&mut self, key: Option<&[u8]>) -> Result<(), Denied> {
+        let rights = self.rights();
+        self.restrict_reads();
+        self.restrict_writes();
+        for quota in rights.all_byte_quotas() {
+            if quota.spans.iter().any(|it| rights.overlaps_range(Write, &it.start, &it.end)) {
+                self.limit(quota.into());
+            }
+        }
+        let verb = if rights.overlaps_range(Write, b"", b"") { Write } else { Read };
+        match key.filter(|key| rights.allows(verb, key)) {
+            Some(key) => self.inspection.require(verb, key),
+            None => self.inspection.require_some(verb, b"", b""),
+        }
+    }
+}
+
+/// The denials among the replies to a batch.
+pub(super) fn denials(rights: &Rights, response: &Bytes) -> Vec<Denied> {
+    let Ok(Outcome { replies, end, .. }) = Outcome::decode(response.clone()) else {
+        return Vec::new();
+    };
+    let mut errors = Vec::from_iter(replies.iter().filter_map(|reply| reply.strip_prefix(b"-")));
+    if let End::Failed(error) = &end {
+        errors.push(error.text().as_bytes());
+    }
+    let of_error = |error: &[u8]| match denial_of_script(error) {
+        Some((verb, what)) => denial(rights, verb, what, Cause::NoRule),
+        None if error.trim_ascii() == QUOTA.text().as_bytes() => {
+            denial(rights, Write, b"", Cause::Bytes)
+        }
+        None => None,
+    };
+    errors.into_iter().filter_map(of_error).collect()
+}
