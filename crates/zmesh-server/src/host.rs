@@ -232,7 +232,7 @@ impl Host {
                 Service::Store => {
                     let policy = policy.clone();
                     let observer = move |table| drop(policy.send_replace(table));
-                    let machine = KvMachine::new().observing_policy(observer);
+                    let machine = KvMachine::within(node.budget()).observing_policy(observer);
                     let store = Replica::try_start_on(disk, node, name, settings, machine)?;
                     // Set the label before any replica of the log announces itself.
                     node.set_system_label(GROUPS_LABEL, Some(log_groups.to_string()));
