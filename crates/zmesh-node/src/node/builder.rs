@@ -120,6 +120,7 @@ pub struct Builder {
     insecure: bool,
     token: Option<zmesh_protocol::join::Token>,
     pub(crate) sites: SiteSettings,
+    pub(crate) policy_file: Option<std::path::PathBuf>,
 }
 
 impl Builder {
@@ -155,6 +156,7 @@ impl Builder {
             insecure: false,
             token: None,
             sites: SiteSettings::default(),
+            policy_file: None,
         }
     }
 

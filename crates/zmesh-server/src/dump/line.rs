@@ -23,6 +23,7 @@ const TEXT_BYTES_MAX: usize = 12 << 20;
 #[serde(deny_unknown_fields, rename_all = "lowercase")]
 pub(super) enum Line {
     Zmesh(Header),
+    Policy(Box<zmesh_node::access::Definition>),
     Key(Pair),
     Collection(CollectionLine),
     Field {
@@ -50,7 +51,7 @@ pub(super) enum Line {
         name: Blob,
         last_delivered: StreamId,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        entries_read: Option<u64>,
+        entries_read: Option<i64>,
     },
     Consumer {
         group: Blob,
