@@ -5,16 +5,15 @@
 //! process itself.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anstream::ColorChoice;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use zmesh::Address;
 use zmesh::config::{LogFormat, LogSettings, Period};
 
+use connect::{Access, Connect};
 use failure::{Exit, Failure};
 use interrupt::interrupted;
 use output::Output;
@@ -29,11 +28,14 @@ mod cluster;
 mod compare;
 mod completions;
 mod config;
+mod connect;
 mod demo;
 mod doc;
 mod dump;
+mod enrollment;
 mod failure;
 mod headers;
+mod init;
 mod interrupt;
 mod key;
 mod keyring;
@@ -60,12 +62,14 @@ mod reference;
 mod repair;
 mod request;
 mod restore;
+mod secrets;
 mod serve;
 mod signals;
 mod status;
 mod subscribe;
 mod terminal;
 mod tick;
+mod token;
 mod unlinked;
 mod version;
 
@@ -115,58 +119,15 @@ enum Color {
     Never,
 }
 
-/// How a client command connects to the mesh.
-#[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Connection")]
-struct Connect {
-    /// Address of a node; may be repeated, and the first to respond is used.
-    #[arg(
-        long,
-        env = "ZMESH_CONNECT",
-        value_name = "ADDRESS",
-        value_delimiter = ',',
-        default_value = "tcp://127.0.0.1:7700,tcp://127.0.0.1:7701,tcp://127.0.0.1:7702"
-    )]
-    connect: Vec<Address>,
-    /// Name of the mesh.
-    #[arg(long, env = "ZMESH_CLUSTER", value_name = "NAME", default_value = "zmesh")]
-    cluster: String,
-    /// Timeout for the whole command, including connecting.
-    #[arg(
-        long,
-        env = "ZMESH_TIMEOUT",
-        value_name = "DURATION",
-        default_value = "5s",
-        value_parser = period_above_zero
-    )]
-    timeout: Period,
-    #[command(flatten)]
-    access: Access,
-}
-
-/// How a client command authenticates to a mesh on other machines.
-#[derive(Clone, Debug, Default, clap::Args)]
-struct Access {
-    /// File with this client's secret key, for nodes that use keys (HOST:PORT#KEY).
-    #[arg(long, env = "ZMESH_KEY_FILE", value_name = "FILE")]
-    key_file: Option<PathBuf>,
-    /// Allow unencrypted connections to other machines.
-    #[arg(
-        long,
-        env = "ZMESH_INSECURE",
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_value = "false",
-        default_missing_value = "true"
-    )]
-    insecure: bool,
-}
-
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Run a node.
     Serve(serve::Args),
+    /// Create a secure cluster with this machine as its first member, and print a join token.
+    Init(init::Args),
+    /// Create, list and revoke join tokens.
+    #[command(subcommand)]
+    Token(token::Command),
     /// Demonstrate failover: start three nodes, kill the leader under load, and count lost writes.
     Demo(demo::Args),
     /// Benchmark a mesh or a cluster: latency, throughput, CPU time and memory.
@@ -322,7 +283,7 @@ fn command() -> clap::Command {
 fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
         // A node sets up log output from its configuration.
-        Command::Serve(_) => {}
+        Command::Init(_) | Command::Serve(_) => {}
         Command::Access(_)
         | Command::Bench(_)
         | Command::Check(_)
@@ -350,6 +311,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         | Command::Status(_)
         | Command::Subscribe(_)
         | Command::Tick(_)
+        | Command::Token(_)
         | Command::Version => context.start_log()?,
     }
     match command {
@@ -361,6 +323,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Config(command) => config::run(command, context),
         Command::Demo(args) => wait(demo::run(args, context)),
         Command::Doc(command) => wait(doc::run(command, context)),
+        Command::Init(args) => wait(init::run(args, context)),
         Command::Key(command) => key::run(command, context),
         Command::Kv(command) => wait(kv::run(command, context)),
         Command::Lock(args) => wait(lock::run(args, context)),
@@ -377,10 +340,11 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Repair(args) => repair::run(args, context),
         Command::Call(args) => wait(call::run(args, context)),
         Command::Request(args) => wait(request::run(args, context)),
-        Command::Serve(args) => wait(serve::run(args, context)),
+        Command::Serve(args) => wait(serve::run(args, None, context)),
         Command::Status(args) => wait(status::run(args, context)),
         Command::Subscribe(args) => wait(subscribe::run(args, context)),
         Command::Tick(args) => wait(tick::run(args, context)),
+        Command::Token(command) => wait(token::run(command, context)),
         Command::Version => version::run(context),
     }
 }

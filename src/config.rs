@@ -280,6 +280,12 @@ impl Written {
         Self { backup, ..self }
     }
 
+    /// The settings, for defaults that come from a join token or a data directory.
+    #[doc(hidden)]
+    pub fn settings_mut(&mut self) -> &mut Settings {
+        &mut self.settings
+    }
+
     /// Reads a configuration file.
     ///
     /// # Errors

@@ -7,10 +7,11 @@
 //! |---|---|
 //! | identity | `ID`, `CLUSTER`, `ZONE`, `LABELS` |
 //! | addresses | `BIND`, `ADVERTISE`, `PEERS`, `CONNECT`, `UPLINKS` |
-//! | security | `KEY_FILE`, `ALLOW_LIST`, `INSECURE` |
+//! | security | `JOIN_TOKEN`, `JOIN_TOKEN_FILE`, `KEY_FILE`, `ALLOW_LIST`, `INSECURE` |
 //! | timing | `PRESET`, `PING_INTERVAL`, `HEALTH_CHECK_INTERVAL`, `GHOST_TIMEOUT`, `HANDSHAKE_TIMEOUT`, `REQUEST_TIMEOUT`, `BUSY_POLL` |
 //! | limits | `PAYLOAD_MAX`, `MEMORY_MAX` |
 //!
+//! A [join token](Builder::join_token) is all that a program needs to reach a secure cluster.
 //! The key file and the allow-list are read once; [`Node::allow`] replaces the list later.
 
 // Shell: reads the environment, the key file and the allow-list.
@@ -20,6 +21,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::join::Token;
 use crate::keys::{self, AllowList};
 use crate::route::ZONE_LABEL;
 use crate::values::{Label, PeerAddress, Period, Preset, Size};
@@ -63,6 +65,7 @@ pub fn builder_from(
     let env = Variables(&lookup);
     let id = env.get("ZMESH_ID", NodeId::new)?;
     let mut builder = Node::builder(id.map_or_else(|| instance(service), |id| id.to_string()));
+    builder = set(builder, env.join_token()?, Builder::join_token);
     builder = set(builder, env.get("ZMESH_CLUSTER", str::parse::<String>)?, Builder::cluster);
     let zone = env.get("ZMESH_ZONE", str::parse::<String>)?;
     builder = set(builder, zone, |builder, zone| builder.label(ZONE_LABEL, zone));
@@ -79,6 +82,16 @@ pub fn builder_from(
     builder = set(builder, env.size("ZMESH_PAYLOAD_MAX")?, Builder::payload_bytes_max);
     builder = set(builder, env.size("ZMESH_MEMORY_MAX")?, Builder::memory_max);
     env.timing(env.security(builder, &peers)?)
+}
+
+/// Reads a join token from a file. The error never contains a token, even if the path is one.
+#[doc(hidden)]
+pub fn read_join_token(file: &Path) -> Result<Token, String> {
+    if file.to_string_lossy().contains("zmj_") {
+        return Err("expected the name of a file, but found a join token".to_owned());
+    }
+    let text = keys::read_secret_text(file).map_err(|error| error.to_string())?;
+    text.parse::<Token>().map_err(|error| format!("{}: {error}", file.display()))
 }
 
 /// An environment variable with an unusable value.
@@ -101,6 +114,18 @@ impl InvalidVariable {
 struct Variables<'a>(&'a dyn Fn(&str) -> Option<OsString>);
 
 impl Variables<'_> {
+    /// Unlike other errors, these do not quote the value.
+    fn join_token(&self) -> Result<Option<Token>, InvalidVariable> {
+        if let Some(text) = self.get("ZMESH_JOIN_TOKEN", str::parse::<String>)? {
+            let token =
+                text.parse::<Token>().map_err(|it| InvalidVariable::new("ZMESH_JOIN_TOKEN", it));
+            return token.map(Some);
+        }
+        let file = self.get("ZMESH_JOIN_TOKEN_FILE", str::parse::<PathBuf>)?;
+        let token = file.as_deref().map(read_join_token).transpose();
+        token.map_err(|error| InvalidVariable::new("ZMESH_JOIN_TOKEN_FILE", error))
+    }
+
     fn security(
         &self,
         builder: Builder,
@@ -120,10 +145,8 @@ impl Variables<'_> {
         if listed.is_none() && self.get("ZMESH_BIND", str::parse::<String>)?.is_none() {
             return Ok(builder.keys(pair));
         }
-        let mut allowed = PeerAddress::allow_list(peers);
-        for (key, entry) in listed.iter().flat_map(AllowList::iter) {
-            allowed.insert(*key, entry.clone());
-        }
+        let mut allowed = listed.unwrap_or_default();
+        allowed.imply_all(&PeerAddress::allow_list(peers));
         #[expect(clippy::disallowed_methods, reason = "keys expire at a wall-clock time")]
         Ok(builder.keys(pair).allow(allowed.at(std::time::SystemTime::now())))
     }

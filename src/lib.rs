@@ -62,6 +62,7 @@
 //! | edit a shared document | [`document::Document`] |
 //! | run replicas | [`host::Host`], or for a custom state machine: [`replica::Replica`] |
 //! | add, promote and remove members from any node | [`replica::Admin`] |
+//! | join a secure cluster with a token | [`Builder::join_token`], [`env::builder`]: see [`join`] |
 //! | manage identities and permissions | [`access::Access`], `zmesh access` |
 //! | back up and restore everything | [`dump`], `zmesh dump` |
 //! | mirror a topic or keys to another cluster | [`mirror`], `zmesh mirror` |

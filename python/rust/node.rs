@@ -50,6 +50,7 @@ struct Settings {
     labels: Pairs,
     mesh: String,
     secret: Option<Vec<u8>>,
+    join_token: Option<String>,
     allow: Option<String>,
     insecure: bool,
     timeout: Seconds,
@@ -214,6 +215,9 @@ impl Settings {
         builder = self.advertise.into_iter().fold(builder, Builder::advertise);
         builder = self.uplinks.into_iter().fold(builder, Builder::uplink);
         builder = self.labels.0.into_iter().fold(builder, |it, (name, to)| it.label(name, to));
+        if let Some(token) = self.join_token {
+            builder = builder.join_token(token.parse::<zmesh::join::Token>().map_err(invalid)?);
+        }
         if let Some(secret) = self.secret {
             builder = builder.keys(KeyPair::from_secret(&secret).map_err(invalid)?);
         }

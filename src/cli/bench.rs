@@ -304,8 +304,9 @@ fn check(args: &Args, context: &Context) -> Result<(), Failure> {
 
 /// Whether `--connect` or its environment variable names a running cluster.
 fn is_running(context: &Context) -> bool {
-    let source = context.command_matches().value_source("connect");
-    !matches!(source, None | Some(clap::parser::ValueSource::DefaultValue))
+    let sources = ["connect", "join_token", "join_token_file"].into_iter();
+    let mut sources = sources.filter_map(|id| context.command_matches().value_source(id));
+    sources.any(|source| source != clap::parser::ValueSource::DefaultValue)
 }
 
 fn plan(

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use zmesh::keys::read_key_pair;
 use zmesh::link::dialer::DialerEvent;
 use zmesh::link::trust::{NotDialed, NotDialedReason};
 use zmesh::protocol::system::Labels;
@@ -12,8 +11,8 @@ use zmesh::route::{Candidate, Filter};
 use zmesh::status::{AskError, Overview, Status};
 use zmesh::transport::Kind;
 use zmesh::{
-    Address, Clock, Direction, Effect, ErrorCode, Event, Events, Node, NodeId, RequestError,
-    StartError, Time, status,
+    Address, Builder, Clock, Direction, Effect, ErrorCode, Event, Events, Node, NodeId,
+    RequestError, StartError, Time, status,
 };
 
 use super::failure::{Exit, Failure};
@@ -45,8 +44,22 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Starts a node and waits until one of the addresses responds.
+    /// Starts a node and waits until one of the addresses responds. A command with a key file and a
+    /// join token presents the token, unless its key is accepted without it.
     pub(super) async fn connect(connect: &Connect) -> Result<Self, Failure> {
+        let Some((key_file, _)) = connect.access.application() else {
+            return Self::dial(connect).await;
+        };
+        if key_file.exists()
+            && let Ok(client) = Self::dial(connect).await
+        {
+            return Ok(client);
+        }
+        connect.apply().await?;
+        Self::dial(connect).await
+    }
+
+    async fn dial(connect: &Connect) -> Result<Self, Failure> {
         let timeout = connect.timeout.0;
         let clock = Clock::start();
         let deadline = clock.now() + timeout;
@@ -211,10 +224,7 @@ pub(super) fn start_over(
     // The node is short-lived, so other sites need not learn of it.
     let builder = builder.label(VISITOR_LABEL, "1");
     let builder = builder.transport_kind(transport).insecure(access.insecure);
-    let builder = match &access.key_file {
-        Some(file) => builder.keys(read_key_pair(file)?),
-        None => builder,
-    };
+    let builder = access.keys()?.into_iter().fold(builder, Builder::keys);
     let builder = addresses.iter().fold(builder, |builder, address| builder.connect(address));
     builder.start().map_err(|error| {
         let failure = Failure::from_error(Exit::Usage, &error);
@@ -268,14 +278,18 @@ async fn next(events: &mut Events) -> Option<Event> {
 fn refused(refusals: &BTreeMap<Address, String>, connect: &Connect) -> Failure {
     let each = refusals.iter().map(|(address, reason)| format!("{address} refused: {reason}"));
     let message = each.collect::<Vec<_>>().join("; ");
-    let next = match connect.access.key_file.is_some() {
-        true => {
+    let next = match (&connect.access.token, &connect.access.key_file) {
+        (Some(_), _) => {
+            "the join token or its identity has expired or is revoked, or the members were \
+             replaced: get a new one with `zmesh token create`"
+        }
+        (None, Some(_)) => {
             "check that the key after # matches `zmesh key show` on the node, and add your key \
              there with `zmesh key allow`"
         }
-        false => {
+        (None, None) => {
             "set the mesh name with --cluster; if the mesh uses keys, use HOST:PORT#KEY and \
-             --key-file"
+             --key-file, or --join-token"
         }
     };
     Failure::new(Exit::Refused, message).next(next)

@@ -7,6 +7,7 @@ use zmesh::config::{
     BackupSettings, Config, MemorySettings, PortsSettings, Settings, Size, Written,
 };
 
+use super::enrollment::{Enrollment, JoinArgs};
 use super::failure::Failure;
 use super::{Context, logging};
 
@@ -24,24 +25,39 @@ pub(super) struct ConfigArgs {
     ports: PortsSettings,
     #[command(flatten)]
     backup: BackupSettings,
+    #[command(flatten)]
+    join: JoinArgs,
 }
 
 impl ConfigArgs {
     /// Merges the sources and validates the result, including the data directory and the log
     /// filter.
     pub(super) fn resolve(&self, context: &Context) -> Result<Config, Failure> {
+        self.resolve_enrolled(false, context).map(|(config, _)| config)
+    }
+
+    /// Like [`resolve`](Self::resolve), and also returns how the node gets into its cluster, unless
+    /// it relies on allow-lists. `is_founder` means that it creates the cluster.
+    pub(super) fn resolve_enrolled(
+        &self,
+        is_founder: bool,
+        context: &Context,
+    ) -> Result<(Config, Option<Enrollment>), Failure> {
         let mut settings = self.settings.clone();
         settings.log = context.log.clone();
         let written = Written::from_args(settings, context.command_matches());
         let written = written.with_memory(self.memory.clone()).with_ports(self.ports.clone());
         let written = written.with_backup(self.backup.clone());
-        let config = match &self.config {
-            Some(path) => written.or(Written::read(path)?).resolve()?,
-            None => written.resolve()?,
+        let mut written = match &self.config {
+            Some(path) => written.or(Written::read(path)?),
+            None => written,
         };
+        let matches = context.command_matches();
+        let enrollment = self.join.complete(written.settings_mut(), is_founder, matches)?;
+        let config = written.resolve()?;
         config.check_disk()?;
         logging::check(&config.log.level)?;
-        Ok(config)
+        Ok((config, enrollment))
     }
 }
 

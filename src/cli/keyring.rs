@@ -19,7 +19,9 @@ use zmesh::keys::{
     write_key_pair,
 };
 
+use super::enrollment::RECORD_FILE;
 use super::failure::{Exit, Failure};
+use super::secrets::ADMIN_TOKEN_FILE;
 
 /// Interval between polls of the allow-list. A revocation takes effect within two intervals.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -44,11 +46,26 @@ pub(super) fn forbid_core_dumps() {
     }
 }
 
+/// Reads a key pair, or generates one in a file that is missing.
+pub(super) fn read_or_generate(file: &Path) -> Result<KeyPair, Failure> {
+    match read_key_pair(file) {
+        Err(error) if error.is_missing() => {
+            let pair = KeyPair::generate().map_err(KeyFileError::New)?;
+            write_key_pair(file, &pair)?;
+            tracing::info!(file = %file.display(), public = %pair.public(), "generated a key");
+            Ok(pair)
+        }
+        read => Ok(read?),
+    }
+}
+
 /// A node's key configuration and its current allow-list.
 #[derive(Debug)]
 pub(super) struct Keyring {
     config: KeysConfig,
-    /// Keys taken from peer addresses.
+    /// The node's keys, if they do not come from the key file.
+    pair: Option<KeyPair>,
+    /// Keys taken from peer addresses and from the administrator's token.
     given: AllowList,
     /// Keys from the allow-list file.
     listed: AllowList,
@@ -87,19 +104,21 @@ impl Keyring {
             read => read?,
         };
         let problem = Problem::of(invalid);
-        Ok(Self { config: config.clone(), given, listed, loaded: version, last: version, problem })
+        let (config, loaded, last) = (config.clone(), version, version);
+        Ok(Self { config, pair: None, given, listed, loaded, last, problem })
+    }
+
+    /// Uses these keys instead of the key file's, if there are any, and also accepts `implied`.
+    pub(super) fn enrolled(mut self, pair: Option<KeyPair>, implied: &AllowList) -> Self {
+        self.given.imply_all(implied);
+        Self { pair, ..self }
     }
 
     /// Returns this node's key pair, generating it if it is missing from the default path.
     pub(super) fn pair(&self) -> Result<KeyPair, Failure> {
         let KeysConfig { file, is_named, .. } = &self.config;
-        match read_key_pair(file) {
-            Err(error) if error.is_missing() && !is_named => {
-                let pair = KeyPair::generate().map_err(KeyFileError::New)?;
-                write_key_pair(file, &pair)?;
-                tracing::info!(file = %file.display(), public = %pair.public(), "generated a key");
-                Ok(pair)
-            }
+        match self.pair.clone().map_or_else(|| read_key_pair(file), Ok) {
+            Err(error) if error.is_missing() && !is_named => read_or_generate(file),
             Err(error) if error.is_missing() => {
                 let make = format!("generate it: zmesh key new {}", file.display());
                 Err(Failure::from(error).next(make))
@@ -111,10 +130,8 @@ impl Keyring {
     /// Returns the keys that are currently valid. The file takes precedence over keys from peer
     /// addresses.
     pub(super) fn allowed(&self) -> AllowList {
-        let mut list = self.given.clone();
-        for (key, allowed) in self.listed.iter() {
-            list.insert(*key, allowed.clone());
-        }
+        let mut list = self.listed.clone();
+        list.imply_all(&self.given);
         #[expect(clippy::disallowed_methods, reason = "keys expire at a wall-clock time")]
         list.at(SystemTime::now())
     }
@@ -232,10 +249,11 @@ impl From<KeyFileError> for Failure {
     }
 }
 
-/// Durably copies the key file and the allow-list of a data directory, if it has them, to the
-/// directory that replaces it. With a new key, the other members would reject the node.
+/// Durably copies the files with which a node gets into its cluster, if a data directory has
+/// them, to the directory that replaces it. With a new key, the other members would reject the node.
 pub(super) fn carry_over(from: &Path, to: &Path) -> std::io::Result<()> {
-    for name in zmesh::config::KEY_FILES.into_iter().chain([zmesh::access::POLICY_FILE]) {
+    let others = [zmesh::access::POLICY_FILE, RECORD_FILE, ADMIN_TOKEN_FILE];
+    for name in zmesh::config::KEY_FILES.into_iter().chain(others) {
         let (original, copy) = (from.join(name), to.join(name));
         if original.exists() && !copy.exists() {
             let copied = fs::copy(&original, &copy).and_then(|_| {

@@ -300,6 +300,9 @@ fn set_connection_env(command: &mut Command, connect: &Connect) {
     command.env("ZMESH_CONNECT", addresses.join(","));
     command.env("ZMESH_CLUSTER", &connect.cluster);
     command.env("ZMESH_INSECURE", connect.access.insecure.to_string());
+    if let Some(token) = &connect.access.token {
+        command.env("ZMESH_JOIN_TOKEN", token.reveal());
+    }
     if let Some(file) = &connect.access.key_file {
         command.env("ZMESH_KEY_FILE", std::path::absolute(file).unwrap_or_else(|_| file.clone()));
     }

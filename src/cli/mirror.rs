@@ -3,13 +3,15 @@
 //! The command connects to two clusters: the source with `--from`, and the target with `--connect`.
 //! It runs until interrupted. A second instance stands by until the first exits.
 
+use std::path::PathBuf;
+
 use serde_json::json;
 use zmesh::mirror::{self, Mirror, MirrorError, Promotion, Report, State, Status, What};
-use zmesh::{Address, Effect, ErrorCode};
+use zmesh::{Address, Effect, ErrorCode, Node};
 
 use super::client::{self, Client};
 use super::failure::{Exit, Failure};
-use super::{Connect, Context, interrupted};
+use super::{Access, Connect, Context, interrupted};
 
 /// Arguments of `zmesh mirror`.
 #[derive(Debug, clap::Args)]
@@ -18,8 +20,12 @@ pub(super) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
     /// Address of a node in the source cluster; may be repeated.
-    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', required = true)]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    #[arg(required_unless_present = "from_token_file")]
     from: Vec<Address>,
+    /// File with a join token of the source cluster, instead of --from and --from-cluster.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "from_cluster"])]
+    from_token_file: Option<PathBuf>,
     /// Name of the source mesh [default: the value of --cluster].
     #[arg(long, value_name = "NAME")]
     from_cluster: Option<String>,
@@ -103,10 +109,22 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
 }
 
+/// Starts the node that reads from the source, to which the target's token means nothing.
+fn start_source(args: &Args) -> Result<Node, Failure> {
+    let Some(file) = &args.from_token_file else {
+        let cluster = args.from_cluster.as_ref().unwrap_or(&args.connect.cluster);
+        let access = Access { token: None, ..args.connect.access.clone() };
+        return client::start(cluster, &args.from, &access);
+    };
+    let token = zmesh::env::read_join_token(file).map_err(|it| Failure::new(Exit::Usage, it))?;
+    let addresses: Vec<_> = token.members().iter().map(|it| it.address.clone()).collect();
+    let access = Access { token: Some(token.clone()), ..Access::default() };
+    client::start(token.cluster(), &addresses, &access)
+}
+
 async fn copy(args: &Args) -> Result<(), Failure> {
     let Connect { connect, cluster, access, .. } = &args.connect;
-    let from_cluster = args.from_cluster.as_ref().unwrap_or(cluster);
-    let source = client::start(from_cluster, &args.from, access)?;
+    let source = start_source(args)?;
     let target = client::start(cluster, connect, access)?;
     let mirror = Mirror::new(&source, &target, args.what.what());
     let mirror = if args.replace { mirror.replace() } else { mirror };

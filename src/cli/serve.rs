@@ -43,14 +43,17 @@ use zmesh::{Address, Call, ErrorCode, Node, NodeId, Outcome, StartError, consens
 
 use super::config::ConfigArgs;
 use super::failure::{Exit, Failure};
+use super::init::Founding;
 use super::keyring::{self, Keyring};
 use super::otlp::Exporter;
 use super::output::Output;
 use super::ports::Ports;
 use super::{Context, logging, print, process, version};
+use joining::Joining;
 use memory::Plan;
 
 mod backups;
+mod joining;
 mod memory;
 mod store_ceiling;
 
@@ -127,9 +130,13 @@ fn start_diagnostics(
     Ok(exporter)
 }
 
-/// Runs the node.
-pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let config = args.config.resolve(context)?;
+/// Runs the node. With `init`, it first creates its cluster.
+pub(super) async fn run(
+    args: &Args,
+    init: Option<&Founding>,
+    context: &Context,
+) -> Result<(), Failure> {
+    let (mut config, mut joining) = Joining::resolve(args, init, context)?;
     let id = config.node_id();
     let exporter = start_diagnostics(&config, &id, context)?;
     let mut stop = Stop::new(args.exit_with_parent.then(io::stdin))?;
@@ -138,8 +145,10 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if config.node.keys.is_some() {
         keyring::forbid_core_dumps();
     }
-    let keyring = config.node.keys.as_ref();
-    let keyring = keyring.map(|keys| Keyring::open(keys, &config.node.peers)).transpose()?;
+    if !joining.apply(args, &mut config, &mut stop).await? {
+        return Ok(());
+    }
+    let keyring = joining.keyring(&config)?;
     let plan = Plan::of(&config);
     let node = start(&config, &id, keyring.as_ref(), plan)?;
     plan.iter().for_each(|plan| plan.report(&node, &config));
@@ -150,6 +159,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let ceiling = plan.filter(|_| config.replica.is_some()).map(Plan::ceiling);
     ceiling.into_iter().for_each(|own| store_ceiling::announce(&node, own));
     let host = config.replica.as_ref().map(|replica| host(&node, replica)).transpose()?;
+    joining.enroll(&node, host.as_ref());
     // Replicas open their directories when their tasks first run. Yield so that a node whose
     // directory is rejected never reports ready.
     tokio::task::yield_now().await;
@@ -159,9 +169,12 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let backups = backups::start(&node, host.as_ref(), backup_target, &config)?;
     let running = async {
         store_ceiling::check(&node, store).await?;
+        if !joining.begin(&node, host.as_ref()).await? {
+            return Ok(());
+        }
         serve(&node, host.as_ref(), &config, args.print.as_deref(), context.out, &addresses)?;
         notify_systemd(NotifyState::Ready);
-        let reason = stop.requested().await;
+        let reason = joining.maintain(&node, &mut stop).await;
         tracing::info!(?reason, "stopping");
         notify_systemd(NotifyState::Stopping);
         Ok(())

@@ -36,7 +36,7 @@ impl PeerAddress {
         let mut list = AllowList::default();
         for peer in peers {
             if let (Some(node), Some(key)) = (&peer.node, peer.address.key()) {
-                list.insert(key, Allowed { node: node.clone(), role: Role::Peer, until: None });
+                list.imply(key, Allowed { node: node.clone(), role: Role::Peer, until: None });
             }
         }
         list

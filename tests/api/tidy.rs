@@ -27,7 +27,7 @@ const LAYERS: &[&[&str]] = &[
     &["replica"],
     &["kv", "log", "publish"],
     &["access", "call", "document", "service"],
-    &["status", "relay"],
+    &["join", "status", "relay"],
     &["host", "start"],
     &["backup", "dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],

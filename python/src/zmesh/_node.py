@@ -21,7 +21,7 @@ from ._log import Log
 from ._outbox import Outbox
 from ._peers import Events, Peer, To
 from ._runtime import Loop, Runtime
-from ._settings import Allow, AllowList, Settings
+from ._settings import Allow, AllowList, Settings, token_from_environment
 from ._store import Store
 from ._subscription import OnSlow, Options, Subscription
 from .errors import Unreachable, error_of
@@ -54,6 +54,8 @@ class Node:
     :param uplinks: addresses of hubs in another site, through which the two sites reach each other
     :param labels: labels to announce to peers, such as ``{"role": "math"}``
     :param mesh: name of the mesh; nodes of other meshes are refused
+    :param join_token: a token from `zmesh token create`, which is all that a secure cluster needs. Defaults to
+        ``ZMESH_JOIN_TOKEN`` or the file ``ZMESH_JOIN_TOKEN_FILE``, unless the links are to be clear text
     :param keys: this node's key pair; required to connect to nodes that use keys
     :param allow: the allow-list: a file of `zmesh key allow`, or a mapping from node ids to hexadecimal
         public keys, each optionally after a role (``"peer 8f..."``). Changes apply while the node runs
@@ -86,6 +88,7 @@ class Node:
         uplinks: str | Iterable[str] = (),
         labels: Mapping[str, str] | None = None,
         mesh: str = "zmesh",
+        join_token: str | None = None,
         keys: Keys | None = None,
         allow: Allow | None = None,
         insecure: bool = False,
@@ -96,7 +99,9 @@ class Node:
         silence: float = 10.0,
     ) -> None:
         addresses, hubs = _addresses(connect), _addresses(uplinks)
-        if not (addresses or bind or hubs):
+        if join_token is None and not insecure and all("#" in it for it in addresses + hubs):
+            join_token = token_from_environment()
+        if not (addresses or bind or hubs or join_token):
             addresses = list(DEFAULT_ADDRESSES)
         if workers < 1:
             raise ValueError(f"workers must be at least 1, not {workers}")
@@ -114,6 +119,7 @@ class Node:
             labels=labels or {},
             mesh=mesh,
             secret=keys.secret if keys else None,
+            join_token=join_token,
             allow=self._allow.text() if self._allow else None,
             insecure=insecure,
             timeout=timeout,
@@ -125,7 +131,7 @@ class Node:
         if self._allow:
             self._allow.follow(self._native)
         self._handlers = self._new_handlers(workers)
-        self._starting_until = time.monotonic() + _STARTING if addresses or hubs else 0.0
+        self._starting_until = time.monotonic() + _STARTING if addresses or hubs or join_token else 0.0
         self._has_first_links = self._is_draining = False
         self._relay: str | None = None if bind or hubs else ""
         self.store = Store(self)

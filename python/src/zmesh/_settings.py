@@ -32,11 +32,22 @@ class Settings:
     labels: Mapping[str, str]
     mesh: str
     secret: bytes | None = field(repr=False)
+    join_token: str | None = field(repr=False)
     allow: str | None
     insecure: bool
     timeout: float
     ping_interval: float
     silence: float
+
+
+def token_from_environment() -> str | None:
+    """Returns the join token in ``ZMESH_JOIN_TOKEN``, or in the file ``ZMESH_JOIN_TOKEN_FILE``."""
+    token, file = (os.environ.get(name, "").strip() for name in ("ZMESH_JOIN_TOKEN", "ZMESH_JOIN_TOKEN_FILE"))
+    if token or not file:
+        return token or None
+    if "zmj_" in file:  # An error about the file would show the token.
+        raise ValueError("ZMESH_JOIN_TOKEN_FILE must be the name of a file, but is a join token")
+    return Path(file).read_text("utf-8-sig")
 
 
 class AllowList:

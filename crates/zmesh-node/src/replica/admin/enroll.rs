@@ -11,7 +11,7 @@ use bytes::{BufMut, BytesMut};
 use super::Admin;
 use crate::replica::client::Attempts;
 use crate::replica::error::ClientError;
-use crate::replica::labels::{ENROLLS_LABEL, cluster_label, raft_id_label};
+use crate::replica::labels::{ENROLLS_LABEL, cluster_label, raft_id_label, role_label};
 use crate::replica::operation::{Operation, Verb};
 
 /// The timeout of one step, and the pause after one that has failed.
@@ -45,7 +45,7 @@ impl Admin {
                 Ok(false) => {}
                 Err(error) if self.clock.now() >= warn_at => {
                     warn_at = self.clock.now() + WARNING_INTERVAL;
-                    tracing::warn!(service = self.service, %error, "this node is not yet a voter");
+                    tracing::warn!(service = self.service, %error, "cannot become or confirm a voter");
                 }
                 Err(error) => tracing::debug!(service = self.service, %error, "not yet a voter"),
             }
@@ -56,6 +56,10 @@ impl Admin {
     /// Takes one step, and returns whether the node is a voter.
     async fn next_step(&self) -> Result<bool, ClientError> {
         let (labels, name) = (self.node.labels(), self.node.id());
+        // The only member has no other replica to ask.
+        if labels.get(&role_label(&self.service)).is_some_and(|role| role == "leader") {
+            return Ok(true);
+        }
         let is_open = labels.contains_key(&cluster_label(&self.service));
         let own = labels.get(&raft_id_label(&self.service)).filter(|_| is_open);
         let own = own.ok_or(ClientError::NoReplica)?;

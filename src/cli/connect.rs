@@ -1,0 +1,171 @@
+//! The flags with which a client command finds the mesh and authenticates.
+//!
+//! A join token supplies whatever the flags leave out. On a member's machine, a command without
+//! credentials uses the administrator's token in the data directory.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use clap::parser::ValueSource;
+use clap::{ArgMatches, FromArgMatches};
+use zmesh::Address;
+use zmesh::config::Period;
+use zmesh::join::{Applicant, Token};
+use zmesh::keys::{KeyPair, read_key_pair};
+
+use super::failure::{Exit, Failure};
+use super::secrets::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, TokenArgs};
+use super::{keyring, period_above_zero};
+
+/// How a client command connects to the mesh.
+#[derive(Clone, Debug)]
+pub(super) struct Connect {
+    pub(super) connect: Vec<Address>,
+    pub(super) cluster: String,
+    pub(super) timeout: Period,
+    pub(super) access: Access,
+}
+
+/// How a client command authenticates to a mesh on other machines.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Access {
+    pub(super) key_file: Option<PathBuf>,
+    pub(super) insecure: bool,
+    pub(super) token: Option<Token>,
+}
+
+/// The flags of [`Connect`].
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Connection")]
+struct ConnectArgs {
+    /// Address of a node; may be repeated, and the first to respond is used.
+    #[arg(
+        long,
+        env = "ZMESH_CONNECT",
+        value_name = "ADDRESS",
+        value_delimiter = ',',
+        default_value = "tcp://127.0.0.1:7700,tcp://127.0.0.1:7701,tcp://127.0.0.1:7702"
+    )]
+    connect: Vec<Address>,
+    /// Name of the mesh.
+    #[arg(long, env = "ZMESH_CLUSTER", value_name = "NAME", default_value = "zmesh")]
+    cluster: String,
+    /// Timeout for the whole command, including connecting.
+    #[arg(
+        long,
+        env = "ZMESH_TIMEOUT",
+        value_name = "DURATION",
+        default_value = "5s",
+        value_parser = period_above_zero
+    )]
+    timeout: Period,
+    #[command(flatten)]
+    token: TokenArgs,
+    /// File with this client's secret key, for nodes that use keys (HOST:PORT#KEY).
+    #[arg(long, env = "ZMESH_KEY_FILE", value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Allow unencrypted connections to other machines.
+    #[arg(
+        long,
+        env = "ZMESH_INSECURE",
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_value = "false",
+        default_missing_value = "true"
+    )]
+    insecure: bool,
+}
+
+impl ConnectArgs {
+    fn complete(self, matches: &ArgMatches) -> Result<Connect, String> {
+        let Self { mut connect, mut cluster, timeout, token, key_file, insecure } = self;
+        let is_default = |id| matches.value_source(id) == Some(ValueSource::DefaultValue);
+        let mut token = token.read(matches)?;
+        if token.is_none() && key_file.is_none() && !insecure {
+            let is_meant = |token: &Token| {
+                is_default("connect") || connect.iter().any(|it| member_at(token, it).is_some())
+            };
+            token = administrator_token()?.filter(is_meant);
+        }
+        if let Some(token) = &token {
+            let keyed = |given: &Address| member_at(token, given).unwrap_or(given).clone();
+            connect = match is_default("connect") {
+                true => token.members().iter().map(|member| member.address.clone()).collect(),
+                false => connect.iter().map(keyed).collect(),
+            };
+            if is_default("cluster") {
+                token.cluster().clone_into(&mut cluster);
+            }
+        }
+        Ok(Connect { connect, cluster, timeout, access: Access { key_file, insecure, token } })
+    }
+}
+
+/// The token's address, with its key, that `given` refers to.
+fn member_at<'a>(token: &'a Token, given: &Address) -> Option<&'a Address> {
+    let mut addresses = token.members().iter().map(|member| &member.address);
+    addresses.find(|address| *address == given || (*address).clone().with_key(None) == *given)
+}
+
+/// The token in `ZMESH_DATA_DIR`, or else in the default data directory, if there is one.
+fn administrator_token() -> Result<Option<Token>, String> {
+    let named = std::env::var_os("ZMESH_DATA_DIR").filter(|dir| !dir.is_empty());
+    let dir = named.as_deref().map_or_else(|| Path::new(DEFAULT_DATA_DIR), Path::new);
+    let file = dir.join(ADMIN_TOKEN_FILE);
+    // Another user's file in the working directory could lead commands to that user's cluster.
+    let is_own = |owner| owner == rustix::process::geteuid().as_raw();
+    let is_usable = file.metadata().is_ok_and(|found| named.is_some() || is_own(found.uid()));
+    is_usable.then(|| zmesh::env::read_join_token(&file)).transpose()
+}
+
+impl Access {
+    /// The command's keys: its own, or else those of its token.
+    pub(super) fn keys(&self) -> Result<Option<KeyPair>, Failure> {
+        match (&self.key_file, &self.token) {
+            (Some(file), _) => Ok(Some(read_key_pair(file)?)),
+            (None, Some(token)) => token.guest().map(Some).ok_or_else(|| {
+                Failure::new(Exit::Usage, "a single-use join token admits one key; it was not used")
+                    .next("add --key-file FILE: the key is generated there, for later commands")
+            }),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// The key file and the token, if the command has both and the token can admit the key.
+    pub(super) fn application(&self) -> Option<(&Path, &Token)> {
+        self.key_file.as_deref().zip(self.token.as_ref().filter(|token| token.is_redeemable()))
+    }
+}
+
+impl Connect {
+    /// Presents the token for the key in the key file, which is generated if it is missing.
+    pub(super) async fn apply(&self) -> Result<(), Failure> {
+        let Some((file, token)) = self.access.application() else { return Ok(()) };
+        let keys = keyring::read_or_generate(file)?;
+        let applicant = Applicant { token, keys: &keys, peer: None, is_temporary: false };
+        Ok(applicant.apply(&self.connect, self.timeout.0).await.map(drop)?)
+    }
+}
+
+impl FromArgMatches for Connect {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let invalid =
+            |it: String| clap::Error::raw(clap::error::ErrorKind::InvalidValue, it + "\n");
+        ConnectArgs::from_arg_matches(matches)?.complete(matches).map_err(invalid)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
+
+impl clap::Args for Connect {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        ConnectArgs::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        ConnectArgs::augment_args_for_update(command)
+    }
+}
