@@ -18,6 +18,8 @@ pub(super) struct ConfigArgs {
     #[arg(long, env = "ZMESH_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
+    join: JoinArgs,
+    #[command(flatten)]
     settings: Settings,
     #[command(flatten)]
     memory: MemorySettings,
@@ -25,8 +27,6 @@ pub(super) struct ConfigArgs {
     ports: PortsSettings,
     #[command(flatten)]
     backup: BackupSettings,
-    #[command(flatten)]
-    join: JoinArgs,
 }
 
 impl ConfigArgs {

@@ -19,6 +19,7 @@ mod fuzz;
 mod hostile_mesh;
 mod hostile_wire;
 mod http;
+mod join;
 mod kv;
 mod lifecycle;
 mod log;

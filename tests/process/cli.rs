@@ -20,6 +20,7 @@ mod documents;
 #[cfg(target_os = "linux")]
 mod escapes;
 mod expiry;
+mod joining;
 mod keys;
 mod limits;
 mod log;

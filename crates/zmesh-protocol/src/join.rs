@@ -13,6 +13,8 @@ use crate::id::NodeId;
 use crate::keys::{AllowList, Allowed, Proof, PublicKey, Role};
 use crate::transport::Address;
 
+#[cfg(test)]
+mod tests;
 mod token;
 
 pub use token::{InvalidToken, Token};

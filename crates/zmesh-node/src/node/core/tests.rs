@@ -12,6 +12,7 @@ use crate::node::route::{Choice, Filter};
 use crate::protocol::envelope::Outgoing;
 use crate::protocol::system::{Greeting, Ping, RefuseReason, System};
 
+mod admission;
 mod authorization;
 mod forwarding;
 mod names;

@@ -3,11 +3,11 @@
 use super::*;
 use crate::keys::{Allowed, KeyPair};
 
-fn key(number: usize) -> PublicKey {
+pub(super) fn key(number: usize) -> PublicKey {
     KeyPair::from_secret(&[u8::try_from(number).unwrap() + 1; 32]).unwrap().public()
 }
 
-fn list(entries: &[(usize, &str, Role)]) -> Arc<AllowList> {
+pub(super) fn list(entries: &[(usize, &str, Role)]) -> Arc<AllowList> {
     let mut list = AllowList::default();
     for (number, node, role) in entries {
         let node = node.parse().unwrap();
@@ -20,7 +20,7 @@ const PEERS: [(usize, &str, Role); 3] =
     [(0, "a", Role::Peer), (1, "b", Role::Peer), (2, "c", Role::Peer)];
 
 /// Creates a world of nodes with keys, which all share this allow-list.
-fn keyed(nodes: usize, entries: &[(usize, &str, Role)]) -> World {
+pub(super) fn keyed(nodes: usize, entries: &[(usize, &str, Role)]) -> World {
     let mut world = World::default();
     for number in 0..nodes {
         world.add(|settings| {
