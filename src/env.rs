@@ -12,7 +12,8 @@
 //! | limits | `PAYLOAD_MAX`, `MEMORY_MAX` |
 //!
 //! A [join token](Builder::join_token) is all that a program needs to reach a secure cluster.
-//! The key file and the allow-list are read once; [`Node::allow`] replaces the list later.
+//! The key file and the allow-list are read once; [`Node::allow`] replaces the list later. A node
+//! that listens or has an allow-list keeps its copy of the access policy beside the key file.
 
 // Shell: reads the environment, the key file and the allow-list.
 
@@ -147,6 +148,7 @@ impl Variables<'_> {
         }
         let mut allowed = listed.unwrap_or_default();
         allowed.imply_all(&PeerAddress::allow_list(peers));
+        let builder = builder.policy_file(file.with_extension("policy"));
         #[expect(clippy::disallowed_methods, reason = "keys expire at a wall-clock time")]
         Ok(builder.keys(pair).allow(allowed.at(std::time::SystemTime::now())))
     }

@@ -1,8 +1,8 @@
 //! Keeps a running node's record and the administrator's token current, as members come and go.
 //!
 //! A member also adds its own key and the administrator's to the policy whenever the policy does
-//! not know them: in a new cluster, after a restore, and after a change of the cluster secret. A
-//! revoked key is known, so it stays revoked.
+//! not know them: in a new cluster, and after a change of the cluster secret. A revoked
+//! key is known, so it stays revoked.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};

@@ -258,6 +258,6 @@ async fn new_cluster_stays_usable_after_the_restore_of_an_old_one() {
     machines.join("b", &token, "");
     machines.voters(2).await;
     machines.ok("restore all.dump");
-    let token = machines.ok("token create");
-    assert_eq!(machines.ok(&format!("kv get colour --join-token {token}")), "green");
+    let of_client = machines.ok("token create");
+    assert_eq!(machines.ok(&format!("kv get colour --join-token {of_client}")), "green");
 }
