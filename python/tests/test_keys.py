@@ -119,3 +119,19 @@ def test_key_expires_while_the_node_runs() -> None:
             allow["friend"] = f"client {friend.public.hex()} {time.strftime('%Y-%m-%dT%H:%M:%SZ', until)}"
             assert next(it for it in events if it.kind == "left").node == "friend"
         assert shop.peers() == []
+
+
+def test_join_token_in_the_environment_is_enough(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node generates its key and finds the cluster. An error does not quote the token."""
+    flags = ["--serve", "--exit-with-parent", "--id", "a", "--bind", "tcp://127.0.0.1:0"]
+    pipe = subprocess.PIPE
+    with subprocess.Popen([BINARY, "init", *flags], cwd=tmp_path, stdin=pipe, stdout=pipe, text=True) as member:
+        assert member.stdout
+        token = member.stdout.readline().strip()
+        assert member.stdout.readline().startswith("ready")
+        monkeypatch.setenv("ZMESH_JOIN_TOKEN", token)
+        with zmesh.Node(timeout=30) as node:
+            node.store.set("colour", b"green")
+        with pytest.raises(ValueError, match="mistyped") as error:
+            zmesh.Node(join_token=token[:-2])
+        assert token[4:40] not in str(error.value)

@@ -14,14 +14,13 @@ use zmesh::keys::{KeyFileError, KeyPair, Role, Secret};
 use zmesh::{Address, NodeId};
 
 use super::failure::{Exit, Failure};
-use super::keyring;
+use super::keyring::{self, RECORD_FILE};
 use super::secrets::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, SecretArgs, TokenArgs};
 
 mod keeper;
 mod record;
 
 pub(super) use keeper::Keeper;
-pub(super) use record::RECORD_FILE;
 use record::Record;
 
 /// The identity of the administrator's token.
@@ -189,6 +188,8 @@ fn complete_newcomer(settings: &mut Settings, token: &Token) -> Result<(), Failu
     }
     let is_member = token.role() == Role::Peer && settings.replica.data_dir.is_some();
     record::complete_membership(settings, is_member, token.members());
+    // This makes `--members` an error, with which the newcomer could form a second cluster.
+    settings.replica.join = is_member.then_some(true).or(settings.replica.join);
     let node = &mut settings.node;
     if let Some(Address::Tcp { port, .. }) = &node.advertise {
         let every_interface = Address::tcp("*", *port);

@@ -19,7 +19,6 @@ use zmesh::keys::{
     write_key_pair,
 };
 
-use super::enrollment::RECORD_FILE;
 use super::failure::{Exit, Failure};
 use super::secrets::ADMIN_TOKEN_FILE;
 
@@ -29,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(400);
 const POLLS_PER_WARNING: u32 = 150;
 /// Maximum invalid lines logged per warning; the rest are only counted.
 const INVALID_LINES_LOGGED_MAX: usize = 10;
+/// The file in a data directory in which a node records its cluster.
+pub(super) const RECORD_FILE: &str = "node.cluster";
 /// The label that reports allow-list problems in the node's status.
 pub(super) const PROBLEM_LABEL: &str = "_keys.trouble";
 

@@ -43,16 +43,17 @@ use zmesh::{Address, Call, ErrorCode, Node, NodeId, Outcome, StartError, consens
 
 use super::config::ConfigArgs;
 use super::failure::{Exit, Failure};
-use super::init::Founding;
 use super::keyring::{self, Keyring};
 use super::otlp::Exporter;
 use super::output::Output;
 use super::ports::Ports;
 use super::{Context, logging, print, process, version};
+pub(super) use founding::Founding;
 use joining::Joining;
 use memory::Plan;
 
 mod backups;
+mod founding;
 mod joining;
 mod memory;
 mod store_ceiling;

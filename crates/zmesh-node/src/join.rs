@@ -95,13 +95,22 @@ pub async fn issue(
 /// The members with keys among `node` and the nodes that it is linked to, sorted by name.
 #[doc(hidden)]
 pub fn members(node: &Node) -> Vec<Contact> {
-    let own = (node.id().clone(), node.address().cloned(), node.labels());
-    let all = node.peers().into_iter().map(|peer| (peer.node, peer.address, peer.labels));
-    let members = all.chain([own]).filter(|(_, _, labels)| labels.contains_key(GROUPS_LABEL));
-    let members = members.filter_map(|(node, address, _)| {
+    let linked = linked_members(node).into_iter().filter_map(|name| node.peer(name.as_str()));
+    let is_member = node.labels().contains_key(GROUPS_LABEL);
+    let own = is_member.then(|| (node.id().clone(), node.address().cloned()));
+    let all = linked.map(|peer| (peer.node, peer.address)).chain(own);
+    let members = all.filter_map(|(node, address)| {
         Some(Contact { node, address: address.filter(|it| it.key().is_some())? })
     });
     let mut members: Vec<_> = members.collect();
     members.sort();
     members
+}
+
+fn linked_members(node: &Node) -> Vec<NodeId> {
+    let mut names = Vec::new();
+    node.for_each_peer(|name, labels| {
+        names.extend(labels.contains_key(GROUPS_LABEL).then(|| name.clone()));
+    });
+    names
 }

@@ -1,4 +1,6 @@
 //! What a node remembers of its cluster, so that a restart needs only `--data-dir`.
+//!
+//! The file is JSON, and contains no secret.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,9 +12,6 @@ use zmesh::keys::{KeyFileError, Role, write_private};
 use zmesh::{Address, NodeId};
 
 use super::super::failure::{Exit, Failure};
-
-/// The record's file in a data directory. It is JSON, and contains no secret.
-pub(in crate::cli) const RECORD_FILE: &str = "node.cluster";
 
 /// The settings of the last start, and the members last seen. Other sources override them.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]

@@ -8,8 +8,8 @@ use zmesh::replica::Admin;
 use super::super::Context;
 use super::super::enrollment::{Enrollment, Keeper};
 use super::super::failure::Failure;
-use super::super::init::Founding;
 use super::super::keyring::Keyring;
+use super::founding::Founding;
 use super::{Args, Stop, StopReason};
 
 /// The state of those steps. A node that relies on allow-lists has nothing to do in them.

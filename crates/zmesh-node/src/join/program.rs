@@ -8,8 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use zmesh_protocol::join::Token;
 
-use super::Applicant;
-use crate::log::GROUPS_LABEL;
+use super::{Applicant, linked_members};
 use crate::node::Node;
 
 /// The timeout of one application.
@@ -44,7 +43,7 @@ pub(crate) fn stay_admitted(node: &Node, token: Token, is_temporary: bool) {
 async fn apply_when_unlinked(node: &Node, token: &Token, is_temporary: bool) {
     let Some(keys) = node.keys() else { return };
     let applicant = Applicant { token, keys, peer: None, is_temporary };
-    let has_member = || node.peers().iter().any(|peer| peer.labels.contains_key(GROUPS_LABEL));
+    let has_member = || !linked_members(node).is_empty();
     let (mut pause, mut may_be_admitted) = (PAUSE_MIN, !is_temporary);
     loop {
         let seeds: Vec<_> = node.unlinked().into_iter().map(|it| it.address).collect();
