@@ -29,6 +29,7 @@ mod metrics;
 mod mirror;
 mod nats;
 mod outbox;
+mod port_rights;
 mod ports;
 mod publish;
 mod publish_outages;
