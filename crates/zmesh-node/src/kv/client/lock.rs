@@ -170,7 +170,8 @@ impl Kv {
     }
 
     /// Campaigns in an election and waits until elected. An election is a lock whose holder
-    /// publishes a value, such as its address, which [`elected`](Self::elected) returns.
+    /// publishes a value, such as its address, which [`elected`](Self::elected) returns. The
+    /// holder of a plain lock, or one with an empty value, publishes the name of its node.
     ///
     /// # Errors
     ///
@@ -269,6 +270,7 @@ impl Kv {
         let number = kv.client.node().random_nonzero();
         let key = key_of(name, number);
         let lease = Some(lease.id);
+        let value = if value.is_empty() { kv.holder() } else { value };
         let set = Operation::Set { key: key.clone(), value, lease, wants_previous: false };
         let settled = kv.txn().when(Condition::absent(key.clone())).then(set).await?;
         let fence = Fence { key, token: settled.revision };
@@ -277,6 +279,14 @@ impl Kv {
         }
         let guard = Guard { kv, name: name.to_owned(), fence, keeper };
         if settled.unmet.is_some() { Err(guard.loss()) } else { Ok(guard) }
+    }
+
+    /// The name by which operators recognize the holder of a lock: that of the node, or of the
+    /// identity for which it acts.
+    fn holder(&self) -> Bytes {
+        let node = self.client.node();
+        let name = node.behalf().map_or_else(|| node.id(), |identity| identity.name());
+        Bytes::copy_from_slice(name.as_str().as_bytes())
     }
 
     /// Returns the keys in a lock's queue and the revision at which they were read.

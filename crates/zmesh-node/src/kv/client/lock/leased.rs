@@ -25,7 +25,7 @@ impl Kv {
     ) -> Result<Option<Fence>, Error> {
         let clock = Clock::start();
         let (kv, key) = self.queue_key(name, lease).await?;
-        match kv.set(key.clone(), Bytes::new()).lease(lease).if_absent().await {
+        match kv.set(key.clone(), kv.holder()).lease(lease).if_absent().await {
             Ok(_) | Err(Error::Conflict { .. }) => {}
             Err(error) => return Err(error),
         }
