@@ -525,6 +525,11 @@ impl Node {
         self.handle.shared.handled.totals()
     }
 
+    /// The number of those handlers that have failed.
+    pub(crate) fn handler_errors(&self) -> u64 {
+        self.handle.shared.handler_errors.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Whether the node has been stopped.
     pub fn is_stopped(&self) -> bool {
         self.handle.shared.read(|core| core.is_stopped())

@@ -47,6 +47,8 @@ mod disk;
 #[cfg(feature = "replica")]
 mod driver;
 #[cfg(feature = "replica")]
+mod free_space;
+#[cfg(feature = "replica")]
 mod handle;
 #[cfg(feature = "replica")]
 mod hashes;

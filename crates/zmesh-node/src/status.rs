@@ -127,6 +127,15 @@ pub struct Overview {
     /// The node's totals of published, received and lost messages.
     #[serde(default)]
     pub publications: Publications,
+    /// Up to 100 subject patterns that the node serves, sorted.
+    #[serde(default)]
+    pub served: Vec<String>,
+    /// The number of requests whose handler has returned an error or panicked, since the start.
+    #[serde(default)]
+    pub handler_errors: u64,
+    /// The free bytes on the disk of the store's replica, as of the previous report.
+    #[serde(default)]
+    pub disk_free_bytes: Option<u64>,
     /// The access policy that the node applies. `None` for a node of an earlier release, which
     /// ignores the policy.
     #[serde(default)]
@@ -188,6 +197,9 @@ pub struct Latency {
     pub count: u64,
     /// Their total duration in seconds.
     pub seconds: f64,
+    /// The count in each bucket of the latency metrics, not cumulative; the last is `+Inf`.
+    #[serde(default)]
+    pub buckets: [u64; 18],
 }
 
 /// One peer of a node.

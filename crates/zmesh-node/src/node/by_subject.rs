@@ -68,6 +68,11 @@ impl Node {
         self.handle.shared.registry.read().served.since(self.incarnation(), known)
     }
 
+    /// The patterns of up to `limit` of this node's servers.
+    pub(crate) fn served_patterns(&self, limit: usize) -> Vec<String> {
+        self.handle.shared.registry.read().served.patterns(limit)
+    }
+
     /// Waits for a change of this node's servers since the last wait. Only one task may wait.
     pub(crate) async fn served_changed(&self) {
         self.handle.shared.served_changed.notified().await;

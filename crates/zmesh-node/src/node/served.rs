@@ -5,7 +5,7 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -78,6 +78,12 @@ impl<H> Served<H> {
 
     pub(super) fn handler(&self, id: u64) -> Option<&H> {
         self.servers.get(&id)?.1.as_ref()
+    }
+
+    /// The patterns of the oldest `limit` servers, sorted and without duplicates.
+    pub(super) fn patterns(&self, limit: usize) -> Vec<String> {
+        let patterns = self.servers.values().take(limit).map(|(entry, _)| &*entry.pattern);
+        BTreeSet::from_iter(patterns).into_iter().map(str::to_owned).collect()
     }
 
     pub(super) fn revision(&self) -> u64 {

@@ -2,7 +2,7 @@
 //! lock, and the driver's waker.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -67,6 +67,8 @@ pub(crate) struct Shared {
     pub(crate) windows: Windows,
     /// The durations of request handlers.
     pub(crate) handled: Histogram,
+    /// The number of those handlers that have failed.
+    pub(crate) handler_errors: AtomicU64,
     /// The node is draining: it finishes its requests and accepts no new ones.
     pub(crate) refuses: AtomicBool,
     moved: Notify,
@@ -125,6 +127,7 @@ impl Shared {
             unfinished: Arc::default(),
             windows: Windows::default(),
             handled: Histogram::default(),
+            handler_errors: AtomicU64::new(0),
             refuses: AtomicBool::new(false),
             moved: Notify::new(),
             waits: AtomicUsize::new(0),

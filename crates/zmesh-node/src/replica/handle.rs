@@ -13,6 +13,7 @@ use super::ack::Applied;
 use super::ack::{Acknowledged, Acks};
 use super::core::Reply;
 use super::error::ReplicaError;
+use super::free_space::FreeSpace;
 use super::machine::Machine;
 use super::operation::{Operation, Response};
 use super::options::ReplicaSettings;
@@ -42,6 +43,7 @@ pub(super) struct Handle {
     /// Weak, since the node keeps handlers that refer to the replica.
     pub(super) node: WeakNode,
     pub(super) name: &'static str,
+    free_space: Arc<FreeSpace>,
 }
 
 impl Drop for Handle {
@@ -115,6 +117,7 @@ impl Replica {
         let others = others.filter(|member| *member != node.id());
         let shared = Arc::new(Shared::new(node.clock(), others.cloned().collect()).on(node));
         service::register(node, name, &shared)?;
+        let free_space = FreeSpace::new(Arc::clone(&disk), settings.data_dir.clone());
         let (running, of_node) = (Arc::clone(&shared), node.clone());
         node.spawn(async move {
             // Waiting callers must also be notified of a panic.
@@ -158,7 +161,7 @@ impl Replica {
             running.stop(stopped);
         });
         let node = node.downgrade();
-        Ok(Self { handle: Arc::new(Handle { shared, node, name }) })
+        Ok(Self { handle: Arc::new(Handle { shared, node, name, free_space }) })
     }
 
     /// Watches the current leader.
@@ -388,6 +391,11 @@ impl Replica {
     /// [`CLOCK_SKEW_MAX`](super::CLOCK_SKEW_MAX).
     pub fn clock_skew_ms(&self) -> Option<i64> {
         *self.handle.shared.clock_skew.lock()
+    }
+
+    /// The free bytes of the disk, as measured after the previous call.
+    pub(crate) fn disk_free_bytes(&self, node: &Node) -> Option<u64> {
+        self.handle.free_space.bytes(node)
     }
 
     /// The applied index last announced to clients, who use it as the start index of named

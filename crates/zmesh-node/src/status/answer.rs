@@ -13,6 +13,8 @@ use crate::transport::Kind;
 
 /// Maximum number of concurrent status requests.
 pub(super) const ANSWERS_MAX: usize = 64;
+/// Maximum number of served patterns in a report.
+const SERVED_MAX: usize = 100;
 /// The default handler's pattern. It is less specific than [`SUBJECT`], so that a program's own,
 /// more detailed handler takes precedence.
 const PATTERN: &str = "_mesh.*";
@@ -51,15 +53,20 @@ impl Overview {
             sites: node.sites(),
             remote: node.reachable().into_iter().map(remote_node).collect(),
             publications: node.publications(),
+            served: node.served_patterns(SERVED_MAX),
+            handler_errors: node.handler_errors(),
+            disk_free_bytes: None,
         };
         overview.count("handler", &node.handled());
         overview
     }
 
     pub(super) fn count(&mut self, work: &str, durations: &Durations) {
-        let Latency { count, seconds } = self.latencies.entry(work.to_owned()).or_default();
+        let Latency { count, seconds, buckets } =
+            self.latencies.entry(work.to_owned()).or_default();
         *count += durations.counts.iter().sum::<u64>();
         *seconds += durations.sum;
+        *buckets = std::array::from_fn(|at| buckets[at] + durations.counts[at]);
     }
 }
 

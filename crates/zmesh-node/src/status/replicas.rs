@@ -60,6 +60,7 @@ impl Overview {
             overview.count("commit", &commits);
             overview.count("sync", &syncs);
         }
+        overview.disk_free_bytes = replica.and_then(|replica| replica.disk_free_bytes(node));
         // A program may pass the replica of its own state machine, which knows no query of the store.
         let has_store = overview.status.labels.contains_key(&format!("_{SERVICE}.raft"));
         if let Some(replica) = replica.filter(|_| has_store && overview.status.running().is_some())

@@ -92,6 +92,9 @@ impl Running {
         let ended = self.began.map(|began| {
             let now = shared.clock.now();
             shared.handled.record(now - began);
+            if outcome.is_err() {
+                shared.handler_errors.fetch_add(1, Ordering::Relaxed);
+            }
             now
         });
         Poll::Ready((outcome, ended))
