@@ -63,6 +63,7 @@ tests:
       - {series: 'zmesh_drops_total{job="zmesh", instance="a", cause="expired"}', values: '7x30'}
       - {series: 'zmesh_group_lag_records{job="zmesh", instance="a", topic="t", group="g"}', values: '20000+100x40'}
       - {series: 'zmesh_group_lag_records{job="zmesh", instance="a", topic="t", group="h"}', values: '20000-100x40'}
+      - {series: 'zmesh_group_lag_records{job="zmesh", instance="a", topic="t", group="stuck"}', values: '12000x40'}
       - {series: 'zmesh_disk_sync_duration_seconds_bucket{job="zmesh", instance="a", service="kv", le="0.25"}', values: '0+90x40'}
       - {series: 'zmesh_disk_sync_duration_seconds_bucket{job="zmesh", instance="a", service="kv", le="0.5"}', values: '0+100x40'}
       - {series: 'zmesh_disk_sync_duration_seconds_bucket{job="zmesh", instance="a", service="kv", le="+Inf"}', values: '0+100x40'}
@@ -98,6 +99,10 @@ tests:
           - exp_labels: {severity: warning, job: zmesh, instance: a, topic: t, group: g}
             exp_annotations:
               summary: "Consumer group g is falling behind on t"
+              next: "Add consumers, or find out why they are slow: zmesh log groups."
+          - exp_labels: {severity: warning, job: zmesh, instance: a, topic: t, group: stuck}
+            exp_annotations:
+              summary: "Consumer group stuck is falling behind on t"
               next: "Add consumers, or find out why they are slow: zmesh log groups."
   - interval: 1m
     input_series:

@@ -118,7 +118,7 @@ groups:
           summary: "{{ $labels.instance }} is losing messages: {{ $labels.cause }}"
           next: "The node's web console explains the cause."
       - alert: ZmeshGroupBehind
-        expr: zmesh_group_lag_records > 10000 and deriv(zmesh_group_lag_records[15m]) > 0
+        expr: zmesh_group_lag_records > 10000 and deriv(zmesh_group_lag_records[15m]) >= 0
         for: 15m
         labels: {severity: warning}
         annotations:
