@@ -23,6 +23,7 @@ use zmesh_testkit::rerun_in_own_process;
 
 mod calls;
 mod conditions;
+mod console;
 mod framing;
 mod keys;
 mod memory;

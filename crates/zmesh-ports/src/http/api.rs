@@ -1,12 +1,12 @@
 //! Dispatches each route to its handler.
 
-use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::{Response, StatusCode};
 
 use super::contract;
 use super::health::{self, Health};
 use super::mesh::{Mesh, Traffic};
 use super::metrics::{Format, metrics};
+use super::page;
 use super::problem::Problem;
 use super::request::{Request, preferred};
 use super::response::{self, Body};
@@ -20,17 +20,17 @@ mod idempotency;
 mod keys;
 mod leases;
 mod messages;
+mod monitor;
 mod outbox;
 mod publications;
 mod scheduled;
 mod status;
 mod topics;
+mod tree;
 mod ttl;
 mod watches;
+mod whoami;
 
-/// The content security policy of the console.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-                      img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 /// The OpenAPI description of every route, for client generators.
 const OPENAPI: &str = include_str!("openapi.json");
 
@@ -74,15 +74,12 @@ pub(super) async fn handle(
             Ok(probe(request, &health::ready(&status, usage.as_ref())))
         }
         Route::OpenApi => Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI)),
-        Route::Console => {
-            Ok(console_file("text/html; charset=utf-8", include_str!("page/index.html")))
-        }
-        Route::ConsoleScript => {
-            Ok(console_file("text/javascript; charset=utf-8", include_str!("page/page.js")))
-        }
-        Route::ConsoleStyle => {
-            Ok(console_file("text/css; charset=utf-8", include_str!("page/style.css")))
-        }
+        Route::Console => page::respond(page::INDEX),
+        Route::ConsoleFile { path } => page::respond(path),
+        Route::MonitorHistory => monitor::history(mesh, request),
+        Route::MonitorNodes => monitor::nodes(mesh, request).await,
+        Route::MonitorRules => Ok(monitor::rules()),
+        Route::MonitorTopics => monitor::topics(mesh, request).await,
         Route::Publications { subject } => publications::subject(mesh, request, subject).await,
         Route::Record { topic, offset } => topics::record(mesh, request, topic, offset).await,
         Route::Records { topic } => topics::records(mesh, request, topic).await,
@@ -94,7 +91,9 @@ pub(super) async fn handle(
         Route::Topic { topic } => topics::one(mesh, topic).await,
         Route::Topics => topics::list(mesh, request).await,
         Route::Transactions => keys::transaction(mesh, request).await,
+        Route::Tree => tree::list(mesh, request).await,
         Route::Ttl { key } => ttl::one(mesh, request, key).await,
+        Route::Whoami => whoami::describe(request),
         Route::Metrics => {
             let format = Format::accepted(&request.headers);
             let text = metrics(mesh, traffic, format).await;
@@ -102,13 +101,6 @@ pub(super) async fn handle(
         }
     };
     result.map_err(|problem| idempotency::advise(request, problem))
-}
-
-/// Serves a console file, with a policy that forbids loading from other origins.
-fn console_file(kind: &'static str, text: &'static str) -> Response<Body> {
-    let mut response = response::buffered(StatusCode::OK, kind, text);
-    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
-    response
 }
 
 /// Responds to a health probe. The status code carries the result and the body the reasons.

@@ -53,8 +53,7 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
         });
     match route {
         Route::Console
-        | Route::ConsoleScript
-        | Route::ConsoleStyle
+        | Route::ConsoleFile { .. }
         | Route::Livez
         | Route::Metrics
         | Route::OpenApi
@@ -83,6 +82,10 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
             vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
         }
         Route::Feeds | Route::Outbox => vec![get(&[])],
+        Route::MonitorHistory => vec![get(&["node", "topic", "group"])],
+        Route::MonitorNodes | Route::MonitorRules | Route::MonitorTopics => vec![get(&[])],
+        Route::Tree => vec![get(&["prefix", "from", "limit"])],
+        Route::Whoami => vec![get(&["key", "topic"])],
         Route::OutboxTopic { .. } => vec![get(&[]), delete(&["through"])],
         Route::Key { .. } => vec![
             get(&["at"]).guards(CONDITIONAL_READ).stream(&["after"]),

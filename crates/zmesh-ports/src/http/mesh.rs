@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
 use super::feed::Feed;
+use super::monitor::Monitor;
 use super::output::Replies;
 use super::ttl_leases::TtlLeases;
 use crate::access::Identity;
@@ -43,6 +44,7 @@ pub(super) struct Mesh {
     /// The data directory of the replicas.
     pub(super) data_dir: Option<PathBuf>,
     pub(super) feed: Arc<Feed>,
+    pub(super) monitor: Arc<Monitor>,
     pub(super) ttl_leases: Arc<TtlLeases>,
     pub(super) replies: Replies,
     /// This semaphore and the next two enforce the `*_MAX` limits.
@@ -78,6 +80,7 @@ impl Mesh {
             host: host.cloned(),
             feed: Arc::new(Feed::new(kv.clone(), replies.clone())),
             replies,
+            monitor: Arc::new(Monitor::new(node, host, build.clone())),
             ttl_leases: Arc::default(),
             own: Arc::new(Own { node: node.clone(), kv: kv.clone() }),
             kv,

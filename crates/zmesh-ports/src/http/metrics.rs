@@ -2,11 +2,10 @@
 //!
 //! Cardinality is bounded. There are no per-peer series, because peers can be numerous and
 //! short-lived. At most a thousand topics, a thousand consumer groups and a thousand cursors are
-//! reported.
+//! reported. A node reports only the topics that it leads, so each appears once in the whole mesh.
 
 mod access;
 mod backups;
-mod consumers;
 mod memory;
 mod messaging;
 mod mirrors;
@@ -28,8 +27,8 @@ use crate::service::Service;
 use crate::status::{Running, Status};
 use crate::wal::{Disk, RealDisk};
 
+use super::consumers::{Consumers, Source};
 use super::mesh::{Mesh, Traffic};
-use consumers::Consumers;
 pub(super) use text::Format;
 use text::{Number, Text};
 
@@ -57,7 +56,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
             }
             Service::Log(_) => {
                 let leads = status.running().is_some_and(|it| it.role == Role::Leader);
-                log_leaders.extend(leads.then(|| replica.clone()));
+                log_leaders.extend(leads.then(|| Source::Local(replica.clone())));
             }
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Pure.
 
+use super::page;
 use super::problem::Problem;
 
 /// A route. Its path parameters are still percent-encoded.
@@ -22,12 +23,15 @@ pub(super) enum Route<'a> {
     Livez,
     Lock { name: &'a str },
     Metrics,
+    MonitorHistory,
+    MonitorNodes,
+    MonitorRules,
+    MonitorTopics,
     OpenApi,
     Outbox,
     OutboxTopic { topic: &'a str },
     Console,
-    ConsoleScript,
-    ConsoleStyle,
+    ConsoleFile { path: &'a str },
     Publications { subject: &'a str },
     Readyz,
     Record { topic: &'a str, offset: &'a str },
@@ -40,7 +44,9 @@ pub(super) enum Route<'a> {
     Topic { topic: &'a str },
     Topics,
     Transactions,
+    Tree,
     Ttl { key: &'a str },
+    Whoami,
 }
 
 impl<'a> Route<'a> {
@@ -59,8 +65,6 @@ impl<'a> Route<'a> {
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         Ok(match *parts {
             [""] => Self::Console,
-            ["page.js"] => Self::ConsoleScript,
-            ["style.css"] => Self::ConsoleStyle,
             ["livez"] => Self::Livez,
             ["metrics"] => Self::Metrics,
             ["openapi.json"] => Self::OpenApi,
@@ -71,6 +75,10 @@ impl<'a> Route<'a> {
             ["v1", "keys"] => Self::Keys,
             ["v1", "leases", lease] => Self::Lease { lease },
             ["v1", "leases"] => Self::Leases,
+            ["v1", "monitor", "history"] => Self::MonitorHistory,
+            ["v1", "monitor", "nodes"] => Self::MonitorNodes,
+            ["v1", "monitor", "rules"] => Self::MonitorRules,
+            ["v1", "monitor", "topics"] => Self::MonitorTopics,
             ["v1", "outbox"] => Self::Outbox,
             ["v1", "outbox", topic] => Self::OutboxTopic { topic },
             ["v1", "publications", subject] => Self::Publications { subject },
@@ -95,6 +103,9 @@ impl<'a> Route<'a> {
             }
             ["v1", "topics", topic, "groups", group] => Self::Group { topic, group },
             ["v1", "transactions"] => Self::Transactions,
+            ["v1", "tree"] => Self::Tree,
+            ["v1", "whoami"] => Self::Whoami,
+            _ if page::file(path).is_some() => Self::ConsoleFile { path },
             _ => return Err(Problem::no_such_path(path)),
         })
     }
@@ -117,12 +128,15 @@ impl<'a> Route<'a> {
             Self::Livez => "/livez",
             Self::Lock { .. } => "/v1/locks/{name}",
             Self::Metrics => "/metrics",
+            Self::MonitorHistory => "/v1/monitor/history",
+            Self::MonitorNodes => "/v1/monitor/nodes",
+            Self::MonitorRules => "/v1/monitor/rules",
+            Self::MonitorTopics => "/v1/monitor/topics",
             Self::OpenApi => "/openapi.json",
             Self::Outbox => "/v1/outbox",
             Self::OutboxTopic { .. } => "/v1/outbox/{topic}",
             Self::Console => "/",
-            Self::ConsoleScript => "/page.js",
-            Self::ConsoleStyle => "/style.css",
+            Self::ConsoleFile { .. } => "/{file}",
             Self::Publications { .. } => "/v1/publications/{subject}",
             Self::Readyz => "/readyz",
             Self::Record { .. } => "/v1/topics/{topic}/records/{offset}",
@@ -135,7 +149,9 @@ impl<'a> Route<'a> {
             Self::Topic { .. } => "/v1/topics/{topic}",
             Self::Topics => "/v1/topics",
             Self::Transactions => "/v1/transactions",
+            Self::Tree => "/v1/tree",
             Self::Ttl { .. } => "/v1/ttl/{key}",
+            Self::Whoami => "/v1/whoami",
         }
     }
 
@@ -148,8 +164,7 @@ impl<'a> Route<'a> {
     /// Returns whether the route requires a token. The console's files do not: the console prompts
     /// for one.
     pub(super) const fn needs_token(self) -> bool {
-        !matches!(self, Self::Console | Self::ConsoleScript | Self::ConsoleStyle)
-            && !self.is_probe()
+        !matches!(self, Self::Console | Self::ConsoleFile { .. }) && !self.is_probe()
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,6 +66,10 @@ impl Port for Server {
 
     async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
         self.serve_requests(stream, caller, stop).await;
+    }
+
+    async fn background(self: Arc<Self>, _: SocketAddr) {
+        self.mesh.monitor.run().await;
     }
 
     fn refusal(&self, problem: &port::problem::Problem) -> Bytes {

@@ -239,6 +239,7 @@ fn step_result(writer: &mut Writer<'_>, result: &StepResult) {
     }
 }
 
-fn quoted(bytes: &[u8]) -> String {
+/// Percent-encodes a key for a query string.
+pub(super) fn quoted(bytes: &[u8]) -> String {
     percent_encode(bytes, NON_ALPHANUMERIC).to_string()
 }

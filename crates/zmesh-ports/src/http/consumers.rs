@@ -1,7 +1,4 @@
-//! Topic sizes and consumer lag, read from this node's replicas.
-//!
-//! A node reports only the topics that it leads, so each topic appears once in the whole mesh. No
-//! other node is queried.
+//! Topic sizes and consumer lag, for the metrics and the console.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +7,7 @@ use bytes::Bytes;
 use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
 use crate::log::schedule::ScheduleQuery;
 use crate::log::{Answer, PAGE_ROWS_MAX, Query, TopicView};
-use crate::replica::Replica;
+use crate::replica::{Client, Replica};
 
 /// The maximum number of topics that get their own series, to bound the cardinality. The same limit
 /// applies to consumer groups and to cursors.
@@ -30,31 +27,50 @@ pub(super) struct Consumers {
     pub(super) is_cut: bool,
 }
 
+/// Where a Raft group of the log is read.
+#[derive(Debug)]
+pub(super) enum Source {
+    /// This node's replica, which answers also without a quorum.
+    Local(Replica),
+    /// The leader.
+    Remote(Client),
+}
+
+impl Source {
+    async fn ask(&self, query: Bytes) -> Option<Answer> {
+        let applied = match self {
+            Self::Local(replica) => replica.read_stale(query).await.ok()?,
+            Self::Remote(client) => client.query(query).await.ok()?.1,
+        };
+        Answer::decode(&applied.response).ok()
+    }
+}
+
 impl Consumers {
-    /// Queries the given leader replicas.
-    pub(super) async fn of(leaders: &[Replica]) -> Self {
+    /// Queries the given Raft groups of the log, and skips those that do not respond.
+    pub(super) async fn of(sources: &[Source]) -> Self {
         let mut all = Self::default();
-        for replica in leaders {
-            all.add_topics(replica).await;
-            all.add_scheduled(replica).await;
+        for source in sources {
+            all.add_topics(source).await;
+            all.add_scheduled(source).await;
         }
         all
     }
 
-    async fn add_topics(&mut self, replica: &Replica) {
+    async fn add_topics(&mut self, source: &Source) {
         let mut last = Bytes::new();
         loop {
             let query = Query::Topics { prefix: Bytes::new(), after: last, limit: PAGE_ROWS_MAX };
-            let Some(Answer::Topics { topics, more }) = ask(replica, &query).await else { return };
+            let Some(Answer::Topics { topics, more }) = ask(source, &query).await else { return };
             last = topics.last().map(|(name, _)| name.clone()).unwrap_or_default();
             for (name, view) in topics {
                 if self.topics.len() == ROWS_MAX {
                     self.is_cut = true;
                     return;
                 }
-                self.add_groups(replica, &name).await;
+                self.add_groups(source, &name).await;
                 if view.cursors > 0 {
-                    self.add_cursors(replica, &name, &view).await;
+                    self.add_cursors(source, &name, &view).await;
                 }
                 self.topics.push((text(&name), view));
             }
@@ -65,29 +81,28 @@ impl Consumers {
     }
 
     /// One page covers every topic that has a series.
-    async fn add_scheduled(&mut self, replica: &Replica) {
+    async fn add_scheduled(&mut self, source: &Source) {
         let Ok(query) = (ScheduleQuery::Counts { after: Bytes::new() }).encode() else { return };
-        let Ok(applied) = replica.read_stale(query).await else { return };
-        if let Ok(Answer::Cursors { cursors: counts, .. }) = Answer::decode(&applied.response) {
+        if let Some(Answer::Cursors { cursors: counts, .. }) = source.ask(query).await {
             self.scheduled.extend(counts.iter().map(|(topic, count)| (text(topic), *count)));
         }
     }
 
-    async fn add_groups(&mut self, replica: &Replica, topic: &Bytes) {
+    async fn add_groups(&mut self, source: &Source, topic: &Bytes) {
         #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
         let query = GroupQuery::Groups { after: String::new(), max: BATCH_MAX as u32 };
         let query = Query::Group { topic: topic.clone(), query: query.encode() };
-        let Some(Answer::Group(response)) = ask(replica, &query).await else { return };
+        let Some(Answer::Group(response)) = ask(source, &query).await else { return };
         let Ok(GroupResponse::Groups(groups)) = GroupResponse::decode(&response) else { return };
         let room = ROWS_MAX - self.groups.len();
         self.is_cut |= groups.len() > room;
         self.groups.extend(groups.into_iter().take(room).map(|group| (text(topic), group)));
     }
 
-    async fn add_cursors(&mut self, replica: &Replica, topic: &Bytes, view: &TopicView) {
+    async fn add_cursors(&mut self, source: &Source, topic: &Bytes, view: &TopicView) {
         let (after, limit) = (Bytes::new(), PAGE_ROWS_MAX);
         let query = Query::Cursors { topic: topic.clone(), after, limit };
-        let Some(Answer::Cursors { cursors, more }) = ask(replica, &query).await else { return };
+        let Some(Answer::Cursors { cursors, more }) = ask(source, &query).await else { return };
         let room = ROWS_MAX - self.cursors.len();
         self.is_cut |= more || cursors.len() > room;
         let lag = |offset: u64| view.next.saturating_sub(offset.max(view.first));
@@ -96,9 +111,8 @@ impl Consumers {
     }
 }
 
-async fn ask(replica: &Replica, query: &Query) -> Option<Answer> {
-    let applied = replica.read_stale(query.encode().ok()?).await.ok()?;
-    Answer::decode(&applied.response).ok()
+async fn ask(source: &Source, query: &Query) -> Option<Answer> {
+    source.ask(query.encode().ok()?).await
 }
 
 fn text(name: &Bytes) -> String {

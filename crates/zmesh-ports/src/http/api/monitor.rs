@@ -1,0 +1,85 @@
+//! Handlers for what the [monitor](crate::http::monitor) knows: nodes, topics, history and rules.
+//!
+//! A topic, with its consumer groups, graphs and warnings, is visible to a caller that has any
+//! right on it.
+
+use hyper::{Response, StatusCode};
+use serde_json::json;
+
+use crate::access::{Rights, Verb};
+use crate::http::entries::milliseconds;
+use crate::http::mesh::Mesh;
+use crate::http::monitor::history::{STEP, Subject};
+use crate::http::monitor::rules::RULES;
+use crate::http::problem::Problem;
+use crate::http::request::Request;
+use crate::http::response::{self, Body};
+
+/// Returns the nodes of the mesh, and the warnings.
+pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+    mesh.monitor.survey_nodes().await;
+    let (now, rights) = (mesh.node.clock().now(), request.credentials.rights());
+    let state = mesh.monitor.state();
+    let fields = json!({
+        "node": mesh.node.id(), "figures": state.roster.totals(),
+        "warnings": state.warnings.to_json(now, |topic| is_visible(&rights, topic)),
+    });
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&fields, "nodes", |writer| {
+            writer.list(state.roster.nodes(), |writer, known| {
+                let mut node = json!(known);
+                node["seen_ms_ago"] = known.seen.map(|seen| milliseconds(now - seen)).into();
+                writer.json(&node);
+            });
+        });
+    })?)
+}
+
+/// Returns the topics with their consumer groups.
+pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+    mesh.monitor.survey_topics().await;
+    let (now, rights) = (mesh.node.clock().now(), request.credentials.rights());
+    let state = mesh.monitor.state();
+    let age = milliseconds(now - state.lags.surveyed);
+    let fields = json!({ "is_cut": state.lags.is_cut, "age_ms": age });
+    let topics = state.lags.topics().filter(|it| is_visible(&rights, &it.topic));
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&fields, "topics", |writer| writer.list(topics, |out, it| out.json(it)));
+    })?)
+}
+
+/// Returns the last hour of the mesh, a node, a topic or a consumer group.
+pub(super) fn history(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let topic = parameters.get("topic")?;
+    let subject = match (parameters.get("node")?, topic, parameters.get("group")?) {
+        (None, None, None) => Subject::Mesh,
+        (Some(node), None, None) => Subject::Node(node.to_owned()),
+        (None, Some(topic), None) => Subject::Topic(topic.to_owned()),
+        (None, Some(topic), Some(group)) => {
+            Subject::Group { topic: topic.to_owned(), group: group.to_owned() }
+        }
+        _ => return Err(Problem::invalid("specify a node, a topic, or a topic and a group")),
+    };
+    if let Some(topic) = topic.filter(|it| !is_visible(&request.credentials.rights(), it)) {
+        request.credentials.require(Verb::Consume, topic.as_bytes())?;
+    }
+    let state = mesh.monitor.state();
+    let age = milliseconds(mesh.node.clock().now() - state.history.end());
+    let fields = json!({ "step_ms": milliseconds(STEP), "age_ms": age });
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&fields, "series", |writer| match state.history.of(&subject) {
+            Some(series) => writer.json(series),
+            None => writer.text("{}"),
+        });
+    })?)
+}
+
+/// Returns the alert rules.
+pub(super) fn rules() -> Response<Body> {
+    response::json(StatusCode::OK, &json!({ "rules": RULES }))
+}
+
+fn is_visible(rights: &Rights, topic: &str) -> bool {
+    [Verb::Append, Verb::Consume, Verb::Manage].into_iter().any(|verb| rights.allows(verb, topic))
+}

@@ -1,0 +1,99 @@
+//! Handler that lists one level of the keys as a tree, in which `/` and `:` end a folder.
+//!
+//! The listing skips over each folder, so its cost does not depend on the number of keys in it.
+
+use bytes::Bytes;
+use hyper::Response;
+use serde_json::{Value, json};
+
+use super::keys::quoted;
+use crate::http::entries::with_attributes;
+use crate::http::mesh::Mesh;
+use crate::http::problem::Problem;
+use crate::http::request::Request;
+use crate::http::response::{self, Body};
+use crate::kv::{Attributes, Entry, KeyRange, Kind};
+use crate::protocol::json::encoded;
+
+/// The default and maximum number of rows in a response, and of reads for it.
+const ROWS_MAX: usize = 100;
+/// The number of keys and of bytes in one read. Values are read for their size.
+const READ_KEYS: u32 = 100;
+const READ_BYTES: u32 = 128 << 10;
+/// The bytes of values after which a response ends early.
+const VALUE_BYTES_MAX: usize = 16 << 20;
+
+/// Lists the keys and folders directly under a prefix.
+pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+    let parameters = request.query()?;
+    let prefix = parameters.bytes("prefix").unwrap_or_default();
+    let limit = parameters.parsed("limit")?.unwrap_or(ROWS_MAX).clamp(1, ROWS_MAX);
+    let all = KeyRange::prefix(prefix.clone());
+    let mut from = Some(parameters.bytes("from").unwrap_or_default().max(prefix.clone()));
+    let (mut rows, mut reads, mut bytes) = (Vec::new(), 0, 0);
+    while rows.len() < limit && reads < ROWS_MAX && bytes < VALUE_BYTES_MAX {
+        from = from.filter(|from| all.contains(from));
+        let Some(start) = &from else { break };
+        let list = mesh.kv.list(all.starting_at(start, false));
+        let (page, attributes) =
+            list.limit(READ_KEYS).bytes_max(READ_BYTES).with_attributes().await?;
+        reads += 1;
+        bytes += page.entries.iter().map(|entry| entry.value.len()).sum::<usize>();
+        let entries = Vec::from_iter(page.entries.iter().zip(&attributes));
+        from = add_rows(&mut rows, limit, prefix.len(), &entries, page.next.clone());
+    }
+    let next = from.filter(|from| all.contains(from)).map(|from| {
+        let (prefix, from) = (quoted(&prefix), quoted(&from));
+        request.link(&format!("/v1/tree?prefix={prefix}&from={from}&limit={limit}"))
+    });
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&json!({ "next": next }), "rows", |writer| writer.json(&rows));
+    })?)
+}
+
+/// Adds the rows of one read, which continues at the key `next`. Returns where to read next.
+fn add_rows(
+    rows: &mut Vec<Value>,
+    limit: usize,
+    depth: usize,
+    entries: &[(&Entry, &Attributes)],
+    next: Option<Bytes>,
+) -> Option<Bytes> {
+    let mut rest = entries;
+    while let Some((entry, attributes)) = rest.first() {
+        if rows.len() == limit {
+            return Some(entry.key.clone());
+        }
+        let Some(folder) = folder_of(&entry.key, depth) else {
+            let mut row = with_attributes(entry, attributes);
+            if attributes.kind == Kind::String {
+                row["bytes"] = entry.value.len().into();
+            }
+            rows.push(row);
+            rest = &rest[1..];
+            continue;
+        };
+        let keys = rest.iter().take_while(|(entry, _)| entry.key.starts_with(&folder)).count();
+        let has_more = next.as_ref().is_some_and(|next| next.starts_with(&folder));
+        if has_more && keys < entries.len() {
+            // A read that starts at the folder counts more of it.
+            return Some(entry.key.clone());
+        }
+        let (name, encoding) = encoded(&folder);
+        rows.push(json!({
+            "key": name, "key_encoding": encoding, "type": "folder", "keys": keys,
+            "has_more": has_more,
+        }));
+        if has_more {
+            return Some(KeyRange::prefix(folder).end);
+        }
+        rest = &rest[keys..];
+    }
+    next
+}
+
+/// Returns the key up to its first separator after `depth` bytes, inclusive.
+fn folder_of(key: &Bytes, depth: usize) -> Option<Bytes> {
+    let at = key.iter().skip(depth).position(|byte| matches!(byte, b'/' | b':'))?;
+    Some(key.slice(..=depth + at))
+}

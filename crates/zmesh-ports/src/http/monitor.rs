@@ -1,0 +1,148 @@
+//! Shell: What the console knows about the mesh: its nodes, topics, history and warnings.
+//!
+//! The gateway surveys the mesh every [`STEP`] and records the result, so the graphs exist before
+//! anybody opens the console. A request surveys again if the result is stale. Requests share their
+//! surveys, so the load on the mesh does not depend on the number of readers.
+//!
+//! Surveys use the node's own identity. Handlers filter the result by the rights of their caller.
+
+mod conditions;
+mod figures;
+pub(super) mod history;
+mod lags;
+mod roster;
+pub(super) mod rules;
+mod survey;
+mod warnings;
+
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::{sleep_until, timeout};
+
+use crate::host::Host;
+use crate::node::Node;
+use crate::status::Build;
+use crate::time::{Clock, Time, Wall};
+use conditions::Facts;
+use history::{History, STEP, Subject};
+use lags::Lags;
+use roster::Roster;
+use survey::Surveyor;
+use warnings::Warnings;
+
+/// How long a survey is fresh, plus [`FRESH_PER_ROW`] for each node or topic that it has found.
+const FRESH: Duration = Duration::from_millis(250);
+const FRESH_PER_ROW: Duration = Duration::from_millis(10);
+/// The timeout of a survey. The previous result is kept after it.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Surveys the mesh, and keeps the results.
+#[derive(Debug)]
+pub(super) struct Monitor {
+    surveyor: Surveyor,
+    clock: Clock,
+    wall: Wall,
+    state: Mutex<State>,
+    /// Until when each survey is fresh. The lock is held during the survey.
+    nodes_fresh: tokio::sync::Mutex<Time>,
+    topics_fresh: tokio::sync::Mutex<Time>,
+}
+
+/// The results of the surveys.
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) roster: Roster,
+    pub(super) lags: Lags,
+    pub(super) history: History,
+    pub(super) warnings: Warnings,
+}
+
+impl Monitor {
+    pub(super) fn new(node: &Node, host: Option<&Host>, build: Build) -> Self {
+        Self {
+            surveyor: Surveyor::new(node, host, build),
+            clock: node.clock(),
+            wall: node.wall().clone(),
+            state: Mutex::default(),
+            nodes_fresh: Time::ZERO.into(),
+            topics_fresh: Time::ZERO.into(),
+        }
+    }
+
+    /// Records the history until the future is dropped.
+    pub(super) async fn run(&self) {
+        loop {
+            let now = self.clock.now();
+            tokio::join!(self.survey_nodes(), self.survey_topics());
+            self.state().record(now);
+            sleep_until(self.clock.instant(History::next_step(now))).await;
+        }
+    }
+
+    /// Updates the nodes and the warnings, unless they are fresh.
+    pub(super) async fn survey_nodes(&self) {
+        let mut fresh = self.nodes_fresh.lock().await;
+        if self.clock.now() < *fresh {
+            return;
+        }
+        let Ok(sightings) = timeout(SURVEY_TIMEOUT, self.surveyor.nodes()).await else { return };
+        let (now, mut state) = (self.clock.now(), self.state());
+        *fresh = now + freshness(sightings.len());
+        state.roster.update(now, sightings);
+        state.check(now, self.wall.unix_ms());
+    }
+
+    /// Updates the topics and the warnings, unless they are fresh.
+    pub(super) async fn survey_topics(&self) {
+        let mut fresh = self.topics_fresh.lock().await;
+        if self.clock.now() < *fresh {
+            return;
+        }
+        let found = timeout(SURVEY_TIMEOUT, self.surveyor.topics()).await;
+        let (now, mut state) = (self.clock.now(), self.state());
+        let Ok(consumers) = found else {
+            *fresh = now + SURVEY_TIMEOUT;
+            return;
+        };
+        *fresh = now + freshness(consumers.topics.len());
+        state.lags.update(now, consumers);
+        state.check(now, self.wall.unix_ms());
+    }
+
+    /// Returns the latest results.
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+}
+
+impl State {
+    /// Adds one point to every graph.
+    fn record(&mut self, now: Time) {
+        self.roster.step();
+        self.lags.step();
+        self.history.advance(now);
+        self.history.record(&Subject::Mesh, &self.roster.totals());
+        self.history.record(&Subject::Mesh, &self.lags.totals());
+        // If the history is full, the first of these have priority.
+        let nodes = |is_member: bool| {
+            let nodes = self.roster.nodes().filter(move |it| it.is_member == is_member);
+            nodes.map(|it| (Subject::Node(it.node.to_string()), &it.figures))
+        };
+        for (subject, figures) in nodes(true).chain(self.lags.figures()).chain(nodes(false)) {
+            self.history.record(&subject, figures);
+        }
+    }
+
+    fn check(&mut self, now: Time, unix_ms: u64) {
+        let Self { roster, lags, history, warnings } = self;
+        warnings.update(now, &Facts { roster, lags, history, unix_ms });
+    }
+}
+
+fn freshness(rows: usize) -> Duration {
+    (FRESH + FRESH_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX)).min(STEP / 2)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,242 @@
+//! The conditions of the [alert rules](super::rules), evaluated on the surveys and their history.
+//!
+//! Pure. Each function mirrors the PromQL expression of the rule with its name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::figures::{LOST, TERM};
+use super::history::{History, Subject};
+use super::lags::Lags;
+use super::roster::{Presence, Roster};
+use crate::id::NodeId;
+use crate::status::{Overview, ReplicaStatus, Running, StoreStatus};
+
+/// The seconds of history that are needed to predict a full disk.
+const TREND_SECONDS_MIN: f64 = 600.0;
+
+/// The labels of an alert, such as `instance`, `service` and `topic`.
+pub(super) type Labels = BTreeMap<&'static str, String>;
+
+/// What the conditions are evaluated on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Facts<'a> {
+    pub(super) roster: &'a Roster,
+    pub(super) lags: &'a Lags,
+    pub(super) history: &'a History,
+    /// The wall clock, in milliseconds since the Unix epoch.
+    pub(super) unix_ms: u64,
+}
+
+/// One case in which a condition holds.
+#[derive(Debug)]
+pub(super) struct Finding {
+    pub(super) labels: Labels,
+    /// The value of the expression, if the rule's summary quotes it.
+    pub(super) value: String,
+    /// What is known beyond the summary; may be empty.
+    pub(super) detail: String,
+}
+
+impl Finding {
+    fn new(labels: &[(&'static str, &str)], detail: impl Into<String>) -> Self {
+        let labels = labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+        Self { labels, value: String::new(), detail: detail.into() }
+    }
+
+    fn of_node(node: &NodeId, detail: impl Into<String>) -> Self {
+        Self::new(&[("instance", node.as_str())], detail)
+    }
+
+    fn of_replica(node: &NodeId, service: &str, detail: String) -> Self {
+        Self::new(&[("instance", node.as_str()), ("service", service)], detail)
+    }
+}
+
+pub(super) fn node_down(facts: &Facts<'_>) -> Vec<Finding> {
+    let members = facts.roster.nodes().filter(|it| it.is_member);
+    let down = members.filter_map(|it| match it.presence {
+        Presence::Gone => Some(Finding::of_node(&it.node, "this node has no link to it")),
+        Presence::Silent => Some(Finding::of_node(&it.node, "it is linked, but does not respond")),
+        Presence::Up => None,
+    });
+    down.collect()
+}
+
+/// A gateway always finds its own node. The console itself reports a gateway that it cannot reach.
+pub(super) fn no_targets(_: &Facts<'_>) -> Vec<Finding> {
+    Vec::new()
+}
+
+pub(super) fn no_leader(facts: &Facts<'_>) -> Vec<Finding> {
+    let services = |has_leader: bool| -> BTreeSet<_> {
+        let running = facts.roster.running().filter(|(.., it)| it.leader.is_some() == has_leader);
+        running.map(|(_, service, _)| service).collect()
+    };
+    let leaderless = &services(false) - &services(true);
+    leaderless.into_iter().map(|service| Finding::new(&[("service", service)], "")).collect()
+}
+
+pub(super) fn replica_stopped(facts: &Facts<'_>) -> Vec<Finding> {
+    let stopped = facts.roster.replicas().filter_map(|(node, service, replica)| {
+        let detail = match replica {
+            ReplicaStatus::Doubtful => "it may have lost writes, and waits for a leader".to_owned(),
+            ReplicaStatus::Forming { .. } => "it waits for the other members".to_owned(),
+            ReplicaStatus::Running(_) => return None,
+            ReplicaStatus::Stopped(stopped) => stopped.reason.clone(),
+        };
+        Some(Finding::of_replica(node, service, detail))
+    });
+    stopped.collect()
+}
+
+pub(super) fn under_replicated(facts: &Facts<'_>) -> Vec<Finding> {
+    of_replicas(facts, |it| {
+        let behind = it.voters.iter().filter(|voter| !it.in_sync.contains(voter));
+        let behind = Vec::from_iter(behind.map(NodeId::as_str));
+        it.under_replicated.then(|| format!("not in sync: {}", behind.join(", ")))
+    })
+}
+
+pub(super) fn elections(facts: &Facts<'_>) -> Vec<Finding> {
+    let totals = facts.roster.totals();
+    let frequent = totals.iter().filter_map(|(name, term)| {
+        let service = name.strip_prefix(TERM)?;
+        let count = term - facts.history.window(&Subject::Mesh, name, 15).oldest()?;
+        let detail = format!("{count} elections in 15 minutes");
+        (count > 5.0).then(|| Finding::new(&[("service", service)], detail))
+    });
+    frequent.collect()
+}
+
+pub(super) fn disk_full(facts: &Facts<'_>) -> Vec<Finding> {
+    of_replicas(facts, |it| (!it.has_room).then(String::new))
+}
+
+/// The trend is that of the last hour, which is all that the history has.
+pub(super) fn disk_fills_up(facts: &Facts<'_>) -> Vec<Finding> {
+    of_nodes(facts, |report, subject| {
+        let free = report.disk_free_bytes? as f64;
+        let window = facts.history.window(subject, "disk_free_bytes", 60);
+        let hourly = -window.slope() * 3_600.0;
+        (window.seconds() >= TREND_SECONDS_MIN && free < 24.0 * hourly)
+            .then(|| format!("about {:.1} hours are left", free / hourly))
+    })
+}
+
+pub(super) fn store_full(facts: &Facts<'_>) -> Vec<Finding> {
+    of_store(facts, |it| it.is_full.then(|| format!("{} of {} bytes", it.bytes, it.bytes_max)))
+}
+
+pub(super) fn store_fills_up(facts: &Facts<'_>) -> Vec<Finding> {
+    of_store(facts, |it| {
+        let share = it.bytes as f64 / it.bytes_max as f64;
+        (share > 0.9).then(|| format!("{} of {} bytes", it.bytes, it.bytes_max))
+    })
+}
+
+pub(super) fn evictions(facts: &Facts<'_>) -> Vec<Finding> {
+    let evicts = facts.history.window(&Subject::Mesh, "evictions", 15).mean() > 0.0;
+    Vec::from_iter(evicts.then(|| Finding::new(&[], "")))
+}
+
+pub(super) fn many_leases(facts: &Facts<'_>) -> Vec<Finding> {
+    of_store(facts, |it| (it.leases > 50_000).then(|| format!("{} leases", it.leases)))
+}
+
+pub(super) fn clock_skew(facts: &Facts<'_>) -> Vec<Finding> {
+    of_nodes(facts, |report, _| {
+        report.clock_skew_ms.filter(|ms| ms.unsigned_abs() > 500).map(|ms| format!("{ms:+} ms"))
+    })
+}
+
+/// The 99th percentile is above a bucket's limit if more than 1% of the syncs are.
+pub(super) fn slow_disk(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut slow = of_nodes(facts, |_, subject| {
+        let mean = |name| facts.history.window(subject, name, 5).mean();
+        let share = mean("slow_syncs") / mean("syncs");
+        (share > 0.01).then(|| format!("{:.0}% of the syncs of 5 minutes", 100.0 * share))
+    });
+    slow.iter_mut().for_each(|it| it.value = "above 250ms".to_owned());
+    slow
+}
+
+pub(super) fn damaged(facts: &Facts<'_>) -> Vec<Finding> {
+    of_replicas(facts, |it| {
+        let diverged = it.divergence.as_ref().map(|it| format!("diverged by index {}", it.index));
+        it.damage.as_deref().map(str::to_owned).or(diverged)
+    })
+}
+
+pub(super) fn backup_overdue(facts: &Facts<'_>) -> Vec<Finding> {
+    let members = facts.roster.nodes().filter(|it| it.is_member && it.presence == Presence::Up);
+    let states = Vec::from_iter(members.filter_map(|it| it.backup.as_ref()));
+    let is_overdue = !states.is_empty() && states.iter().all(|it| it.is_overdue(facts.unix_ms));
+    let error = states.iter().find_map(|it| it.error.as_deref()).unwrap_or_default();
+    Vec::from_iter(is_overdue.then(|| Finding::new(&[], error)))
+}
+
+pub(super) fn losses(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for Overview { status, .. } in facts.roster.reports() {
+        let subject = Subject::Node(status.node.to_string());
+        for cause in status.drops.keys() {
+            // A cause has a series from its first loss, so count the time before it as no loss.
+            let window = facts.history.window(&subject, &format!("{LOST}{cause}"), 5);
+            let rate = window.mean() * window.seconds() / 300.0;
+            if rate > 1.0 {
+                let labels = [("instance", status.node.as_str()), ("cause", cause.as_str())];
+                found.push(Finding::new(&labels, format!("{rate:.0} per second")));
+            }
+        }
+    }
+    found
+}
+
+pub(super) fn group_behind(facts: &Facts<'_>) -> Vec<Finding> {
+    let behind = facts.lags.groups().filter(|(topic, group)| {
+        group.status.lag > 10_000
+            && facts.history.window(&group.subject(topic), "lag", 15).slope() >= 0.0
+    });
+    let behind = behind.map(|(topic, group)| {
+        let it = &group.status;
+        let detail = format!("lag: {} records; consumers: {}", it.lag, it.members);
+        Finding::new(&[("topic", topic), ("group", it.name.as_str())], detail)
+    });
+    behind.collect()
+}
+
+pub(super) fn dead_letters(facts: &Facts<'_>) -> Vec<Finding> {
+    let failing = facts.lags.groups().filter_map(|(topic, group)| {
+        let before = facts.history.window(&group.subject(topic), "dead", 15).oldest()?;
+        let new = group.status.dead as f64 - before;
+        let labels = [("topic", topic), ("group", group.status.name.as_str())];
+        (new > 0.0).then(|| Finding::new(&labels, format!("{new} in 15 minutes")))
+    });
+    failing.collect()
+}
+
+/// Finds the nodes for which `detail` returns something.
+fn of_nodes(
+    facts: &Facts<'_>,
+    detail: impl Fn(&Overview, &Subject) -> Option<String>,
+) -> Vec<Finding> {
+    let found = facts.roster.reports().filter_map(|report| {
+        let node = &report.status.node;
+        Some(Finding::of_node(node, detail(report, &Subject::Node(node.to_string()))?))
+    });
+    found.collect()
+}
+
+/// Finds the running replicas for which `detail` returns something.
+fn of_replicas(facts: &Facts<'_>, detail: impl Fn(&Running) -> Option<String>) -> Vec<Finding> {
+    let found = facts.roster.running().filter_map(|(node, service, replica)| {
+        Some(Finding::of_replica(node, service, detail(replica)?))
+    });
+    found.collect()
+}
+
+/// Finds the store, if `detail` returns something for any of its replicas.
+fn of_store(facts: &Facts<'_>, detail: impl Fn(&StoreStatus) -> Option<String>) -> Vec<Finding> {
+    let detail = facts.roster.reports().find_map(|report| detail(report.store.as_ref()?));
+    Vec::from_iter(detail.map(|detail| Finding::new(&[], detail)))
+}

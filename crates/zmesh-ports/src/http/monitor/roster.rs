@@ -1,0 +1,235 @@
+//! The nodes of the mesh as the surveys have found them, including those that are gone.
+//!
+//! Pure. A member stays listed until it is removed from the cluster, and a service for an hour.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Serialize;
+use zmesh_node::backup;
+
+use super::figures::{self, TERM};
+use super::history::Figures;
+use crate::id::NodeId;
+use crate::protocol::system::Labels;
+use crate::status::{Overview, ReplicaStatus, Running};
+use crate::time::Time;
+
+/// How long a service that has left stays listed.
+const LEFT_KEPT: Duration = Duration::from_secs(3_600);
+/// The maximum number of such services.
+const LEFT_MAX: usize = 256;
+/// The maximum length of each list that is kept of a report.
+const ROWS_MAX: usize = 100;
+
+/// What one survey has found of a node.
+#[derive(Debug)]
+pub(super) struct Sighting {
+    pub(super) node: NodeId,
+    pub(super) labels: Labels,
+    /// For a node of another site, the peer that leads there.
+    pub(super) via: Option<NodeId>,
+    pub(super) answer: Answer,
+}
+
+/// A node's response to the request for its status.
+#[derive(Debug)]
+pub(super) enum Answer {
+    Report(Box<Overview>),
+    Silent,
+    /// It was not asked, or has no status.
+    Unavailable,
+}
+
+/// Whether a node is there.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Presence {
+    /// It has no link to this node.
+    Gone,
+    /// It has a link, but does not respond.
+    Silent,
+    Up,
+}
+
+/// A node that is or was in the mesh.
+#[derive(Debug, Serialize)]
+pub(in crate::http) struct Known {
+    pub(super) node: NodeId,
+    pub(super) presence: Presence,
+    pub(super) is_member: bool,
+    labels: Labels,
+    via: Option<NodeId>,
+    /// What it knows about scheduled backups, if it has a target for them.
+    pub(super) backup: Option<backup::State>,
+    /// Empty unless it has responded to the last survey.
+    pub(super) figures: Figures,
+    /// The last report, without its lists of other nodes.
+    status: Option<Overview>,
+    /// When it was last up.
+    #[serde(skip)]
+    pub(in crate::http) seen: Option<Time>,
+    /// The reports of the last two steps, older first. Rates are measured from the older one.
+    #[serde(skip)]
+    earlier: Vec<Overview>,
+}
+
+/// All known nodes.
+#[derive(Debug, Default)]
+pub(in crate::http) struct Roster {
+    nodes: BTreeMap<NodeId, Known>,
+    /// The members according to the most recent replica of the store that has responded.
+    members: BTreeSet<NodeId>,
+}
+
+impl Roster {
+    /// Applies the result of a survey.
+    pub(super) fn update(&mut self, now: Time, sightings: Vec<Sighting>) {
+        for known in self.nodes.values_mut() {
+            (known.presence, known.figures) = (Presence::Gone, Figures::new());
+        }
+        for sighting in sightings {
+            self.entry(&sighting.node).update(now, sighting);
+        }
+        if let Some(members) = self.membership() {
+            self.members = members;
+        }
+        for member in self.members.clone() {
+            self.entry(&member);
+        }
+        let mut left = 0;
+        self.nodes.retain(|node, known| {
+            let has_replica = known.report().is_some_and(|it| it.status.replica.is_some());
+            known.is_member = has_replica || self.members.contains(node);
+            if known.is_member || known.presence != Presence::Gone {
+                return true;
+            }
+            let has_served = known.status.as_ref().is_some_and(|it| !it.served.is_empty());
+            let is_kept = has_served && known.seen.is_some_and(|seen| now - seen < LEFT_KEPT);
+            left += usize::from(is_kept);
+            is_kept && left <= LEFT_MAX
+        });
+    }
+
+    /// Ends a step of the history. The figures then cover the time since the previous one.
+    pub(super) fn step(&mut self) {
+        for known in self.nodes.values_mut() {
+            let Some(report) = known.report().cloned() else { continue };
+            known.earlier.drain(..known.earlier.len().saturating_sub(1));
+            known.earlier.push(report);
+            known.measure();
+        }
+    }
+
+    pub(in crate::http) fn nodes(&self) -> impl Iterator<Item = &Known> {
+        self.nodes.values()
+    }
+
+    /// The reports of the nodes that have responded to the last survey.
+    pub(super) fn reports(&self) -> impl Iterator<Item = &Overview> {
+        self.nodes().filter_map(Known::report)
+    }
+
+    /// Each replica of those nodes, with the names of its node and its Raft group.
+    pub(super) fn replicas(&self) -> impl Iterator<Item = (&NodeId, &'static str, &ReplicaStatus)> {
+        self.reports().flat_map(|Overview { status, .. }| {
+            status.replicas().map(|(service, replica)| (&status.node, service.name(), replica))
+        })
+    }
+
+    /// Like [`replicas`](Self::replicas), but only those that are running.
+    pub(super) fn running(&self) -> impl Iterator<Item = (&NodeId, &'static str, &Running)> {
+        self.replicas().filter_map(|(node, service, it)| Some((node, service, it.running()?)))
+    }
+
+    /// The figures of the whole mesh: sums of rates, and the highest of other figures.
+    pub(in crate::http) fn totals(&self) -> Figures {
+        let of_nodes = |name: &'static str| {
+            self.nodes().filter_map(move |known| known.figures.get(name).copied())
+        };
+        let sums = ["commits", "errors", "lost", "requests"]
+            .map(|name| (name, of_nodes(name).reduce(|sum, value| sum + value)));
+        let highest = ["commit_p99", "evictions", "handler_p99", "store_bytes"]
+            .map(|name| (name, of_nodes(name).reduce(f64::max)));
+        let all = sums.into_iter().chain(highest);
+        let mut totals: Figures =
+            all.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+        for (_, service, replica) in self.running() {
+            let term = totals.entry(format!("{TERM}{service}")).or_default();
+            *term = term.max(replica.term as f64);
+        }
+        totals
+    }
+
+    /// The members according to the last survey, if it has found a replica of the store.
+    fn membership(&self) -> Option<BTreeSet<NodeId>> {
+        let stores = || self.reports().filter_map(|it| it.status.replica.as_ref());
+        let latest = stores().filter_map(ReplicaStatus::running).max_by_key(|it| it.commit);
+        if let Some(latest) = latest {
+            return Some(latest.voters.iter().chain(&latest.learners).cloned().collect());
+        }
+        stores().find_map(|replica| match replica {
+            ReplicaStatus::Forming { missing } => Some(missing.iter().cloned().collect()),
+            ReplicaStatus::Doubtful | ReplicaStatus::Running(_) | ReplicaStatus::Stopped(_) => None,
+        })
+    }
+
+    fn entry(&mut self, node: &NodeId) -> &mut Known {
+        self.nodes.entry(node.clone()).or_insert_with(|| Known {
+            node: node.clone(),
+            presence: Presence::Gone,
+            is_member: false,
+            labels: Labels::new(),
+            via: None,
+            backup: None,
+            figures: Figures::new(),
+            status: None,
+            seen: None,
+            earlier: Vec::new(),
+        })
+    }
+}
+
+impl Known {
+    /// The report of the last survey, if the node has responded to it.
+    pub(super) fn report(&self) -> Option<&Overview> {
+        self.status.as_ref().filter(|_| self.presence == Presence::Up)
+    }
+
+    fn update(&mut self, now: Time, Sighting { labels, via, answer, .. }: Sighting) {
+        (self.backup, self.labels, self.via) = (backup::State::of(&labels), labels, via);
+        self.status = match answer {
+            Answer::Report(report) => Some(trimmed(*report, &self.node)),
+            Answer::Silent => {
+                self.presence = Presence::Silent;
+                return;
+            }
+            Answer::Unavailable => None,
+        };
+        (self.presence, self.seen) = (Presence::Up, Some(now));
+        let Some(report) = &self.status else { return };
+        // A restart resets the counters.
+        self.earlier.retain(|it| it.status.incarnation == report.status.incarnation);
+        if self.earlier.is_empty() {
+            self.earlier.push(report.clone());
+        }
+        self.measure();
+    }
+
+    fn measure(&mut self) {
+        if let Some((report, before)) = self.status.as_ref().zip(self.earlier.first()) {
+            self.figures = figures::of(report, before);
+        }
+    }
+}
+
+/// Removes from the report of `node` what grows with the size of the mesh, and any other name.
+fn trimmed(mut report: Overview, node: &NodeId) -> Overview {
+    report.status.node = node.clone();
+    (report.status.peers, report.remote) = (Vec::new(), Vec::new());
+    report.status.drops.retain(|_, count| *count > 0);
+    report.status.log.truncate(usize::from(crate::log::GROUPS_MAX));
+    report.served.truncate(ROWS_MAX);
+    report.unlinked.truncate(ROWS_MAX);
+    report
+}

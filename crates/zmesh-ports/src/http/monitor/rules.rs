@@ -1,0 +1,213 @@
+//! The alert rules of deploy/alerts.yml, each with the function that evaluates it for the console.
+//!
+//! Pure. A test fails if this table and that file differ.
+
+use serde::Serialize;
+
+use super::conditions::{self, Facts, Finding};
+
+/// An alert rule.
+#[derive(Debug, Serialize)]
+pub(in crate::http) struct Rule {
+    pub(super) alert: &'static str,
+    /// The condition in PromQL.
+    expr: &'static str,
+    /// How long the condition must hold before the alert fires.
+    pub(super) for_seconds: u64,
+    pub(super) severity: &'static str,
+    /// A Prometheus template.
+    summary: &'static str,
+    pub(super) next: &'static str,
+    #[serde(skip)]
+    pub(super) check: fn(&Facts<'_>) -> Vec<Finding>,
+}
+
+impl Rule {
+    /// Expands the template of the summary.
+    pub(super) fn summarize(&self, finding: &Finding) -> String {
+        let summary = self.summary.replace("{{ $value | humanizeDuration }}", &finding.value);
+        finding.labels.iter().fold(summary, |summary, (name, value)| {
+            summary.replace(&["{{ $labels.", name, " }}"].concat(), value)
+        })
+    }
+}
+
+pub(in crate::http) const RULES: &[Rule] = &[
+    Rule {
+        alert: "ZmeshNodeDown",
+        expr: "up{job=\"zmesh\"} == 0",
+        for_seconds: 60,
+        severity: "critical",
+        summary: "{{ $labels.instance }} is down",
+        next: "Check that the process is running, and read its log output: journalctl -u zmesh.",
+        check: conditions::node_down,
+    },
+    Rule {
+        alert: "ZmeshNoTargets",
+        expr: "absent(up{job=\"zmesh\"})",
+        for_seconds: 300,
+        severity: "critical",
+        summary: "Prometheus finds no zmesh node, so no other alert can fire",
+        next: "Check that the nodes exist, and that the scrape job is named zmesh.",
+        check: conditions::no_targets,
+    },
+    Rule {
+        alert: "ZmeshNoLeader",
+        expr: "max by (job, service) (zmesh_replica_has_leader) == 0",
+        for_seconds: 30,
+        severity: "critical",
+        summary: "{{ $labels.service }} has no leader: writes are unavailable",
+        next: "A majority of members must be up and able to reach each other: zmesh status --all.",
+        check: conditions::no_leader,
+    },
+    Rule {
+        alert: "ZmeshReplicaStopped",
+        expr: "zmesh_replica_running == 0",
+        for_seconds: 300,
+        severity: "critical",
+        summary: "{{ $labels.service }} on {{ $labels.instance }} is not running",
+        next: "Check /readyz on that node for the reason.",
+        check: conditions::replica_stopped,
+    },
+    Rule {
+        alert: "ZmeshUnderReplicated",
+        expr: "zmesh_replica_under_replicated == 1",
+        for_seconds: 300,
+        severity: "warning",
+        summary: "{{ $labels.service }} is under-replicated: a voter lags behind the leader {{ \
+                  $labels.instance }}",
+        next: "Find the member with zmesh_follower_lag_entries, then check its disk and network.",
+        check: conditions::under_replicated,
+    },
+    Rule {
+        alert: "ZmeshElections",
+        expr: "max by (job, service) (increase(zmesh_replica_term[15m])) > 5",
+        for_seconds: 0,
+        severity: "warning",
+        summary: "The leader of {{ $labels.service }} changes frequently",
+        next: "A disk or a machine is too slow for --election-timeout, or the network is \
+               dropping messages.",
+        check: conditions::elections,
+    },
+    Rule {
+        alert: "ZmeshDiskFull",
+        expr: "zmesh_replica_has_room == 0",
+        for_seconds: 0,
+        severity: "critical",
+        summary: "The disk of {{ $labels.instance }} is full: writes are refused",
+        next: "Free disk space on that node, or delete unused topics and keys.",
+        check: conditions::disk_full,
+    },
+    Rule {
+        alert: "ZmeshDiskFillsUp",
+        expr: "predict_linear(zmesh_disk_free_bytes[6h], 24 * 3600) < 0",
+        for_seconds: 3_600,
+        severity: "warning",
+        summary: "The disk of {{ $labels.instance }} will be full within a day",
+        next: "Set retention limits on topics (zmesh log topics), or enlarge the disk.",
+        check: conditions::disk_fills_up,
+    },
+    Rule {
+        alert: "ZmeshStoreFull",
+        expr: "max by (job) (zmesh_store_full) == 1",
+        for_seconds: 60,
+        severity: "critical",
+        summary: "The store is full: writes that need space are refused",
+        next: "Delete keys, or raise the limit: zmesh kv limits.",
+        check: conditions::store_full,
+    },
+    Rule {
+        alert: "ZmeshStoreFillsUp",
+        expr: "max by (job) (zmesh_store_bytes / zmesh_store_limit_bytes) > 0.9",
+        for_seconds: 600,
+        severity: "warning",
+        summary: "The store has used more than 90% of its limit",
+        next: "Delete keys, give them a TTL, or raise the limit: zmesh kv limits.",
+        check: conditions::store_fills_up,
+    },
+    Rule {
+        alert: "ZmeshEvictions",
+        expr: "max by (job) (increase(zmesh_store_evicted_keys_total[15m])) > 0",
+        for_seconds: 0,
+        severity: "warning",
+        summary: "The store evicts keys before they expire",
+        next: "Delete keys, or raise the limit: zmesh kv limits.",
+        check: conditions::evictions,
+    },
+    Rule {
+        alert: "ZmeshManyLeases",
+        expr: "max by (job) (zmesh_store_leases) > 50000",
+        for_seconds: 300,
+        severity: "warning",
+        summary: "The store is running out of leases, which locks need",
+        next: "Find the client that does not revoke its leases: zmesh kv lease list.",
+        check: conditions::many_leases,
+    },
+    Rule {
+        alert: "ZmeshClockSkew",
+        expr: "abs(zmesh_clock_skew_seconds) > 0.5",
+        for_seconds: 120,
+        severity: "warning",
+        summary: "The clock of {{ $labels.instance }} differs from the cluster's",
+        next: "Check time synchronization on that machine: timedatectl.",
+        check: conditions::clock_skew,
+    },
+    Rule {
+        alert: "ZmeshSlowDisk",
+        expr: "histogram_quantile(0.99, sum by (job, instance, le) \
+               (rate(zmesh_disk_sync_duration_seconds_bucket[5m]))) > 0.25",
+        for_seconds: 600,
+        severity: "warning",
+        summary: "The disk of {{ $labels.instance }} is slow: p99 sync latency is {{ $value | \
+                  humanizeDuration }}",
+        next: "Every write waits for a majority of members to sync: check for other load on this \
+               disk.",
+        check: conditions::slow_disk,
+    },
+    Rule {
+        alert: "ZmeshDamaged",
+        expr: "zmesh_replica_damaged == 1 or zmesh_replica_diverged == 1",
+        for_seconds: 0,
+        severity: "critical",
+        summary: "{{ $labels.service }} on {{ $labels.instance }} has corrupt or diverged data",
+        next: "Compare the members with zmesh check, and replace the faulty one.",
+        check: conditions::damaged,
+    },
+    Rule {
+        alert: "ZmeshBackupOverdue",
+        expr: "min by (job) (zmesh_backup_age_seconds) > 1.5 * min by (job) \
+               (zmesh_backup_interval_seconds)",
+        for_seconds: 900,
+        severity: "critical",
+        summary: "There is no recent verified backup",
+        next: "Find the cause with zmesh status --all, then take one: zmesh backup now.",
+        check: conditions::backup_overdue,
+    },
+    Rule {
+        alert: "ZmeshLosses",
+        expr: "sum by (job, instance, cause) (rate(zmesh_drops_total[5m])) > 1",
+        for_seconds: 600,
+        severity: "warning",
+        summary: "{{ $labels.instance }} is losing messages: {{ $labels.cause }}",
+        next: "The node's web console explains the cause.",
+        check: conditions::losses,
+    },
+    Rule {
+        alert: "ZmeshGroupBehind",
+        expr: "zmesh_group_lag_records > 10000 and deriv(zmesh_group_lag_records[15m]) >= 0",
+        for_seconds: 900,
+        severity: "warning",
+        summary: "Consumer group {{ $labels.group }} is falling behind on {{ $labels.topic }}",
+        next: "Add consumers, or find out why they are slow: zmesh log groups.",
+        check: conditions::group_behind,
+    },
+    Rule {
+        alert: "ZmeshDeadLetters",
+        expr: "delta(zmesh_group_dead_records[15m]) > 0",
+        for_seconds: 0,
+        severity: "warning",
+        summary: "Consumer group {{ $labels.group }} has new dead letters on {{ $labels.topic }}",
+        next: "Find out why the records fail, then requeue them: zmesh log groups.",
+        check: conditions::dead_letters,
+    },
+];

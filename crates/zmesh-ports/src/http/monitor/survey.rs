@@ -1,0 +1,96 @@
+//! Shell: Asks the nodes of this site for their status, and the log for its topics.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use super::roster::{Answer, Sighting};
+use crate::host::Host;
+use crate::http::consumers::{Consumers, Source};
+use crate::log::{self, Log};
+use crate::node::{Node, RequestError};
+use crate::replica::Client;
+use crate::status::{AskError, Build, Overview, overview};
+
+/// The timeout for a peer's response.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of peers to query.
+const ASKED_MAX: usize = 256;
+/// The maximum number of other nodes to list.
+const LISTED_MAX: usize = 2_000;
+/// The label of a node that has a replica.
+const MEMBER_LABEL: &str = "_members";
+/// The label of a command of the CLI, which is no service.
+const VISITOR_LABEL: &str = "_site.visitor";
+
+/// The node that surveys the mesh.
+#[derive(Debug)]
+pub(super) struct Surveyor {
+    node: Node,
+    host: Option<Host>,
+    build: Build,
+}
+
+impl Surveyor {
+    pub(super) fn new(node: &Node, host: Option<&Host>, build: Build) -> Self {
+        Self { node: node.clone(), host: host.cloned(), build }
+    }
+
+    /// Returns this node and those that it reaches. Nodes of other sites are not queried.
+    pub(super) async fn nodes(&self) -> Vec<Sighting> {
+        let log = self.host.as_ref().map(Host::log).unwrap_or_default();
+        let store = self.host.as_ref().map(Host::store);
+        let own = Overview::of(&self.node, store, log, self.build.clone()).await;
+        let mut peers = own.status.peers.clone();
+        peers.retain(|peer| !peer.labels.contains_key(VISITOR_LABEL));
+        peers.sort_by_key(|peer| (!peer.labels.contains_key(MEMBER_LABEL), peer.address.is_none()));
+        let (mut queries, mut found) = (JoinSet::new(), Vec::new());
+        for peer in peers {
+            let via = peer.is_in_other_site().then(|| peer.node.clone());
+            let is_asked = via.is_none() && queries.len() < ASKED_MAX;
+            let sighting =
+                Sighting { node: peer.node, labels: peer.labels, via, answer: Answer::Unavailable };
+            match is_asked {
+                true => drop(queries.spawn(ask(self.node.clone(), sighting))),
+                false => found.push(sighting),
+            }
+        }
+        found.extend(own.remote.iter().map(|it| Sighting {
+            node: it.node.clone(),
+            labels: it.labels.clone(),
+            via: Some(it.via.clone()),
+            answer: Answer::Unavailable,
+        }));
+        found.truncate(LISTED_MAX - queries.len());
+        found.extend(queries.join_all().await);
+        let (node, labels) = (own.status.node.clone(), own.status.labels.clone());
+        found.push(Sighting { node, labels, via: None, answer: Answer::Report(Box::new(own)) });
+        found
+    }
+
+    /// Returns the topics and consumer groups of the whole log.
+    pub(super) async fn topics(&self) -> Consumers {
+        let local = self.host.as_ref().map(Host::log).unwrap_or_default();
+        let mut sources: Vec<_> = local.iter().cloned().map(Source::Local).collect();
+        if sources.is_empty() {
+            let count = Log::new(&self.node).with_timeout(PEER_TIMEOUT).group_count().await;
+            let clients = (0..count.unwrap_or(0)).map(|group| {
+                Client::new(&self.node, log::service(group)).with_timeout(PEER_TIMEOUT)
+            });
+            sources.extend(clients.map(Source::Remote));
+        }
+        Consumers::of(&sources).await
+    }
+}
+
+async fn ask(node: Node, sighting: Sighting) -> Sighting {
+    let answer = match overview(&node, &sighting.node, PEER_TIMEOUT).await {
+        Ok(report) => Answer::Report(Box::new(report)),
+        // A node of an earlier release, or of another implementation, may have no status.
+        Err(AskError::Answer { .. } | AskError::Request(RequestError::Handler { .. })) => {
+            Answer::Unavailable
+        }
+        Err(_) => Answer::Silent,
+    };
+    Sighting { answer, ..sighting }
+}

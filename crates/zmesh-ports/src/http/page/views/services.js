@@ -1,0 +1,60 @@
+// The programs in this site of the mesh, and the subjects that they serve.
+
+import { count, latency, rate } from "../format.js";
+import { card, chips, code, filter, heading, nodeLink, quiet, table, toned } from "../parts.js";
+import { presence } from "./members.js";
+
+const SUBJECTS_SHOWN = 4;
+
+/** Returns the labels that a user has set, as name=value. */
+export function labelsOf({ labels }) {
+  return Object.entries(labels).filter(([name]) => !name.startsWith("_")).map((it) => it.join("="));
+}
+
+const withSubjects = (node) => ({ ...node, served: node.status?.served ?? [] });
+
+export const servicesOf = (app) => app.mesh.nodes.filter((it) => !it.is_member && !it.via).map(withSubjects);
+
+export function serviceTable(services) {
+  const subjects = ({ served }) => [
+    chips(served.slice(0, SUBJECTS_SHOWN)),
+    served.length > SUBJECTS_SHOWN && quiet(` and ${served.length - SUBJECTS_SHOWN} more`),
+  ];
+  return table(services, (it) => it.node, [
+    ["Service", (it) => nodeLink(it.node)],
+    ["State", presence],
+    ["Labels", (it) => chips(labelsOf(it)), "wrap"],
+    ["Serves", subjects, "wrap"],
+    ["Requests", (it) => rate(it.figures.requests), "number"],
+    ["Errors", (it) => toned(rate(it.figures.errors), it.figures.errors && "critical"), "number"],
+    ["p50", (it) => latency(it.figures.handler_p50), "number"],
+    ["p99", (it) => latency(it.figures.handler_p99), "number"],
+  ], "No services found.");
+}
+
+/** Lists each subject with its servers. Members can serve subjects too, for the clients of a port. */
+function subjectTable(nodes, search) {
+  const servers = new Map();
+  for (const node of nodes.map(withSubjects)) {
+    for (const subject of node.served.filter((it) => search.matches(it, node.node))) {
+      if (!servers.has(subject)) servers.set(subject, []);
+      if (node.presence === "up") servers.get(subject).push(node.node);
+    }
+  }
+  return table([...servers].sort(([a], [b]) => a.localeCompare(b)), ([subject]) => subject, [
+    ["Subject", ([subject]) => code(subject)],
+    ["Servers", ([, names]) => toned(count(names.length), !names.length && "critical"), "number"],
+    ["Served by", ([, names]) => names.map((name) => [nodeLink(name), " "]), "wrap"],
+  ], "No subjects found.");
+}
+
+export function services(app) {
+  const search = filter(app, "Filter by name, label or subject");
+  const matches = (it) => search.matches(it.node, labelsOf(it), it.served);
+  const render = () => [
+    heading("Services", search.input),
+    card("Services", null, serviceTable(servicesOf(app).filter(matches))),
+    card("Subjects", null, subjectTable(app.mesh.nodes, search)),
+  ];
+  return { render };
+}
