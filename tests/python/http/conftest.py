@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shutil
+import socket
 import subprocess
 import time
 import urllib.request
@@ -29,7 +31,7 @@ class Node:
         data = None if body is None else body.encode()
         request = urllib.request.Request(self.url + path, data, {"Accept": "application/json"}, method=method)
         with urllib.request.urlopen(request, timeout=30) as answer:
-            return json.load(answer)
+            return json.loads(answer.read() or "null")
 
     def wait_until_ready(self) -> None:
         deadline = time.monotonic() + 60
@@ -77,12 +79,38 @@ class Mesh:
         return members
 
 
+@contextlib.contextmanager
+def nginx(folder: Path, locations: str) -> Iterator[str]:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = free.getsockname()
+    kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+    paths = " ".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
+    server = f"server {{ listen 127.0.0.1:{address[1]}; {locations} }}"
+    main = f"daemon off; master_process off; pid {folder}/nginx.pid; events {{}}"
+    (folder / "nginx.conf").write_text(f"{main} http {{ access_log off; {paths} {server} }}")
+    with subprocess.Popen(["nginx", "-e", "stderr", "-c", folder / "nginx.conf"]) as process:
+        try:
+            deadline = time.monotonic() + 30
+            while not accepts(address):
+                assert process.poll() is None and time.monotonic() < deadline
+                time.sleep(0.05)
+            yield f"http://127.0.0.1:{address[1]}"
+        finally:
+            process.kill()
+
+
+def accepts(address: tuple[str, int]) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(address) == 0
+
+
 @pytest.fixture
 def page() -> Iterator[Page]:
     # Only other.test and 127.0.0.1 resolve, both to loopback.
     names = "--host-resolver-rules=MAP other.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    flags = [names, "--disable-gpu", "--disable-quic"]
     with sync_playwright() as playwright:
-        page = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[names]).new_page()
+        page = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags).new_page()
         errors: list[object] = []
         page.on("pageerror", lambda error: errors.append(error))
         yield page

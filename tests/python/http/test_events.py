@@ -5,12 +5,9 @@ from __future__ import annotations
 import contextlib
 import re
 import socket
-import subprocess
-import time
-from collections.abc import Iterator
 from pathlib import Path
 
-from conftest import Mesh, Node
+from conftest import Mesh, Node, nginx
 from playwright.sync_api import Page
 
 MANUAL = Path(__file__).parents[3] / "docs/reference/http.md"
@@ -55,31 +52,6 @@ def restart(mesh: Mesh, name: str, *peers: Node) -> Node:
     flags = [f"--data-dir={mesh.folder / name}", f"--members={','.join(mesh.nodes)}"]
     flags += [f"--peer={peer.address}" for peer in peers]
     return mesh.start(name, *flags, http=mesh.nodes[name].url.removeprefix("http://"))
-
-
-@contextlib.contextmanager
-def nginx(folder: Path, locations: str) -> Iterator[str]:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = free.getsockname()
-    kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-    paths = " ".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
-    server = f"server {{ listen 127.0.0.1:{address[1]}; {locations} }}"
-    main = f"daemon off; master_process off; pid {folder}/nginx.pid; events {{}}"
-    (folder / "nginx.conf").write_text(f"{main} http {{ access_log off; {paths} {server} }}")
-    with subprocess.Popen(["nginx", "-e", "stderr", "-c", folder / "nginx.conf"]) as process:
-        try:
-            deadline = time.monotonic() + 30
-            while not accepts(address):
-                assert process.poll() is None and time.monotonic() < deadline
-                time.sleep(0.05)
-            yield f"http://127.0.0.1:{address[1]}"
-        finally:
-            process.kill()
-
-
-def accepts(address: tuple[str, int]) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(address) == 0
 
 
 def test_events_pass_a_default_nginx(mesh: Mesh, page: Page) -> None:
