@@ -29,11 +29,8 @@ mod metrics;
 mod mirror;
 mod nats;
 mod outbox;
-<<<<<<< HEAD
-mod port_rights;
-=======
 mod policy;
->>>>>>> ece9cb3f299bce6214a46dda378b48e1baa1e370
+mod port_rights;
 mod ports;
 mod publish;
 mod publish_outages;
