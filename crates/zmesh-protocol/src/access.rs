@@ -7,6 +7,7 @@
 //! takes a right away.
 
 mod change;
+mod compare;
 mod definition;
 mod denied;
 mod identity;
@@ -18,6 +19,8 @@ mod ranges;
 mod rights;
 mod rule;
 mod subjects;
+#[cfg(test)]
+mod tests;
 mod text;
 mod token;
 
@@ -28,6 +31,8 @@ pub use identity::{Identity, Who};
 pub use meter::Meter;
 pub use policy::{Decision, Policy};
 pub use quota::{ByteQuota, Quota, Scope};
+#[doc(hidden)]
+pub use ranges::Ranges;
 pub use ranges::Span;
 pub use rights::{AUDIT_TOPIC, Rights};
 pub use rule::{Rule, Verb};

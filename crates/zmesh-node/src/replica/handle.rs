@@ -11,8 +11,10 @@ use uuid::Uuid;
 
 use super::ack::Applied;
 use super::ack::{Acknowledged, Acks};
+use super::admission::{Admission, Asker};
 use super::core::Reply;
 use super::error::ReplicaError;
+use super::free_space::FreeSpace;
 use super::machine::Machine;
 use super::operation::{Operation, Response};
 use super::options::ReplicaSettings;
@@ -42,6 +44,7 @@ pub(super) struct Handle {
     /// Weak, since the node keeps handlers that refer to the replica.
     pub(super) node: WeakNode,
     pub(super) name: &'static str,
+    free_space: Arc<FreeSpace>,
 }
 
 impl Drop for Handle {
@@ -113,8 +116,11 @@ impl Replica {
     {
         let others = settings.members.iter().filter(|_| !settings.join);
         let others = others.filter(|member| *member != node.id());
-        let shared = Arc::new(Shared::new(node.clock(), others.cloned().collect()).on(node));
+        let admission = Admission::new(name, Arc::clone(node.guard()), machine.inspector());
+        let shared =
+            Arc::new(Shared::new(node.clock(), admission, others.cloned().collect()).on(node));
         service::register(node, name, &shared)?;
+        let free_space = FreeSpace::new(Arc::clone(&disk), settings.data_dir.clone());
         let (running, of_node) = (Arc::clone(&shared), node.clone());
         node.spawn(async move {
             // Waiting callers must also be notified of a panic.
@@ -158,7 +164,7 @@ impl Replica {
             running.stop(stopped);
         });
         let node = node.downgrade();
-        Ok(Self { handle: Arc::new(Handle { shared, node, name }) })
+        Ok(Self { handle: Arc::new(Handle { shared, node, name, free_space }) })
     }
 
     /// Watches the current leader.
@@ -372,8 +378,19 @@ impl Replica {
         node: &Node,
         name: &'static str,
         bytes: Bytes,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<(), HandlerError> {
         service::send(node, name, &self.handle.shared, bytes).await
+    }
+
+    /// Like [`wait`](Self::wait), with the rights of whomever `node` acts for.
+    pub(crate) async fn wait_as(
+        &self,
+        node: &Node,
+        query: Bytes,
+        timeout: Duration,
+    ) -> Result<Applied, HandlerError> {
+        let shared = &self.handle.shared;
+        service::wait(shared, (node, &Asker::Local), query, shared.clock.now() + timeout).await
     }
 
     /// The agreed feature level as of this replica's applied index; see
@@ -388,6 +405,11 @@ impl Replica {
     /// [`CLOCK_SKEW_MAX`](super::CLOCK_SKEW_MAX).
     pub fn clock_skew_ms(&self) -> Option<i64> {
         *self.handle.shared.clock_skew.lock()
+    }
+
+    /// The free bytes of the disk, as measured after the previous call.
+    pub(crate) fn disk_free_bytes(&self, node: &Node) -> Option<u64> {
+        self.handle.free_space.bytes(node)
     }
 
     /// The applied index last announced to clients, who use it as the start index of named

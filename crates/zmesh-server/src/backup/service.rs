@@ -178,7 +178,7 @@ impl Backups {
             .map_err(|error| io::Error::other(format!("cannot read the store: {error}")))?;
         let mut export = Export::new(&self.node, self.options.mesh.clone());
         if self.host.log().is_empty() {
-            export = export.keys_only();
+            export = export.without_log();
         }
         let (target, member) = (Arc::clone(&self.target), self.node.id().to_string());
         self.worker

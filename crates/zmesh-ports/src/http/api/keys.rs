@@ -70,7 +70,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
         true => writer.json(&with_attributes(found, attributes)),
         false => writer.valued(with_attributes(found, attributes), &found.value),
     };
-    let fields = json!({ "revision": page.revision, "next": next });
+    let fields = json!({ "revision": page.revision, "next": next.map(|it| request.link(&it)) });
     Ok(response::written(&mesh.replies, |writer| {
         writer.object(&fields, "keys", |it| it.list(page.entries.iter().zip(&attributes), key));
     })?)
@@ -239,6 +239,7 @@ fn step_result(writer: &mut Writer<'_>, result: &StepResult) {
     }
 }
 
-fn quoted(bytes: &[u8]) -> String {
+/// Percent-encodes a key for a query string.
+pub(super) fn quoted(bytes: &[u8]) -> String {
     percent_encode(bytes, NON_ALPHANUMERIC).to_string()
 }
