@@ -29,6 +29,7 @@ mod metrics;
 mod mirror;
 mod nats;
 mod outbox;
+mod permissions;
 mod policy;
 mod ports;
 mod publish;

@@ -18,7 +18,7 @@ use crate::pending::Pending;
 /// [`Document::changes`](super::Document::changes).
 ///
 /// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns. The
-/// stream ends when the node stops.
+/// stream ends when the node stops, or after it has reported that the document may not be read.
 #[derive(Clone, Debug)]
 pub struct Changes {
     follower: Arc<Follower>,
@@ -27,13 +27,23 @@ pub struct Changes {
     number: u64,
     with_own: bool,
     waiting: Pending<Option<()>>,
+    #[cfg(feature = "stream")]
+    has_ended: bool,
 }
 
 impl Changes {
     pub(super) fn new(follower: &Arc<Follower>) -> Self {
         let (updates, number) = (follower.updates(), follower.with_holder(Holder::last));
         let waiting = Pending::default();
-        Self { follower: Arc::clone(follower), updates, number, with_own: false, waiting }
+        Self {
+            follower: Arc::clone(follower),
+            updates,
+            number,
+            with_own: false,
+            waiting,
+            #[cfg(feature = "stream")]
+            has_ended: false,
+        }
     }
 
     /// Makes the stream start with the whole document, if the document exists.
@@ -59,6 +69,7 @@ impl Changes {
     /// - [`Error::Damaged`]: the stored data is not a valid document. The next call waits until the
     ///   stored data changes.
     /// - [`Error::Stopped`]: the node has stopped.
+    /// - The code `REFUSED`: the right to read the document was lost. Open it again.
     ///
     /// # Cancel safety
     ///
@@ -90,7 +101,12 @@ impl futures_core::Stream for Changes {
     type Item = Result<Change, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
         let change = ready!(self.poll_change(cx));
+        self.has_ended =
+            change.as_ref().is_err_and(|error| error.code() == crate::error::ErrorCode::Refused);
         Poll::Ready(Some(change).filter(|change| *change != Err(Error::Stopped)))
     }
 }

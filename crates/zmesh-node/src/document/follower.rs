@@ -5,7 +5,7 @@
 //! cluster, so every request is pinned to that cluster, and the document is reloaded if the cluster
 //! changes.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ use tokio::task::AbortHandle;
 use super::error::Error;
 use super::holder::{Draft, Gap, Holder};
 use super::record;
+use crate::error::ErrorCode;
 use crate::kv::{self, Kv, StepResult, Txn};
 use crate::node::Node;
 use crate::node::lifecycle::Phase;
@@ -45,6 +46,8 @@ struct Shared {
     updates: watch::Sender<u64>,
     /// Held while a change is written, so that one program's changes do not race each other.
     write_lock: tokio::sync::Mutex<()>,
+    /// Why the copy is no longer updated, if the right to read it was lost.
+    denial: OnceLock<Error>,
 }
 
 #[derive(Debug)]
@@ -74,6 +77,7 @@ impl Follower {
             state: Mutex::new(State { holder, kv: kv.clone() }),
             updates: watch::Sender::new(0),
             write_lock: tokio::sync::Mutex::default(),
+            denial: OnceLock::new(),
         });
         shared.load().await?;
         let task = node.spawn(node.internal(Arc::clone(&shared).follow())).abort_handle();
@@ -89,9 +93,12 @@ impl Follower {
         self.shared.kv.client().node()
     }
 
-    /// Fails once the node has stopped, because the copy is then no longer updated.
+    /// Fails once the copy is no longer updated: the node has stopped, or may not read the document.
     pub(super) fn check_running(&self) -> Result<(), Error> {
-        if self.node().has_reached(Phase::Stopped) { Err(Error::Stopped) } else { Ok(()) }
+        if self.node().has_reached(Phase::Stopped) {
+            return Err(Error::Stopped);
+        }
+        self.shared.denial.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Returns a receiver that is notified of every later change.
@@ -230,6 +237,10 @@ impl Shared {
         loop {
             let mut result = self.watch().await;
             while let Err(error) = result {
+                if error.code() == ErrorCode::Refused {
+                    self.denial.get_or_init(|| error);
+                    return self.updates.send_modify(|_| ());
+                }
                 tracing::debug!(%error, "reloading a document");
                 let is_damaged = matches!(error, Error::Damaged { .. });
                 tokio::time::sleep(if is_damaged { DAMAGED_RETRY_DELAY } else { RETRY_DELAY })

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::{Fence, is_gone};
+use crate::error::ErrorCode;
 use crate::kv::client::{Kv, Watch};
 use crate::kv::command::{Failure, KeyRange, Lease};
 use crate::kv::error::Error;
@@ -265,7 +266,8 @@ async fn key_gone(kv: &Kv, fence: &Fence) {
         };
         match cleared {
             Ok(()) => return,
-            Err(error) if is_gone(&error) => return,
+            // A holder that may not read its key cannot tell whether it still holds the lock.
+            Err(error) if is_gone(&error) || error.code() == ErrorCode::Refused => return,
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
         // The watch may have missed compacted changes, so check the key directly.

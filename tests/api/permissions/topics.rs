@@ -1,0 +1,109 @@
+//! Topics, consumer groups, the outbox and feeds.
+
+use std::time::Duration;
+
+use zmesh::access::AUDIT_TOPIC;
+use zmesh::kv::Operation;
+use zmesh::log::groups::GroupOptions;
+use zmesh::log::{ReadLimits, Record, Start, TopicOptions};
+use zmesh_testkit::waiting::DEADLINE;
+
+use super::{Site, denied};
+
+const RULES: &str = "append append jobs; consume consume jobs; manage manage jobs";
+
+#[tokio::test]
+async fn each_operation_on_a_topic_needs_its_own_verb() {
+    let site = Site::start(RULES).await;
+    let (options, later) = (TopicOptions::default(), Duration::from_secs(600));
+    site.log.topic("jobs").append(Record::new("first")).deliver_after(later).await.unwrap();
+    for name in ["append", "consume", "manage", "nobody"] {
+        let topic = site.log(name).topic("jobs");
+        let group = topic.group("workers");
+        let expect = |verb: &str, result: Result<(), String>| match verb == name {
+            true => result.unwrap(),
+            false => denied(result),
+        };
+        macro_rules! needs {
+            ($verb:literal, $($operation:expr),+) => {
+                $(expect($verb, $operation.await.map(drop).map_err(|it| it.to_string()));)+
+            };
+        }
+        needs!("append", topic.append(Record::new("a")), topic.cancel_scheduled(1));
+        needs!("append", topic.append(Record::new("b")).deliver_after(later));
+        needs!("consume", topic.read(0, ReadLimits::default()), topic.offset_at(0));
+        needs!("consume", topic.cursor("c").store(1), topic.cursor("c").load());
+        needs!("consume", topic.scheduled_with_records(0, 10));
+        needs!("consume", group.create(Start::First, GroupOptions::default()), group.status());
+        needs!("consume", group.dead_letters(0), group.requeue(&[0]));
+        needs!("manage", topic.create(options), topic.configure(options), topic.trim(0));
+        needs!("manage", topic.cursor("_mirror").clear(), group.delete());
+        assert_eq!(topic.view().await.is_ok(), name != "nobody");
+        needs!("manage", topic.delete());
+    }
+}
+
+#[tokio::test]
+async fn lists_of_topics_are_filtered_and_a_prefix_does_not_include_the_audit_topic() {
+    let rules = format!("app append b*; all append *; all manage *; auditor consume {AUDIT_TOPIC}");
+    let site = Site::start(&rules).await;
+    for name in ["a", "b1", "b2", "c"] {
+        let record = site.log.topic(name).append(Record::new(""));
+        record.deliver_after(Duration::from_secs(600)).await.unwrap();
+    }
+    let names = async |name: &str, limit| {
+        let topics = site.log(name).topics("", "", limit).await.unwrap();
+        Vec::from_iter(topics.into_iter().map(|(name, _)| name))
+    };
+    assert_eq!(names("app", 1).await, ["b1"]);
+    assert_eq!(names("all", 9).await, ["a", "b1", "b2", "c"]);
+    let scheduled = site.log("app").scheduled_counts().await.unwrap();
+    assert_eq!(Vec::from_iter(scheduled.into_keys()), ["b1", "b2"]);
+
+    denied(site.log("all").topic(AUDIT_TOPIC).append(Record::new("")).await);
+    denied(site.log("all").topic(AUDIT_TOPIC).delete().await);
+    let mut audit = site.log("auditor").topic(AUDIT_TOPIC).tail(Start::First);
+    let is_denial = |value: &[u8]| String::from_utf8_lossy(value).contains("\"all\"");
+    let found = async { while !is_denial(&audit.next().await.unwrap().record.value) {} };
+    tokio::time::timeout(DEADLINE, found).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_tail_and_a_consumer_end_with_the_right() {
+    let site = Site::start(RULES).await;
+    site.log.topic("jobs").append(Record::new("a")).await.unwrap();
+    let topic = site.log("consume").topic("jobs");
+    topic.group("workers").create(Start::First, GroupOptions::default()).await.unwrap();
+    let mut member = topic.group("workers").member("one").join().await.unwrap();
+    member.next().await.unwrap().ack().await.unwrap();
+    let mut tail = topic.tail(Start::First);
+    tail.next().await.unwrap();
+    let ended =
+        tokio::time::timeout(DEADLINE / 2, async { tokio::join!(tail.next(), member.next()) });
+    let (tailed, fetched) = tokio::join!(ended, site.withdraw("consume consume jobs")).0.unwrap();
+    denied(tailed);
+    denied(fetched);
+}
+
+#[tokio::test]
+async fn the_outbox_and_feeds_need_the_rights_to_their_topics_and_keys() {
+    let site = Site::start("app write app/; app read app/; app append out; other append x").await;
+    let (kv, out, secret) = (site.kv("app"), site.log.topic("out"), site.log.topic("secret"));
+    let append =
+        |topic| kv.txn().then(Operation::set("app/a", "")).then_append(topic, Record::new(""));
+    append(&out).await.unwrap();
+    denied(append(&secret).await);
+    secret.append(Record::new("")).await.unwrap();
+    secret.group("g").create(Start::First, GroupOptions::default()).await.unwrap();
+    let mut member = secret.group("g").member("one").join().await.unwrap();
+    denied(kv.txn().then_ack(&member.next().await.unwrap()).await);
+
+    kv.create_feed("own", "app/", &out).await.unwrap();
+    denied(kv.create_feed("wide", "a", &out).await);
+    denied(kv.create_feed("elsewhere", "app/", &secret).await);
+    denied(kv.pending_records("secret").await);
+    denied(kv.discard_pending("out", 1).await);
+    assert_eq!(site.kv("other").feeds().await.unwrap(), []);
+    assert!(!site.kv("other").delete_feed("own").await.unwrap());
+    assert!(kv.delete_feed("own").await.unwrap());
+}
