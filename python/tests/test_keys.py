@@ -123,9 +123,9 @@ def test_key_expires_while_the_node_runs() -> None:
 
 def test_join_token_in_the_environment_is_enough(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node generates its key and finds the cluster. An error does not quote the token."""
-    flags = ["--serve", "--exit-with-parent", "--id", "a", "--bind", "tcp://127.0.0.1:0"]
+    init = [BINARY, "init", "--serve", "--exit-with-parent", "--id", "a", "--bind", "tcp://127.0.0.1:0"]
     pipe = subprocess.PIPE
-    with subprocess.Popen([BINARY, "init", *flags], cwd=tmp_path, stdin=pipe, stdout=pipe, text=True) as member:
+    with subprocess.Popen(init, cwd=tmp_path, stdin=pipe, stdout=pipe, text=True) as member:
         assert member.stdout
         token = member.stdout.readline().strip()
         assert member.stdout.readline().startswith("ready")

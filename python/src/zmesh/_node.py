@@ -54,7 +54,7 @@ class Node:
     :param uplinks: addresses of hubs in another site, through which the two sites reach each other
     :param labels: labels to announce to peers, such as ``{"role": "math"}``
     :param mesh: name of the mesh; nodes of other meshes are refused
-    :param join_token: a token from `zmesh token create`, which is all that a secure cluster needs. Defaults to
+    :param join_token: a token from `zmesh token create`, all that a secure cluster needs. Defaults to
         ``ZMESH_JOIN_TOKEN`` or the file ``ZMESH_JOIN_TOKEN_FILE``, unless the links are to be clear text
     :param keys: this node's key pair; required to connect to nodes that use keys
     :param allow: the allow-list: a file of `zmesh key allow`, or a mapping from node ids to hexadecimal
