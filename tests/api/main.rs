@@ -31,6 +31,7 @@ mod mirror;
 mod nats;
 mod outbox;
 mod policy;
+mod port_rights;
 mod ports;
 mod publish;
 mod publish_outages;
