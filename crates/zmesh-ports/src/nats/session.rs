@@ -467,11 +467,17 @@ impl<'a> Session<'a> {
 
     /// Writes the outbox.
     async fn flush(&mut self) -> Result<(), Closed> {
-        if self.changes.take() {
+        let is_evicted = self.port.router.exchange(self.client, self.socket.output());
+        loop {
+            // A client must not keep a subscription by reading slowly.
+            tokio::select! {
+                biased;
+                () = self.changes.arrival() => {}
+                flushed = self.socket.flush() => break flushed?,
+            }
+            self.changes.take();
             self.refresh_rights()?;
         }
-        let is_evicted = self.port.router.exchange(self.client, self.socket.output());
-        self.socket.flush().await?;
         if is_evicted { Err(Closed(None)) } else { Ok(()) }
     }
 
