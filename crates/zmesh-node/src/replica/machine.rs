@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::applied_log::AppliedLog;
+use super::inspection::Inspector;
 use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
@@ -75,6 +76,19 @@ pub trait Machine {
         Bytes::new()
     }
 
+    /// Like [`inquire`](Self::inquire), for a caller that sees only the commands of `owner`.
+    #[doc(hidden)]
+    fn inquire_as(&self, id: CommandId, _owner: u64, is_in_flight: bool) -> Bytes {
+        self.inquire(id, is_in_flight)
+    }
+
+    /// Which rights the commands and queries need. Without an inspector, all need the right to call
+    /// the service's name.
+    #[doc(hidden)]
+    fn inspector(&self) -> Option<&'static dyn Inspector> {
+        None
+    }
+
     /// All active timers. Called when the replica becomes the leader.
     fn alarms(&self) -> Vec<Alarm> {
         Vec::new()
@@ -136,6 +150,12 @@ pub trait Machine {
     /// A command that raises all later [numbers](Effects::number) far above those assigned up to
     /// `index`. `None` if the state machine assigns no numbers.
     fn leap(&self, _index: u64) -> Option<Bytes> {
+        None
+    }
+
+    /// A command that tells the state machine of a forced recovery, which may have lost its latest
+    /// commands.
+    fn recovered(&self) -> Option<Bytes> {
         None
     }
 
