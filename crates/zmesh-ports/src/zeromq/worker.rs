@@ -166,9 +166,7 @@ impl Worker<'_> {
         let options = OfferOptions::new().concurrent(WAITING_MAX);
         let handler = move |call| handle(submitter.clone(), clock, call);
         let offer = self.shared.node.offer(pattern, options, handler);
-        let offer = offer.map_err(|error| {
-            Problem::new(error.code(), Effect::None, format!("{pattern:.255}: {error}"))
-        })?;
+        let offer = offer.map_err(|error| Problem::invalid(format!("{pattern:.255}: {error}")))?;
         Ok(Served { pattern: pattern.to_owned(), _offer: offer, pool })
     }
 }
