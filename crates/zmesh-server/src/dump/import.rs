@@ -272,7 +272,6 @@ impl Import {
                 Piece::Topic { name, options } => {
                     self.keys.flush().await?;
                     self.end(topic.take()).await?;
-                    let name = policy::topic_name(name, pieces.reader().header());
                     topic = Some(Restored::begin(&self.log, name, options, self.is_merge).await?);
                 }
             }

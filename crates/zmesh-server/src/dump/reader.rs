@@ -7,7 +7,7 @@ use std::io::{self, BufRead, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_node::access::Definition;
+use zmesh_node::access::{AUDIT_TOPIC, Definition};
 
 use super::elements::{Builder, kind_named};
 use super::group::Group;
@@ -228,7 +228,8 @@ impl<R: BufRead> Reader<R> {
                     "consumer groups, feeds and pending records need version {VERSION_MAX}"
                 ));
             }
-            Line::ConsumerGroup(group) => {
+            Line::ConsumerGroup(mut group) => {
+                self.rename(&mut group.topic);
                 Piece::Outbox(outbox::Part::Group(Group::of_line(*group)?.into()))
             }
             Line::Feed(feed) => Piece::Outbox(outbox::Part::of_feed(feed)?),
@@ -255,7 +256,8 @@ impl<R: BufRead> Reader<R> {
             }
             Line::Record(record) => Piece::Record(self.record(record)?),
             Line::Scheduled { id, due, record } => self.scheduled(id, due, record)?,
-            Line::Topic(topic) => {
+            Line::Topic(mut topic) => {
+                self.rename(&mut topic.name);
                 self.tally.counts.topics += 1;
                 self.scheduled = 0;
                 let options = TopicOptions {
@@ -272,6 +274,13 @@ impl<R: BufRead> Reader<R> {
         self.close_collection();
         self.pieces.push_back(piece);
         Ok(())
+    }
+
+    /// Every cluster has an audit topic of its own, so that of the dump is restored beside it.
+    fn rename(&self, topic: &mut String) {
+        if *topic == AUDIT_TOPIC {
+            *topic = format!("{AUDIT_TOPIC}.restored-{}", self.header.revision);
+        }
     }
 
     /// Checks and counts a record, and keeps its headers.

@@ -63,7 +63,6 @@ pub(super) async fn check<R: BufRead>(
             return Err(ImportError::Mirrored { what: format!("keys {}*", prefix.escape_ascii()) });
         }
         if let Piece::Topic { name, options } = piece {
-            let name = super::policy::topic_name(name, pieces.reader().header());
             topic = Restored::existing(log, name.clone(), options, is_merge).await?;
             let mark = log.topic(name.clone()).cursor(String::from_utf8_lossy(MARK));
             if topic.is_some() && mark.load().await?.is_some() {

@@ -2,10 +2,9 @@
 //!
 //! It is restored before any data, so that no client sees what the policy would hide.
 
-use zmesh_node::access::{self, AUDIT_TOPIC, Access, Change, Definition, Rejected};
+use zmesh_node::access::{self, Access, Change, Definition, Rejected};
 
 use super::error::ImportError;
-use crate::dump::Header;
 
 /// How often a restore is repeated because somebody else has changed the policy meanwhile.
 const CONFLICTS_MAX: usize = 8;
@@ -33,10 +32,4 @@ pub(super) async fn restore(
             changed => return Ok(changed.map(|_| true)?),
         }
     }
-}
-
-/// The name under which a topic is restored. The cluster has an audit topic of its own, so that of
-/// the dump goes beside it.
-pub(super) fn topic_name(name: String, dump: &Header) -> String {
-    if name == AUDIT_TOPIC { format!("{name}.restored-{}", dump.revision) } else { name }
 }
