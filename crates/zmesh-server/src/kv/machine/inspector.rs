@@ -156,13 +156,10 @@ impl Check<'_, '_> {
         edit.steps().try_for_each(|step| match step {
             Step::Operation(operation) => self.operation(operation),
             Step::ClearAll { range } => self.range(Write, range),
-            // It returns the key's entry, but without the value.
-            Step::Expire { key, .. } | Step::Patch { key, .. } | Step::Publish { key, .. } => {
-                self.write(key)
-            }
-            // Staged elements belong to no key, and expire unless they are published.
-            Step::Discard { .. } | Step::Stage { .. } => {
-                self.inspection.require_some(Write, b"", b"")
+            Step::Expire { key, .. } | Step::Patch { key, .. } => self.write(key),
+            // Staged elements belong to no key yet, so no rule or quota covers them.
+            Step::Discard { .. } | Step::Publish { .. } | Step::Stage { .. } => {
+                self.administrator(Write, "a staged key")
             }
         })
     }
