@@ -6,7 +6,6 @@
 //!
 //! Pure. Invariant: only [`Token::reveal`] discloses the secret.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
