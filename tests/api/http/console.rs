@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use zmesh::access::Change;
+
 use super::*;
 
 fn repository(path: &str) -> PathBuf {
@@ -168,4 +170,31 @@ async fn a_lock_names_its_holder() {
     let keys = &get(&served, "/v1/keys?prefix=_lock/").await.json()["keys"];
     let caller = &get(&served, "/v1/whoami").await.json()["name"];
     assert_eq!([&keys[0]["value"], &keys[1]["value"]], [&json!("adder"), caller]);
+}
+
+#[tokio::test]
+async fn a_caller_sees_only_the_keys_and_topics_of_its_rights() {
+    let served = serve(None).await;
+    for name in ["mine", "secret"] {
+        request(&served, "PUT", &format!("/v1/keys/{name}/1"), &[], b"x").await;
+        request(&served, "POST", &format!("/v1/topics/{name}/records"), &[], b"x").await;
+    }
+    until(&served, "/v1/monitor/topics", |log| log["topics"].get(1).cloned()).await;
+    let rules = ["anonymous-http read mine/", "anonymous-http consume mine"];
+    let grants = rules.map(|rule| Change::Grant(rule.parse().unwrap()));
+    let access = served.nodes[0].access().with_timeout(DEADLINE);
+    access.change(grants.into_iter().chain([Change::Enforce(true)])).await.unwrap();
+    let is_limited = |it: &Value| (it["may"] == json!(["read", "consume"])).then_some(());
+    until(&served, "/v1/whoami?key=mine/1&topic=mine", is_limited).await;
+
+    for (path, list, field, name) in
+        [("/v1/tree", "rows", "key", "mine/"), ("/v1/monitor/topics", "topics", "topic", "mine")]
+    {
+        let found = get(&served, path).await.json();
+        assert!(found[list][0][field] == name && found[list][1].is_null(), "{found}");
+    }
+    for (topic, status) in [("mine", 200), ("secret", 403)] {
+        let path = format!("/v1/monitor/history?topic={topic}");
+        assert_eq!(get(&served, &path).await.status, status);
+    }
 }
