@@ -1,19 +1,5 @@
-# A three-member zmesh cluster with one volume per member and encrypted links.
-#
-# First generate the keys and store them in a secret (run this in an empty directory):
-#
-#   for i in 0 1 2; do
-#     key=$(zmesh key new zmesh-$i.key)
-#     zmesh key allow zmesh-$i "$key" --role peer --allow-list node.allow
-#     echo "zmesh-$i@tcp://zmesh-$i.zmesh:7700#$key" >> peers
-#   done
-#   head -c 32 /dev/urandom | base64 > http.tokens
-#   kubectl create secret generic zmesh --from-file=.
-#
-# /metrics needs a token from http.tokens, which scraping by annotation does not send. Scrape the port `http` of
-# the Service with a job of its own: see docs/operating/monitor.md.
-#
-# Then set `image` below to your zmesh image, and run: kubectl apply -f kubernetes.yaml
+# Three members with a volume each, which form an encrypted cluster from one secret. Set `image` below to your zmesh
+# image, and follow docs/operating/install.md. prometheus.yml scrapes them.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,6 +12,17 @@ spec:
   selector: {app: zmesh}
   ports:
     - {name: mesh, port: 7700}
+    - {name: http, port: 7780}
+---
+# For HTTP clients: only the members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: zmesh-http
+  labels: {app: zmesh}
+spec:
+  selector: {app: zmesh}
+  ports:
     - {name: http, port: 7780}
 ---
 apiVersion: policy/v1
@@ -47,18 +44,25 @@ spec:
   replicas: 3
   # Start the pods concurrently: none can become ready on its own.
   podManagementPolicy: Parallel
+  # In a rolling update, a member has this long to catch up before the next one stops.
+  minReadySeconds: 10
   selector:
     matchLabels: {app: zmesh}
   template:
     metadata:
       labels: {app: zmesh}
     spec:
+      # Allows time to transfer leadership and close the WAL.
       terminationGracePeriodSeconds: 15
+      automountServiceAccountToken: false
+      # The variables of these Services would start with ZMESH_, like the settings.
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
@@ -74,20 +78,26 @@ spec:
           command: [/bin/sh, -ec]
           args:
             - |
-              umask 077
-              # zmesh refuses a key file that others can read, and secret files are group-readable.
-              # `install` also replaces the copy from an earlier start and resets its mode, which fsGroup widens.
-              install -m 600 "/secret/$POD.key" /data/node.key
-              peers=$(grep -v "^$POD@" /secret/peers | tr '\n' ,)
-              exec zmesh serve --id "$POD" --data-dir /data/zmesh \
-                --members zmesh-0,zmesh-1,zmesh-2 --peer "${peers%,}" \
-                --bind 'tcp://*:7700' --advertise "tcp://$POD.zmesh:7700" \
-                --key-file /data/node.key --allow-list /secret/node.allow \
-                --http '*:7780' --http-token-file /secret/http.tokens --http-without-tls
+              # One entry for each replica. The headless Service resolves these names.
+              domain=zmesh.$NAMESPACE.svc:7700
+              peers=zmesh-0@tcp://zmesh-0.$domain,zmesh-1@tcp://zmesh-1.$domain,zmesh-2@tcp://zmesh-2.$domain
+              set -- --cluster-secret-file /secret/cluster.secret --peer "$peers" --require-tokens
+              # A cluster whose Secret has a key file for each pod keeps those keys.
+              if [ -e "/secret/$POD.key" ]; then
+                # zmesh refuses a key file that others can read, and fsGroup makes every file group-readable.
+                install -m 600 "/secret/$POD.key" /data/node.key
+                set -- --key-file /data/node.key --allow-list /secret/node.allow \
+                  --members zmesh-0,zmesh-1,zmesh-2 --peer "$(paste -sd , /secret/peers)" \
+                  --bind 'tcp://*:7700' --advertise "tcp://$POD.zmesh:7700" --http-token-file /secret/http.tokens
+              fi
+              exec zmesh serve --id "$POD" --data-dir /data/zmesh --http '*:7780' --http-without-tls "$@"
           env:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
           ports:
             - {name: mesh, containerPort: 7700}
             - {name: http, containerPort: 7780}
@@ -102,6 +112,7 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5
+            timeoutSeconds: 5
           resources:
             requests: {cpu: 250m, memory: 256Mi}
             # zmesh reads this limit and fits its messages into it. The rest covers the default store quota (2 GiB)

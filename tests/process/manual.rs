@@ -8,7 +8,8 @@
 //!   amount of white space is ignored.
 //! - A `toml` block whose first line is `# NAME.toml` is written to that file.
 //! - `rust` blocks are doctests, `python` and `js` blocks are run by the suites in `tests/python`,
-//!   and `text` blocks are diagrams. Any other block fails the test.
+//!   and `text` blocks are diagrams. `shell` and `shell-session` blocks need several machines, and
+//!   are run by `tests/python/deploy`. Any other block fails the test.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -74,6 +75,7 @@ pages! {
     operating_mirrors: "operating/mirrors.md",
     #[ignore = "full tier: needs curl"]
     operating_monitor: "operating/monitor.md",
+    operating_production: "operating/production.md",
     operating_secure: "operating/secure.md",
     operating_sites: "operating/sites.md",
     operating_size: "operating/size.md",
@@ -122,7 +124,7 @@ fn parse(text: &str) -> Result<Vec<Step>, String> {
         match language {
             "console" => steps.extend(parse_console(&block)?),
             "toml" => steps.extend(parse_file(&block)),
-            "js" | "python" | "rust" | "text" if !has_prompt => {}
+            "js" | "python" | "rust" | "shell" | "shell-session" | "text" if !has_prompt => {}
             _ => return Err(format!("{number}: no test runs this `{language}` block")),
         }
     }
