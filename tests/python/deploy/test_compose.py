@@ -24,8 +24,7 @@ def up(network: Network, services: dict[str, Any]) -> dict[str, Container]:
             machine.mounts[volume["target"]] = (directory, True)
         containers[name] = Container(machine, image.entry_point + service["command"], service["environment"])
         network.resolve({name: it.machine.address for name, it in containers.items()})
-    for name, service in services.items():
-        eventually(lambda name=name, service=service: is_healthy(containers[name], service))
+    eventually(lambda: all(is_healthy(containers[name], service) for name, service in services.items()))
     return containers
 
 

@@ -5,13 +5,12 @@ import re
 import signal
 import subprocess
 import tarfile
-import tomllib
 from pathlib import Path
 
 import pytest
 from machines import CHECKOUT, DEADLINE, DEPLOY, ZMESH, Image, blocks, run
 
-VERSION = tomllib.loads((CHECKOUT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+(VERSION,) = re.findall(r'^version = "(.*)"', (CHECKOUT / "Cargo.toml").read_text(), re.M)
 (BUILD,) = (line[2:] for line in blocks("install.md", "console") if line.startswith("$ cargo build"))
 UNIT = (DEPLOY / "zmesh.service").read_text()
 
@@ -83,7 +82,7 @@ def system_calls(group: str) -> set[str]:
 @pytest.mark.parametrize("transport", ["native", "libzmq"])
 def test_unit_allows_what_a_member_does(tmp_path: Path, transport: str) -> None:
     token = run(ZMESH, "init", "--id", "a", cwd=tmp_path).strip()
-    serve = [ZMESH, "serve", "--config", DEPLOY / "zmesh.toml", "--transport", transport]
+    serve = [str(ZMESH), "serve", "--config", str(DEPLOY / "zmesh.toml"), "--transport", transport]
     serve += ["--data-dir", "zmesh-data", "--backup-target", "backups", "--redis", "127.0.0.1:6379"]
     trace = ["strace", "--follow-forks", "--output=trace"]
     with subprocess.Popen([*trace, *serve], cwd=tmp_path, stdout=subprocess.PIPE, text=True) as tracer:
