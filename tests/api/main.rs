@@ -30,6 +30,7 @@ mod metrics;
 mod mirror;
 mod nats;
 mod outbox;
+mod permissions;
 mod policy;
 mod port_rights;
 mod ports;
