@@ -11,7 +11,7 @@ use zmesh_node::access::{AUDIT_TOPIC, Definition};
 
 use super::elements::{Builder, kind_named};
 use super::group::Group;
-use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, checksum};
+use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, TopicLine, checksum};
 use super::outbox;
 use super::piece::Piece;
 use super::{Counts, DumpError, Header, Item, VERSION_MAX};
@@ -256,24 +256,27 @@ impl<R: BufRead> Reader<R> {
             }
             Line::Record(record) => Piece::Record(self.record(record)?),
             Line::Scheduled { id, due, record } => self.scheduled(id, due, record)?,
-            Line::Topic(mut topic) => {
-                self.rename(&mut topic.name);
-                self.tally.counts.topics += 1;
-                self.scheduled = 0;
-                let options = TopicOptions {
-                    age: topic.age_seconds.map(Duration::from_secs),
-                    bytes: topic.bytes,
-                    records: topic.records,
-                    record_bytes_max: topic.record_bytes_max,
-                    compaction: topic.compaction.map(Compaction::from),
-                };
-                Item::Topic { name: topic.name.clone(), options }.check()?;
-                Piece::Topic { name: topic.name, options }
-            }
+            Line::Topic(topic) => self.topic(topic)?,
         };
         self.close_collection();
         self.pieces.push_back(piece);
         Ok(())
+    }
+
+    /// Checks and counts a topic.
+    fn topic(&mut self, mut topic: TopicLine) -> Result<Piece, String> {
+        self.rename(&mut topic.name);
+        self.tally.counts.topics += 1;
+        self.scheduled = 0;
+        let options = TopicOptions {
+            age: topic.age_seconds.map(Duration::from_secs),
+            bytes: topic.bytes,
+            records: topic.records,
+            record_bytes_max: topic.record_bytes_max,
+            compaction: topic.compaction.map(Compaction::from),
+        };
+        Item::Topic { name: topic.name.clone(), options }.check()?;
+        Ok(Piece::Topic { name: topic.name, options })
     }
 
     /// Every cluster has an audit topic of its own, so that of the dump is restored beside it.
