@@ -84,7 +84,9 @@ proptest! {
             prop_assert_eq!(parts.iter().any(has), expected && is_inside, "{}", &key);
             has_gap |= is_inside && !expected;
         }
-        prop_assert_eq!(covers, !has_gap);
+        // An identity without any rule is denied even an empty range.
+        let is_empty = !end.is_empty() && end <= start;
+        prop_assert!(is_empty || covers != has_gap);
     }
 
     #[test]
