@@ -8,7 +8,7 @@ use zmesh::config::Period;
 use zmesh::{Effect, ErrorCode};
 
 use super::client::Client;
-use super::failure::Failure;
+use super::failure::{Exit, Failure};
 use super::{Connect, Context};
 
 mod audit;
@@ -129,8 +129,11 @@ impl Session<'_> {
 }
 
 fn failed(error: &access::Error) -> Failure {
-    let failure = Failure::from_code(error.code(), error.effect(), error);
-    if error.code() == ErrorCode::Outdated {
+    // `Failure` already prints the code in front of the message.
+    let (code, text) = (error.code(), error.to_string());
+    let message = text.strip_prefix(&format!("{code}: ")).unwrap_or(&text);
+    let failure = Failure::coded(Exit::of(code, error.effect()), code, message);
+    if code == ErrorCode::Outdated {
         failure.next("upgrade every member: an access policy needs feature level 4")
     } else if matches!(error, access::Error::Rejected(Rejected::NotFound(_))) {
         failure.next("see `zmesh access show`")

@@ -116,7 +116,7 @@ impl Selector {
     pub(super) fn accepts(&self, version: Version, kind: Kind) -> bool {
         self.held.is_none_or(|(held, _)| match held.cluster == version.cluster {
             true => version.revision > held.revision,
-            false => kind != Kind::Member,
+            false => !kind.is_of_store(),
         })
     }
 
@@ -201,7 +201,9 @@ mod tests {
 
     #[test]
     fn only_the_leader_can_take_a_node_back_or_to_another_cluster() {
-        for other in [source("a", Kind::Member, 1, 4), source("a", Kind::Member, 2, 9)] {
+        // The node's own replica passes through old revisions while it replays another cluster's log.
+        let own = source("me", Kind::Own, 2, 1);
+        for other in [source("a", Kind::Member, 1, 4), source("a", Kind::Member, 2, 9), own] {
             assert_eq!(holding(5, true).step(&[other]), Step::Confirm);
         }
         assert_eq!(holding(5, true).step(&[source("a", Kind::Member, 2, 0)]), Step::Keep);
