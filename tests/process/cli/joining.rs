@@ -90,6 +90,12 @@ impl Machines {
         assert!(run.exit == 1 && run.stderr.contains(reason), "{run:?}");
     }
 
+    /// Waits until a machine has been promoted in both Raft groups for the `times`th time.
+    async fn promoted(&self, name: &str, times: usize) {
+        let count = || self.log(name).matches("has become a voter").count();
+        until("the new disk votes", async || (count() == 2 * times).then_some(())).await;
+    }
+
     /// Waits until both Raft groups have this many voters, all of which answer.
     async fn voters(&self, count: usize) {
         let is_voter = |row: &Value| row["voter"] == true && row["active"] != false;
@@ -200,10 +206,10 @@ async fn tokens_work_without_the_first_member_and_members_restart_with_their_dir
     machines.wipe("c");
     machines.ok("access remove c");
     machines.join("c", &first, &format!("--peer b@{}#{key}", machines.address("b")));
-    machines.voters(3).await;
+    machines.promoted("c", 2).await;
 
     ["b", "c", "d"].into_iter().for_each(|name| machines.kill(name));
-    ["d", "c"].into_iter().for_each(|name| machines.serve(name, ""));
+    ["d", "c", "b"].into_iter().for_each(|name| machines.serve(name, ""));
     assert_eq!(machines.ok("kv get colour"), "green");
 }
 
@@ -219,14 +225,10 @@ async fn members_with_one_secret_form_a_cluster_and_replace_lost_disks() {
     machines.voters(3).await;
     machines.ok("kv set colour green");
     let token = machines.ok("token create");
-    for name in ["a", "b", "c", "a"] {
+    for (name, times) in [("a", 1), ("b", 1), ("c", 1), ("a", 2)] {
         machines.wipe(name);
-        let before = machines.log(name).matches("has become a voter").count();
         machines.serve(name, &flags(name, "x"));
-        let voted = async || {
-            (machines.log(name).matches("has become a voter").count() == before + 2).then_some(())
-        };
-        until("the new disk votes", voted).await;
+        machines.promoted(name, times).await;
     }
     assert_eq!(machines.ok(&format!("kv get colour --join-token {token}")), "green");
 
