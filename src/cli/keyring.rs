@@ -267,3 +267,18 @@ pub(super) fn carry_over(from: &Path, to: &Path) -> std::io::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn speaks_for_lines_of_the_file_reach_the_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, allow_list) = (dir.path().join("node.key"), dir.path().join("node.allow"));
+        fs::write(&allow_list, "gateway speaks-for till-*\n").unwrap();
+        let keyring = Keyring::open(&KeysConfig { file, is_named: false, allow_list }, &[]);
+        let allowed = keyring.unwrap().allowed();
+        assert!(allowed.speaks_for(&"gateway".parse().unwrap(), &"till-1".parse().unwrap()));
+    }
+}
