@@ -82,8 +82,9 @@ pub(super) struct Chosen {
     pub(super) incarnation: Incarnation,
     /// The id by which the server is addressed; `None` if the subject is enough.
     pub(super) offer: Option<u64>,
-    /// Whether it is chosen only for lack of a better one.
-    pub(super) is_last_resort: bool,
+    pub(super) is_fallback: bool,
+    /// Whether its node may not serve the subject.
+    pub(super) is_denied: bool,
     _load: Arc<()>,
 }
 
@@ -256,7 +257,8 @@ impl Directory {
             node,
             incarnation: known.reach.incarnation,
             offer: server.entry.is_addressed.then_some(id),
-            is_last_resort: rank.is_fallback || rank.is_denied,
+            is_fallback: rank.is_fallback,
+            is_denied: rank.is_denied,
             _load: Arc::clone(&server.load),
         })
     }

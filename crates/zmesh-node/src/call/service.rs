@@ -124,11 +124,17 @@ impl Service {
         }
         // The task keeps the directory current. A server that has just left fails without effect.
         let chosen = match state.directory.choose(query) {
-            Some(chosen) if !chosen.is_last_resort || !may_wait => return Found::Server(chosen),
+            Some(chosen) if !(chosen.is_fallback || chosen.is_denied) || !may_wait => {
+                return Found::Server(chosen);
+            }
             chosen => chosen,
         };
         state.refresh(node, now);
-        match state.directory.awaits_until(now).max(node.linking_until()) {
+        // The policy that has not arrived yet may allow the server.
+        let is_denied = chosen.as_ref().is_some_and(|chosen| chosen.is_denied);
+        let awaits_policy = may_wait && is_denied && node.own_rights().is_pending();
+        let policy = awaits_policy.then(|| now + FIRST_LISTS_WAIT);
+        match state.directory.awaits_until(now).max(node.linking_until()).max(policy) {
             Some(until) => Found::Later(until),
             None => chosen.map_or(Found::Nobody, Found::Server),
         }

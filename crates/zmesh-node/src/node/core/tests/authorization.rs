@@ -1,7 +1,7 @@
 //! Tests of authorization by key.
 
 use super::*;
-use crate::keys::{Allowed, KeyPair};
+use crate::keys::{Allowed, KeyPair, Role};
 
 pub(super) fn key(number: usize) -> PublicKey {
     KeyPair::from_secret(&[u8::try_from(number).unwrap() + 1; 32]).unwrap().public()
