@@ -174,7 +174,7 @@ async fn a_lease_belongs_to_its_identity_even_after_a_restart() {
     site.cluster.stop(0).await;
     site.cluster.restart(0).await.unwrap();
     site.cluster.wait_healthy(DEADLINE).await.unwrap();
-    site.kv.get("secret").await.unwrap();
+    site.change([Change::Enforce(true)]).await;
 
     let (app, other) = (site.kv("app"), site.kv("other"));
     for (kv, lease) in [(&other, lease), (&app, of_admin)] {

@@ -20,6 +20,7 @@ async fn each_operation_on_a_topic_needs_its_own_verb() {
     for name in ["append", "consume", "manage", "nobody"] {
         let topic = site.log(name).topic("jobs");
         let group = topic.group("workers");
+        let (cursor, mark) = (topic.cursor("c"), topic.cursor("_mirror"));
         let expect = |verb: &str, result: Result<(), String>| match verb == name {
             true => result.unwrap(),
             false => denied(result),
@@ -32,12 +33,12 @@ async fn each_operation_on_a_topic_needs_its_own_verb() {
         needs!("append", topic.append(Record::new("a")), topic.cancel_scheduled(1));
         needs!("append", topic.append(Record::new("b")).deliver_after(later));
         needs!("consume", topic.read(0, ReadLimits::default()), topic.offset_at(0));
-        needs!("consume", topic.cursor("c").store(1), topic.cursor("c").load());
+        needs!("consume", cursor.store(1), cursor.load());
         needs!("consume", topic.scheduled_with_records(0, 10));
         needs!("consume", group.create(Start::First, GroupOptions::default()), group.status());
         needs!("consume", group.dead_letters(0), group.requeue(&[0]));
         needs!("manage", topic.create(options), topic.configure(options), topic.trim(0));
-        needs!("manage", topic.cursor("_mirror").clear(), group.delete());
+        needs!("manage", mark.clear(), group.delete());
         assert_eq!(topic.view().await.is_ok(), name != "nobody");
         needs!("manage", topic.delete());
     }
@@ -48,8 +49,8 @@ async fn lists_of_topics_are_filtered_and_a_prefix_does_not_include_the_audit_to
     let rules = format!("app append b*; all append *; all manage *; auditor consume {AUDIT_TOPIC}");
     let site = Site::start(&rules).await;
     for name in ["a", "b1", "b2", "c"] {
-        let record = site.log.topic(name).append(Record::new(""));
-        record.deliver_after(Duration::from_secs(600)).await.unwrap();
+        let topic = site.log.topic(name);
+        topic.append(Record::new("")).deliver_after(Duration::from_secs(600)).await.unwrap();
     }
     let names = async |name: &str, limit| {
         let topics = site.log(name).topics("", "", limit).await.unwrap();

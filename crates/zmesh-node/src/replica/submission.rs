@@ -573,7 +573,8 @@ mod tests {
         #[test]
         fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let bytes = Bytes::from(bytes);
-            if let (Ok(submission), None) = (Submission::decode(&bytes), Stamp::detach(&bytes)) {
+            let is_bare = owner::detach(&bytes).1 == bytes;
+            if let (Ok(submission), true) = (Submission::decode(&bytes), is_bare) {
                 prop_assert_eq!(submission.encode(), bytes.clone());
             }
             if let Some(outcome) = Outcome::decode(&bytes) {

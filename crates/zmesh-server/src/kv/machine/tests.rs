@@ -24,6 +24,7 @@ mod keys;
 mod model;
 mod notifications;
 mod outbox;
+mod restricted;
 mod revision_jump;
 mod scan;
 mod steps;
@@ -219,9 +220,9 @@ impl Pair {
             assert_eq!(found, Ok(expected), "at {at}");
             assert_eq!(events, Ok(model.events(at, range)), "after {at}");
         }
-        let leases: Vec<u64> = machine.leases.after(0).map(|lease| lease.id).collect();
+        let leases: Vec<u64> = machine.leases.after(0, None).map(|lease| lease.id).collect();
         assert_eq!(leases, model.leases.keys().copied().collect::<Vec<_>>());
-        for lease in machine.leases.after(0) {
+        for lease in machine.leases.after(0, None) {
             let attached = model.now().into_values().filter(|it| it.lease == Some(lease.id));
             assert_eq!(lease.keys, attached.count() as u64);
         }
