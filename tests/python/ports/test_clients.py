@@ -68,7 +68,7 @@ def test_redis_py(node: Node, cert: Path, protocol: int) -> None:
     with pytest.raises(AuthenticationError):
         client("other").ping()
     app, large = client("app"), bytes(4 << 20)
-    assert app.acl_whoami() == "app"
+    assert app.acl_whoami() in ("app", b"app")
     pipeline = app.pipeline(transaction=False).set("own:a", large).get("other").get("own:a")
     done, denied, value = pipeline.execute(raise_on_error=False)
     assert done and isinstance(denied, NoPermissionError) and value == large
