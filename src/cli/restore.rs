@@ -56,9 +56,10 @@ pub(super) struct Args {
 impl Args {
     /// The argument, if it is a backup target rather than a dump.
     fn target(&self) -> Option<&str> {
-        let text = self.file.to_str().filter(|text| *text != "-")?;
+        let text = self.file.to_str()?;
         let is_url = text.contains(":/") && !self.file.exists();
-        (is_url || self.file.is_dir() || self.backup.is_some()).then_some(text)
+        let is_directory = text != "-" && self.file.is_dir();
+        (is_url || is_directory || self.backup.is_some()).then_some(text)
     }
 }
 

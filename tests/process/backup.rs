@@ -9,6 +9,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
+use zmesh::keys::Role;
 use zmesh::kv::Kv;
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::waiting::{DEADLINE, until};
@@ -136,6 +137,34 @@ async fn leftovers_are_no_backups_and_are_deleted_unlike_foreign_files() {
     let text = fs::read_to_string(&dump).unwrap();
     fs::write(&dump, text.replace(r#""cluster":"zmesh""#, r#""cluster":"other""#)).unwrap();
     assert!(fails(&cluster, &["restore", target], 5).await.contains("--backup NAME"));
+}
+
+#[tokio::test]
+async fn only_an_administrator_requests_a_backup_and_it_has_the_policy_and_all_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Processes::start_with_keys(1).await;
+    cluster.kill(0).await;
+    let [admin, client] =
+        ["admin", "client"].map(|it| format!("{}/{it}.key", dir.path().display()));
+    for (name, file, role) in [("ops", &admin, Role::Admin), ("billing", &client, Role::Client)] {
+        let key = succeeds(&cluster, &["key", "new", file]).await;
+        cluster.allow(0, name, role, key.trim().parse().unwrap());
+    }
+    let target = ("ZMESH_BACKUP_TARGET", dir.path().into());
+    cluster.set_environment(0, [target, ("ZMESH_BACKUP_INTERVAL", "365d".into())]);
+    cluster.spawn(0).await;
+    for command in
+        ["kv set salaries/1 high", "access grant billing read invoices/", "access enforce on"]
+    {
+        let args: Vec<_> = command.split(' ').chain(["--key-file", &admin]).collect();
+        succeeds(&cluster, &args).await;
+    }
+
+    fails(&cluster, &["backup", "now", "--key-file", &client], 1).await;
+    succeeds(&cluster, &["backup", "now", "--key-file", &admin]).await;
+    let newest = listed(dir.path(), "name").await.pop().unwrap();
+    let dump = fs::read_to_string(dir.path().join(newest + ".jsonl")).unwrap();
+    assert!(dump.contains("invoices/") && dump.contains("salaries/1"), "{dump}");
 }
 
 #[tokio::test]
