@@ -83,8 +83,9 @@ def test_warning_leads_to_the_consumer_group_its_dead_letters_and_its_records(me
         page.get_by_label("Offset or time").fill(position)
         press(page, "Seek")
         expect(row(page, "Records", "").nth(1)).to_contain_text(first)
-    newest.get_by_role("link").click()
+    newest.get_by_role("link").press("Enter")
     expect(page.locator("pre")).to_have_text(f"record {HTML}")
+    expect(newest.get_by_role("link")).to_be_focused()
     expect(page.locator("main img")).to_have_count(0)
 
 

@@ -75,6 +75,8 @@ const pollView = poll(1_000, async () => {
     loading.error = null;
   } catch (error) {
     throw (loading.error = error);
+  } finally {
+    loading.previous = null;
   }
 });
 const pollAll = () => [pollMesh, pollLog, pollView].forEach((again) => again());
@@ -114,7 +116,9 @@ function navigate() {
   const [, wanted, parameters] = location.hash.match(/^#?\/?(\w*)\??(.*)/);
   const name = Object.hasOwn(VIEWS, wanted) ? wanted : "overview";
   const isOther = shown && shown.name !== name;
-  shown = { name, view: VIEWS[name](app, parseQuery(parameters)) };
+  // Within a view, the old content stays until the new one is loaded, which keeps the focus.
+  const previous = isOther ? null : (shown?.previous ?? shown?.view);
+  shown = { name, previous, view: VIEWS[name](app, parseQuery(parameters)) };
   redraw();
   if (!isOther) return;
   scrollTo(0, 0);
@@ -139,7 +143,8 @@ function frame() {
     h("main", { key: shown.name },
       unreachable && problem(`No current data: ${unreachable.message}.${since}`),
       !unreachable && shown.error && problem(`Cannot load this view: ${shown.error.message}`),
-      h("div.view", { class: unreachable && "stale" }, app.mesh ? shown.view.render() : empty("Connecting…"))),
+      h("div.view", { class: unreachable && "stale" },
+        app.mesh ? (shown.previous ?? shown.view).render() : empty("Connecting…"))),
   ];
 }
 

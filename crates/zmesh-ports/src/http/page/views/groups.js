@@ -8,7 +8,8 @@ import { empty, filter, groupLink, heading, table, toned, topicLink } from "../p
 export function groupsOf(app) {
   const all = app.log?.topics.flatMap(({ topic, scheduled, groups }) =>
     groups.map((group) => ({ ...group, topic, scheduled })));
-  return (all ?? []).sort((a, b) => Math.floor(Math.log10(b.lag + 1)) - Math.floor(Math.log10(a.lag + 1)));
+  // Rows would jump if small differences counted.
+  return (all ?? []).sort((a, b) => Math.floor(b.lag / 100) - Math.floor(a.lag / 100));
 }
 
 export function groupTable(app, groups) {

@@ -40,6 +40,8 @@ export function topic(app, { topic = "", ...position }) {
       const isKept = Number(position.offset) >= view.first;
       selected = isKept ? await find(base() + path`/records/${position.offset}`) : null;
     }
+    // The topic has been deleted and recreated.
+    if (records.at(-1)?.offset >= view.end) records = [];
     // A response ends early if its records are large.
     for (let reads = 0; reads < PAGE && (from === null || records.length < PAGE); reads++) {
       const start = Math.max(view.first, from ?? view.end - PAGE, (records.at(-1)?.offset ?? -1) + 1);
