@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use zmesh::kv::KeyRange;
 use zmesh_server::kv::layout::NOTIFICATIONS;
 use zmesh_server::kv::notifications::messages;
-use zmesh_server::kv::redis::batch::Batch;
+use zmesh_server::kv::redis::batch::{Batch, Outcome};
 
 use super::{Site, batch, redis, run};
 
@@ -38,6 +38,17 @@ async fn each_key_of_a_command_needs_its_verb_in_every_database() {
     let watching = Batch { watched: Some(vec![(0, "secret".into())]), ..batch("set app/b 1") };
     assert_eq!(run(&kv, &watching).await, "REFUSED");
     assert_eq!(redis(&site.kv, "exists app/b; select 1; keys *").await, ":0 +OK app/a");
+}
+
+#[tokio::test]
+async fn a_chosen_seed_does_not_reach_the_elements_of_another_key() {
+    let site = Site::start("app read app/; app write app/; other write secret").await;
+    let (kv, seeded) = (site.kv("app"), |text| Batch { seed: 1, ..batch(text) });
+    run(&site.kv, &seeded("sadd secret1 hidden")).await;
+    run(&site.kv("other"), &seeded("sadd secret2 hidden")).await;
+    let (_, read) = kv.client().query(seeded("smembers app/s").encode()).await.unwrap();
+    assert_eq!(Outcome::decode(read.response).unwrap().replies, ["*0\r\n"]);
+    assert_eq!(run(&kv, &seeded("sadd app/s own; smembers app/s")).await, ":1 own");
 }
 
 #[tokio::test]

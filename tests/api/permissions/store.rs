@@ -124,7 +124,8 @@ async fn no_rule_reaches_the_rows_and_settings_of_the_store() {
     let site = Site::start("all read *; all write *; marker write _mirror/").await;
     let (kv, row) = (site.kv("all"), &b"\xffredis/oq"[..]);
     kv.set("a", "1").await.unwrap();
-    denied(kv.set(row, "1").await);
+    let set = Command::Set { key: row.into(), value: "1".into() };
+    denied(kv.client().command(set.encode().unwrap()).await);
     denied(kv.rows().get(row).await);
     denied(kv.rows().list(KeyRange::all()).await);
     denied(kv.limits(Limits::default()).await);

@@ -107,9 +107,10 @@ impl<'a> Inspection<'a> {
         hashes.reduce(u64::wrapping_add).map_or(0, |owner| owner.max(1))
     }
 
-    /// Derives a random seed from one that the caller has chosen, so that it cannot steer the result.
+    /// Derives a random seed from one that the caller has chosen. The caller can neither steer the
+    /// result, nor get that of another caller.
     pub fn scramble(&self, seed: u64) -> u64 {
-        digest(&seed.to_le_bytes())
+        digest([self.owner(), seed].map(u64::to_le_bytes).as_flattened())
     }
 
     fn note(&mut self, verb: Verb, name: &[u8]) {

@@ -439,8 +439,8 @@ impl Machine for KvMachine {
         let restricted = Restriction::detach(command).filter(|_| self.has_clock());
         let (restriction, inner) = restricted.unzip();
         let command = inner.as_ref().unwrap_or(command);
-        for quota in restriction.iter().flat_map(|it| &it.quotas) {
-            self.meter.track(&self.store, quota);
+        if let Some(restriction) = &restriction {
+            self.meter.track(&self.store, &restriction.quotas);
         }
         self.restriction = restriction;
         let response = if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {

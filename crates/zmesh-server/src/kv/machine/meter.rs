@@ -35,17 +35,21 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Measures the keys of a quota, unless their size is known.
-    pub(super) fn track(&mut self, store: &Store, quota: &Allowance) {
-        if self.segments.is_empty() {
+    /// Measures the keys of the quotas, unless their size is known.
+    pub(super) fn track(&mut self, store: &Store, quotas: &[Allowance]) {
+        if self.segments.is_empty() && !quotas.is_empty() {
             self.segments.insert(Bytes::new(), None);
             for prefix in [ELEMENTS, HEADERS] {
                 store.range(&KeyRange::prefix(prefix)).for_each(|row| self.replaced(None, row));
             }
         }
-        for span in quota.keys.spans() {
+        let spans = || quotas.iter().flat_map(|quota| quota.keys.spans());
+        // A split forgets a size that another of the quotas may need, so all come first.
+        for span in spans() {
             self.split(&span.start);
             self.split(&span.end);
+        }
+        for span in spans() {
             let unknown = self.segments_in(span).filter(|(_, size)| size.is_none());
             for start in Vec::from_iter(unknown.map(|(start, _)| start.clone())) {
                 let after = (Bound::Excluded(&start), Bound::Unbounded);

@@ -23,7 +23,7 @@ impl Check<'_, '_> {
         let Ok(mut batch) = Batch::decode(bytes.slice(usize::from(is_scripted)..)) else {
             return self.unknown(Write).map(|()| None);
         };
-        let count = batch.commands.len();
+
         match &batch.watched {
             Some(watched) => {
                 watched.iter().try_for_each(|(_, key)| self.inspection.require(Read, name(key)))?;
@@ -34,12 +34,10 @@ impl Check<'_, '_> {
                 batch.commands.truncate(allowed);
             }
         }
-        if may_write {
-            // The seed determines the ids of new collections, which must not be those of others.
-            batch.seed = self.inspection.scramble(batch.seed);
-        }
-        let encode = || if is_scripted { batch.encode_as(SCRIPTED) } else { batch.encode() };
-        Ok((may_write || batch.commands.len() < count).then(encode))
+        // The seed gives an id to each collection that is new or missing. With the id of another
+        // collection, even a read would find its elements.
+        batch.seed = self.inspection.scramble(batch.seed);
+        Ok(Some(if is_scripted { batch.encode_as(SCRIPTED) } else { batch.encode() }))
     }
 
     /// Returns how many of the commands may run.

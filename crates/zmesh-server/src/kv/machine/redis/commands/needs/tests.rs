@@ -13,7 +13,8 @@ const WORDS: &str = "secret secret secret list set zset text sec* 0 1 1 2 -1 + -
                      GET GROUP LEFT MIN STORE STREAM STREAMS USAGE";
 
 fn batch(commands: Vec<Vec<Bytes>>) -> Bytes {
-    Batch { commands, ..Batch::default() }.encode()
+    // The seed of the store's own batch would give a missing key the id of an existing one.
+    Batch { seed: commands.len() as u64, commands, ..Batch::default() }.encode()
 }
 
 fn store(secret: &str) -> KvMachine {
