@@ -102,7 +102,8 @@ async fn member_cannot_use_the_name_of_another() {
 }
 
 /// A client reads and writes; an administrator also changes the members; neither replicates.
-#[tokio::test]
+/// The commands block this thread, so the client's heartbeats need another.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clients_and_administrators_are_not_members() {
     let cluster = Processes::start_with_keys(3).await;
     let directory = tempfile::tempdir().unwrap();
