@@ -44,7 +44,7 @@ pub(super) fn redis(world: &World, verb: Verb, name: &str) -> Attempt {
         Verb::Write => format!("SET {name} 1"),
         Verb::Append => format!("XADD zmesh:{name} * value 1"),
         Verb::Consume => format!("XRANGE zmesh:{name} - +"),
-        Verb::Manage => format!("XGROUP DESTROY zmesh:{name} g"),
+        Verb::Manage => format!("XTRIM zmesh:{name} MAXLEN 0"),
     };
     let reply = world.redis("app").command(&command);
     Some(unless(reply.starts_with('-'), reply))

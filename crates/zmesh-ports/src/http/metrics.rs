@@ -20,7 +20,7 @@ use crate::kv::{Backlog, Usage};
 use crate::log::groups::GroupStatus;
 use crate::mirror;
 use crate::node::Direction;
-use crate::port::credentials::rights_of;
+use crate::port::credentials::{is_visible, rights_of};
 use crate::port::traffic::Traffic as Connections;
 use crate::replica::Role;
 use crate::service::Service;
@@ -87,8 +87,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
 impl Numbers {
     /// Removes the series that name a topic or a key prefix to which the caller has no right.
     fn restrict(&mut self, rights: &Rights) {
-        let verbs = [Verb::Append, Verb::Consume, Verb::Manage];
-        let sees = |topic: &str| verbs.iter().any(|verb| rights.allows(*verb, topic));
+        let sees = |topic: &str| is_visible(rights, topic);
         self.consumers.topics.retain(|(topic, _)| sees(topic));
         self.consumers.groups.retain(|(topic, _)| sees(topic));
         self.consumers.cursors.retain(|(topic, ..)| sees(topic));

@@ -211,6 +211,11 @@ pub(crate) fn rights_of(node: &Node) -> Rights {
     node.behalf().map_or(Rights::UNRESTRICTED, |identity| node.access().policy().rights(identity))
 }
 
+/// Returns whether a client may learn of a topic: it has some right on it.
+pub(crate) fn is_visible(rights: &Rights, topic: &str) -> bool {
+    [Verb::Append, Verb::Consume, Verb::Manage].into_iter().any(|verb| rights.allows(verb, topic))
+}
+
 fn client(name: &str) -> Identity {
     Identity::new(NodeId::new(name).expect("the names of ports are valid"), Role::Client)
 }

@@ -131,6 +131,9 @@ impl Channels {
         let required = Some(required)
             .filter(|it| !is_required || credentials.rights().allows(Verb::Subscribe, it));
         required.iter().try_for_each(|it| credentials.require(Verb::Subscribe, it.as_bytes()))?;
+        if required.is_none() && !credentials.rights().overlaps_range(Verb::Read, b"", b"") {
+            credentials.require(Verb::Read, b"*")?;
+        }
         let mut started = None;
         if is_notified && self.notifications.is_none() {
             started = Some(Box::new(Notifications::start(&port.store.kv, is_required).await?));

@@ -6,7 +6,7 @@
 use hyper::{Response, StatusCode};
 use serde_json::json;
 
-use crate::access::{Rights, Verb};
+use crate::access::Verb;
 use crate::http::entries::milliseconds;
 use crate::http::mesh::Mesh;
 use crate::http::monitor::history::{STEP, Subject};
@@ -14,6 +14,7 @@ use crate::http::monitor::rules::RULES;
 use crate::http::problem::Problem;
 use crate::http::request::Request;
 use crate::http::response::{self, Body};
+use crate::port::credentials::is_visible;
 
 /// Returns the nodes of the mesh, and the warnings.
 pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
@@ -78,8 +79,4 @@ pub(super) fn history(mesh: &Mesh, request: &Request) -> Result<Response<Body>, 
 /// Returns the alert rules.
 pub(super) fn rules() -> Response<Body> {
     response::json(StatusCode::OK, &json!({ "rules": RULES }))
-}
-
-fn is_visible(rights: &Rights, topic: &str) -> bool {
-    [Verb::Append, Verb::Consume, Verb::Manage].into_iter().any(|verb| rights.allows(verb, topic))
 }
