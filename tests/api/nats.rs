@@ -95,7 +95,7 @@ impl Client {
         }
     }
 
-    /// Receives the next operation that is not an `INFO`.
+    /// Receives the next operation that is not an `INFO` or a `PING`, which come at any time.
     async fn receive(&mut self) -> String {
         self.try_receive().await.expect("the connection has closed")
     }
@@ -103,7 +103,7 @@ impl Client {
     async fn try_receive(&mut self) -> Option<String> {
         loop {
             match self.operation().await? {
-                info if info.starts_with("INFO ") => {}
+                info if info.starts_with("INFO ") || info == "PING" => {}
                 other => return Some(other),
             }
         }

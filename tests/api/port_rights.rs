@@ -232,11 +232,11 @@ impl Wire {
         self.0.get_mut().write_all(text.replace('|', "\r\n").as_bytes()).unwrap();
     }
 
-    /// Returns the next line without its end.
+    /// Returns the next line without its end. A NATS port's `PING` may come at any time.
     fn line(&mut self) -> String {
         let mut line = String::new();
         assert_ne!(self.0.read_line(&mut line).unwrap(), 0, "the connection has ended");
-        line.trim_end().to_owned()
+        if line == "PING\r\n" { self.line() } else { line.trim_end().to_owned() }
     }
 
     /// Returns the lines up to the first that contains `text`.

@@ -2,8 +2,8 @@
 //!
 //! [`Server::kv`] serves SET, GET, CLEAR and PING; [`Server::log`] appends and reads records.
 //! docs/reference/tcp.md specifies both wire formats. Neither protocol has authentication: any
-//! client that reaches the address acts as the port's anonymous identity. [`Server::redis`] serves Redis clients and
-//! can require a password; see docs/reference/redis.md.
+//! client that reaches the address acts as the port's anonymous identity. [`Server::redis`] serves
+//! Redis clients and can require a password; see docs/reference/redis.md.
 //!
 //! All three run on any node and write through the regular mesh clients, with the same guarantees.
 //! The requests of one connection are processed sequentially, in order.

@@ -202,7 +202,9 @@ impl Server {
         let response = match route {
             Ok(route) => tokio::select! {
                 biased;
-                reply = span.run(self.reply(request, prefix, route, caller, half_close, stop)) => reply,
+                reply = span.run(self.reply(request, prefix, route, caller, half_close, stop)) => {
+                    reply
+                }
                 problem = cut_off(stop, GRACE) => Err(problem.into()),
             },
             Err(problem) => Err(problem),

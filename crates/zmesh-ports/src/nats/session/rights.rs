@@ -1,8 +1,8 @@
 //! Shell: Who a NATS client is, and what it may publish and subscribe to.
 //!
 //! The port routes between its clients and acts as the node in the mesh, so it checks them itself.
-//! A subscription needs `subscribe`, and `serve` as well to answer requests. A request needs `call`.
-//! With `publish` as well it reaches every subscriber; without, it reaches one server.
+//! A subscription needs `subscribe`, and `serve` as well to answer requests. A request needs
+//! `call`. With `publish` as well it reaches every subscriber; without, it reaches one server.
 
 use std::borrow::Cow;
 
