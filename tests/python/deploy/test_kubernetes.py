@@ -144,9 +144,16 @@ def test_kubernetes_cluster_keeps_its_data_whatever_happens_to_its_pods(
 
     print("-- a fourth member")
     last = "zmesh-2@tcp://zmesh-2.$domain"
-    larger = manifest.replace("replicas: 3", "replicas: 4").replace(last, f"{last},{last.replace('2', '3')}")
-    kubectl("apply", "--filename=-", input=larger)
+    longer = manifest.replace(last, f"{last},{last.replace('2', '3')}")
+    kubectl("apply", "--filename=-", input=longer)
+    holds_its_data()
+    kubectl("apply", "--filename=-", input=longer.replace("replicas: 3", "replicas: 4"))
     holds_its_data(pods=4)
+
+    print("-- and back to three")
+    kubelet.containers["zmesh-0"].execute("zmesh", "member", "remove", "zmesh-3")
+    kubectl("apply", "--filename=-", input=longer)
+    holds_its_data()
 
     print("-- an alert notices when all pods vanish")
     kubectl("scale", "statefulset/zmesh", "--replicas=0")
