@@ -173,6 +173,7 @@ impl Definition {
             Change::RemoveIdentity(name) => {
                 self.revoke(name)?;
                 self.identities.remove(name);
+                self.join_tokens.retain(|token| !token.is_for(name));
             }
             Change::Replace(other) => *self = Self { revision: self.revision, ..other.clone() },
             Change::RevokeIdentity(name) => self.revoke(name)?,
@@ -206,8 +207,12 @@ impl Definition {
     }
 
     fn revoke(&mut self, name: &NodeId) -> Result<(), Rejected> {
-        let before = std::mem::replace(self.account(name)?, Account::new(Role::Revoked));
-        self.revoked_keys.extend(before.keys);
+        // Until it admits a key, an identity exists only as the name on its join token.
+        if !self.join_tokens.iter().any(|token| token.is_for(name)) {
+            self.account(name)?;
+        }
+        let before = self.identities.insert(name.clone(), Account::new(Role::Revoked));
+        self.revoked_keys.extend(before.into_iter().flat_map(|account| account.keys));
         Ok(())
     }
 

@@ -243,6 +243,11 @@ impl JoinToken {
     pub fn has_expired(&self, now: SystemTime) -> bool {
         has_expired(self.until, now)
     }
+
+    /// Whether it gives its holder this name.
+    pub(super) fn is_for(&self, name: &NodeId) -> bool {
+        self.name.as_ref() == Some(name) || self.program().0 == *name
+    }
 }
 
 pub(super) fn has_expired(until: Option<SystemTime>, now: SystemTime) -> bool {

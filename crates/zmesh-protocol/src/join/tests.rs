@@ -39,6 +39,22 @@ fn holder_chooses_neither_its_role_nor_the_name_of_a_client() {
     assert!(redeem(&with_token(Role::Client, None, false), "billing", Role::Client, 10).is_err());
 }
 
+/// Commands use a token without redeeming it, so its identity may have no entry.
+#[test]
+fn token_is_useless_once_its_name_is_revoked_or_removed() {
+    let unused = with_token(Role::Client, Some("orders"), false);
+    let used = redeem(&unused, "orders", Role::Client, 10).unwrap();
+    for before in [unused, used] {
+        for change in [Change::RevokeIdentity, Change::RemoveIdentity] {
+            let of = |name: &str| before.changed(&[change(name.parse().unwrap())], UNIX_EPOCH);
+            assert!(matches!(of("other"), Err(Rejected::NotFound(_))));
+            let after = of("orders").unwrap();
+            assert!(redeem(&after, "orders", Role::Client, 11).is_err());
+            assert_eq!(Policy::new(after, UNIX_EPOCH).guests().count(), 0);
+        }
+    }
+}
+
 #[test]
 fn token_never_takes_over_an_identity() {
     let joined = redeem(&with_token(Role::Peer, None, false), "b", Role::Peer, 10).unwrap();
