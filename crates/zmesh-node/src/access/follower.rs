@@ -138,7 +138,8 @@ impl Follower {
 
     async fn follow(self: Arc<Self>, node: Node, mut events: Events) {
         let (mut failures, mut may_confirm_at) = (0_u32, node.clock().now());
-        let mut retry = None;
+        // A link may have come up before `events` was created, so the first survey does not wait.
+        let mut retry = Some(Duration::ZERO);
         loop {
             let has_copy = self.copy.borrow().is_some();
             let pause = async {
