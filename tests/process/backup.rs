@@ -191,8 +191,6 @@ async fn unusable_target_is_reported_until_it_is_fixed() {
 async fn one_member_takes_the_backups_and_another_continues_when_it_dies() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = start(3, dir.path(), &["--backup-interval=1s", "--backup-keep=999"]).await;
-    let kv = Kv::new(&cluster.client("writer", 1).await).with_timeout(DEADLINE);
-    kv.set("colour", "green").await.unwrap();
     let last_three_by = async |member: &str| {
         let are_by = async || {
             let members = listed(dir.path(), "member").await;
@@ -201,6 +199,8 @@ async fn one_member_takes_the_backups_and_another_continues_when_it_dies() {
         until("three backups by one member", are_by).await;
     };
     last_three_by("n1").await;
+    let kv = Kv::new(&cluster.client("writer", 1).await).with_timeout(DEADLINE);
+    kv.set("colour", "green").await.unwrap();
     for number in 0..3 {
         has_backup(&cluster, number).await;
     }
