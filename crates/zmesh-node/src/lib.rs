@@ -8,9 +8,14 @@
 // A wire format is defined in one place, even in a build that has only one of its ends.
 #![cfg_attr(not(feature = "replica"), allow(dead_code, unreachable_pub))]
 
+pub mod access;
+#[doc(hidden)]
+pub mod backup;
 pub mod call;
 #[cfg(feature = "document")]
 pub mod document;
+mod guard;
+pub mod join;
 pub mod kv;
 pub mod log;
 pub mod node;

@@ -4,6 +4,7 @@
 //! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver`
 //! and `dispatch` are the shell around it.
 
+mod admission;
 mod any;
 mod body;
 mod builder;
@@ -37,7 +38,9 @@ pub(crate) mod reach;
 mod register;
 mod registry;
 mod remote;
+mod rights;
 pub mod route;
+mod sender;
 mod sending;
 pub(crate) mod served;
 mod shared;
@@ -78,11 +81,13 @@ pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as en
 pub use self::handler_queue::Keep;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
-    PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
+    HUB_POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL,
+    UPLINK_LABEL, VISITOR_LABEL,
 };
 pub(crate) use self::register::SERVED_MAX;
 pub use self::register::{HandlerId, On, RegisterError};
 pub(crate) use self::remote::for_other_sites;
+pub(crate) use self::sender::{Behalf, OwnRights, Sender};
 pub(crate) use self::shared::InFlight;
 pub use self::status::{Counters, NodeStatus};
 pub(crate) use self::tally::Counted;
@@ -141,6 +146,8 @@ pub struct Node {
     handle: Arc<Handle>,
     /// Headers added to every message sent through this handle.
     headers: Headers,
+    /// Whom this handle acts for, besides the node.
+    behalf: Option<Behalf>,
 }
 
 struct Handle {
@@ -153,8 +160,8 @@ struct Handle {
     memory: Arc<Memory>,
     keys: Option<KeyPair>,
     finished: watch::Receiver<bool>,
-    /// The per-node state of the `site`, `publish`, `call` and `replica` modules.
-    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 4]>,
+    /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
+    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 5]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
     weak: Option<Arc<Self>>,
 }
@@ -230,7 +237,7 @@ impl Node {
     /// ```
     #[must_use]
     pub fn with_headers(&self, headers: Headers) -> Self {
-        Self { handle: Arc::clone(&self.handle), headers }
+        Self { handle: Arc::clone(&self.handle), headers, behalf: self.behalf.clone() }
     }
 
     /// Returns a handle that does not keep the node running, and neither do its clones or the
@@ -253,7 +260,7 @@ impl Node {
     #[must_use]
     pub fn weak(&self) -> Self {
         let handle = Arc::clone(self.handle.weak.as_ref().unwrap_or(&self.handle));
-        Self { handle, headers: self.headers.clone() }
+        Self { handle, headers: self.headers.clone(), behalf: self.behalf.clone() }
     }
 
     // ---- requests --------------------------------------------------------------------------
@@ -275,9 +282,9 @@ impl Node {
         self.handle.shared.with(|core, now| core.connect(now, address))
     }
 
-    /// Replaces the allow-list: only peers on the new list may connect. Joined peers whose keys are
-    /// not on the list are disconnected immediately. Has no effect on a node that was started
-    /// without keys or without an allow-list.
+    /// Replaces the allow-list: only peers on the new list, or with an identity in the cluster's
+    /// access policy, may connect. Other joined peers are disconnected immediately. Has no effect on
+    /// a node that was started without keys or without an allow-list.
     pub fn allow(&self, allowed: AllowList) {
         self.handle.shared.with(|core, now| core.allow(now, Arc::new(allowed)));
     }
@@ -477,6 +484,11 @@ impl Node {
         self.handle.shared.clock
     }
 
+    /// The node's policy, and its accounts of denials and rates.
+    pub(crate) fn guard(&self) -> &Arc<crate::guard::Guard> {
+        &self.handle.shared.guard
+    }
+
     /// The wall clock of this node.
     #[doc(hidden)]
     pub fn wall(&self) -> &Wall {
@@ -514,6 +526,11 @@ impl Node {
         self.handle.shared.handled.totals()
     }
 
+    /// The number of those handlers that have failed.
+    pub(crate) fn handler_errors(&self) -> u64 {
+        self.handle.shared.handler_errors.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Whether the node has been stopped.
     pub fn is_stopped(&self) -> bool {
         self.handle.shared.read(|core| core.is_stopped())
@@ -533,7 +550,7 @@ impl Node {
 
 impl WeakNode {
     pub(crate) fn upgrade(&self) -> Option<Node> {
-        self.0.upgrade().map(|handle| Node { handle, headers: Headers::new() })
+        self.0.upgrade().map(|handle| Node { handle, headers: Headers::new(), behalf: None })
     }
 }
 

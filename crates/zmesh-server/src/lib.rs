@@ -2,6 +2,8 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
+#[doc(hidden)]
+pub mod backup;
 pub mod dump;
 pub mod host;
 pub mod kv;
@@ -10,6 +12,7 @@ pub mod mirror;
 #[doc(hidden)]
 pub mod mutant;
 mod relay;
+mod restriction;
 #[cfg(feature = "testing")]
 pub mod testing;
 

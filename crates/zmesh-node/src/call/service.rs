@@ -76,10 +76,10 @@ pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
     on(REPLIES).request_raw(|call| {
         let service = Service::of(&call.peer.node());
         let granted = wire::decode_batch(call.payload)
-            .map(|(stream, batch)| service.inboxes.deliver(call.peer.id(), stream, batch));
+            .map(|(stream, batch)| service.inboxes.deliver(&call.peer, stream, batch));
         async move {
             let ended = || HandlerError::refused("the caller reads no more replies");
-            granted.map_err(malformed)?.ok_or_else(ended)?.await.map_err(|_| ended())?;
+            granted.map_err(malformed)??.ok_or_else(ended)?.await.map_err(|_| ended())?;
             Ok(Bytes::new())
         }
     })?;
@@ -124,11 +124,17 @@ impl Service {
         }
         // The task keeps the directory current. A server that has just left fails without effect.
         let chosen = match state.directory.choose(query) {
-            Some(chosen) if !chosen.is_fallback || !may_wait => return Found::Server(chosen),
+            Some(chosen) if !(chosen.is_fallback || chosen.is_denied) || !may_wait => {
+                return Found::Server(chosen);
+            }
             chosen => chosen,
         };
         state.refresh(node, now);
-        match state.directory.awaits_until(now).max(node.linking_until()) {
+        // The policy that has not arrived yet may allow the server.
+        let is_denied = chosen.as_ref().is_some_and(|chosen| chosen.is_denied);
+        let awaits_policy = may_wait && is_denied && node.own_rights().is_pending();
+        let policy = awaits_policy.then(|| now + FIRST_LISTS_WAIT);
+        match state.directory.awaits_until(now).max(node.linking_until()).max(policy) {
             Some(until) => Found::Later(until),
             None => chosen.map_or(Found::Nobody, Found::Server),
         }
@@ -265,11 +271,12 @@ impl Service {
     fn wake(self: &Arc<Self>, node: &Node, state: &mut State) {
         match std::mem::replace(&mut state.has_task, true) {
             true => self.work.notify_one(),
-            false => drop(node.spawn(Arc::clone(self).run(node.weak(), node.events()))),
+            false => drop(node.spawn(Arc::clone(self).run(node.weak().itself(), node.events()))),
         }
     }
 
     async fn run(self: Arc<Self>, node: Node, mut events: Events) {
+        let mut rights = node.rights_changes();
         while !node.is_stopped() {
             let until = self.step(&node);
             let sleep = async {
@@ -289,6 +296,7 @@ impl Service {
                 },
                 () = self.work.notified() => {}
                 () = node.served_changed() => {}
+                _ = rights.changed() => {}
                 () = sleep => {}
             }
         }
@@ -323,11 +331,14 @@ impl State {
             return;
         }
         self.reachable = BTreeMap::from([(node.id().clone(), node.own_reach())]);
-        self.seen = Some(node.for_each_reachable(|peer, _, reach| {
+        let mut restricted = BTreeMap::new();
+        self.seen = Some(node.for_each_reachable(|peer, _, reach, sender| {
+            restricted.extend(sender.map(|sender| (peer.clone(), sender)));
             if !reach.lacks_calls {
                 self.reachable.insert(peer.clone(), reach);
             }
         }));
+        self.directory.restrict(restricted);
         if self.follows_since.is_some() {
             self.directory.reachable(now, &self.reachable);
         }

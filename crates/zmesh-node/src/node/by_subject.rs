@@ -7,7 +7,6 @@ use tokio::sync::oneshot;
 
 use super::Node;
 use super::body::Body;
-use super::core::Message;
 use super::error::RequestError;
 use super::handler::Middleware;
 use super::served::{Addressee, CALL_SUBJECT, Update};
@@ -31,7 +30,7 @@ impl Node {
         });
         let wrapped = wrapped.transpose().map_err(RequestError::Invalid)?;
         if let Some(payload) = &wrapped {
-            message = Message { subject: CALL_SUBJECT, payload, system: true, ..message };
+            message = message.wrapped(CALL_SUBJECT, payload);
         }
         let (shared, (caller, receiver)) = (Arc::clone(&self.handle.shared), oneshot::channel());
         let ticket = Ticket::Caller(caller);
@@ -67,6 +66,11 @@ impl Node {
     /// The changes to this node's servers since a [revision](Self::served_revision).
     pub(crate) fn served_since(&self, known: u64) -> Update {
         self.handle.shared.registry.read().served.since(self.incarnation(), known)
+    }
+
+    /// The patterns of up to `limit` of this node's servers.
+    pub(crate) fn served_patterns(&self, limit: usize) -> Vec<String> {
+        self.handle.shared.registry.read().served.patterns(limit)
     }
 
     /// Waits for a change of this node's servers since the last wait. Only one task may wait.

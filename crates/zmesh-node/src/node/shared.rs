@@ -2,13 +2,13 @@
 //! lock, and the driver's waker.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot, watch};
 
 use super::burst::{BURST_BYTES_MAX, Burst};
 use super::core::{Core, Message, Reply};
@@ -21,6 +21,7 @@ use super::route::{Choice, Filter};
 use super::unfinished::Unfinished;
 use super::window::Windows;
 use super::worker;
+use crate::guard::Guard;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::handlers::Verb;
 use crate::time::histogram::Histogram;
@@ -51,11 +52,14 @@ impl Ticket {
 /// The state shared by a node's handles and its driver.
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
+    pub(crate) guard: Arc<Guard>,
     pub(super) lifecycle: Lifecycle,
     state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
     /// Notified when the servers in the registry change.
     pub(super) served_changed: Notify,
+    /// Signals a change of the policy or the allow-list.
+    pub(super) rights_changed: watch::Sender<()>,
     pub(crate) events: broadcast::Sender<Event>,
     /// The transport's counters, as of the last turn.
     pub(crate) transport: Mutex<transport::Counters>,
@@ -63,6 +67,8 @@ pub(crate) struct Shared {
     pub(crate) windows: Windows,
     /// The durations of request handlers.
     pub(crate) handled: Histogram,
+    /// The number of those handlers that have failed.
+    pub(crate) handler_errors: AtomicU64,
     /// The node is draining: it finishes its requests and accepts no new ones.
     pub(crate) refuses: AtomicBool,
     moved: Notify,
@@ -104,6 +110,7 @@ impl Shared {
     ) -> Self {
         Self {
             clock,
+            guard: Arc::new(Guard::new(clock)),
             lifecycle: Lifecycle::new(runtime),
             state: Mutex::new(State {
                 core,
@@ -114,11 +121,13 @@ impl Shared {
             }),
             registry: RwLock::default(),
             served_changed: Notify::new(),
+            rights_changed: watch::Sender::new(()),
             events: broadcast::Sender::new(events_max),
             transport: Mutex::default(),
             unfinished: Arc::default(),
             windows: Windows::default(),
             handled: Histogram::default(),
+            handler_errors: AtomicU64::new(0),
             refuses: AtomicBool::new(false),
             moved: Notify::new(),
             waits: AtomicUsize::new(0),

@@ -2,9 +2,10 @@
 //!
 //! Cardinality is bounded. There are no per-peer series, because peers can be numerous and
 //! short-lived. At most a thousand topics, a thousand consumer groups and a thousand cursors are
-//! reported.
+//! reported. A node reports only the topics that it leads, so each appears once in the whole mesh.
 
-mod consumers;
+mod access;
+mod backups;
 mod memory;
 mod messaging;
 mod mirrors;
@@ -13,19 +14,21 @@ mod text;
 
 use std::time::Duration;
 
+use crate::access::{Rights, Verb};
 use crate::host::Host;
 use crate::kv::{Backlog, Usage};
 use crate::log::groups::GroupStatus;
 use crate::mirror;
 use crate::node::Direction;
+use crate::port::credentials::{is_visible, rights_of};
 use crate::port::traffic::Traffic as Connections;
 use crate::replica::Role;
 use crate::service::Service;
 use crate::status::{Running, Status};
 use crate::wal::{Disk, RealDisk};
 
+use super::consumers::{Consumers, Source};
 use super::mesh::{Mesh, Traffic};
-use consumers::Consumers;
 pub(super) use text::Format;
 use text::{Number, Text};
 
@@ -53,18 +56,20 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
             }
             Service::Log(_) => {
                 let leads = status.running().is_some_and(|it| it.role == Role::Leader);
-                log_leaders.extend(leads.then(|| replica.clone()));
+                log_leaders.extend(leads.then(|| Source::Local(replica.clone())));
             }
         }
     }
     let consumers = Consumers::of(&log_leaders).await;
     let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
-    let numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
+    let mut numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
+    numbers.restrict(&rights_of(&mesh.node));
     let mut text = Text::new(format);
     numbers.node(&mut text);
     memory::memory(mesh.node.budget(), &mut text);
     messaging::publications(&mesh.node, &mut text);
     messaging::sites(&mesh.node, &mut text);
+    access::access(&mesh.node, &mut text);
     numbers.replicas(&mut text);
     numbers.store(&mut text);
     numbers.consumers(&mut text);
@@ -72,6 +77,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     if let Some(host) = &mesh.host {
         outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
     }
+    backups::backups(&mesh.node, &mut text);
     durations(mesh, &mut text);
     requests(mesh, traffic, &mut text);
     tcp(&mesh.tcp.lock(), &mut text);
@@ -79,6 +85,19 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
 }
 
 impl Numbers {
+    /// Removes the series that name a topic or a key prefix to which the caller has no right.
+    fn restrict(&mut self, rights: &Rights) {
+        let sees = |topic: &str| is_visible(rights, topic);
+        self.consumers.topics.retain(|(topic, _)| sees(topic));
+        self.consumers.groups.retain(|(topic, _)| sees(topic));
+        self.consumers.cursors.retain(|(topic, ..)| sees(topic));
+        self.consumers.scheduled.retain(|topic, _| sees(topic));
+        self.mirrors.retain(|report| match &report.status.what {
+            mirror::What::Keys(prefix) => rights.allows(Verb::Read, prefix),
+            mirror::What::Topic(topic) => sees(topic),
+        });
+    }
+
     fn node(&self, text: &mut Text) {
         let Status { node, cluster, build, peers, .. } = &self.status;
         text.gauge("zmesh_node_info", "The node and its build; always 1.")

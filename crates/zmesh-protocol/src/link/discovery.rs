@@ -19,6 +19,7 @@ use std::time::Duration;
 use super::greeting::PeerInfo;
 use super::trust::{NotDialed, Trust};
 use crate::id::NodeId;
+use crate::keys::PublicKey;
 use crate::protocol::system::{KNOWN_PEERS_MAX, KnownPeer, KnownPeers, RefuseReason};
 use crate::time::{Time, earliest};
 use crate::transport::Address;
@@ -153,6 +154,12 @@ impl Discovery {
     pub fn dialed(&self) -> impl Iterator<Item = &Address> {
         let dialed = self.targets.iter().filter(|(_, target)| target.state.is_dialed());
         dialed.map(|(address, _)| address)
+    }
+
+    /// The keys of the addresses that are dialed, or will be.
+    #[doc(hidden)]
+    pub fn keys(&self) -> impl Iterator<Item = PublicKey> {
+        self.targets.keys().filter_map(Address::key)
     }
 
     /// Whether this address is a seed that does not lead back to this node.

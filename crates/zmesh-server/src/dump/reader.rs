@@ -7,10 +7,11 @@ use std::io::{self, BufRead, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_node::access::{AUDIT_TOPIC, Definition};
 
 use super::elements::{Builder, kind_named};
 use super::group::Group;
-use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, checksum};
+use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, TopicLine, checksum};
 use super::outbox;
 use super::piece::Piece;
 use super::{Counts, DumpError, Header, Item, VERSION_MAX};
@@ -45,6 +46,8 @@ const PACKED: &[(&[u8], &str, &str)] = &[
 pub struct Reader<R> {
     input: R,
     header: Header,
+    /// The access policy, once the second line has been read.
+    policy: Option<Definition>,
     line: u64,
     bytes: u64,
     tally: Tally,
@@ -74,6 +77,7 @@ impl<R: BufRead> Reader<R> {
         let mut reader = Self {
             input,
             header: Header { version: 0, cluster: String::new(), revision: 0 },
+            policy: None,
             line: 0,
             bytes: 0,
             tally: Tally::default(),
@@ -165,15 +169,28 @@ impl<R: BufRead> Reader<R> {
     /// Like [`next`](Self::next), without converting keys to rows.
     pub(super) fn piece(&mut self) -> Result<Option<Piece>, DumpError> {
         while self.pieces.is_empty() && !self.has_ended {
-            let (line, before) = self.line()?.ok_or(DumpError::Cut)?;
-            if let Line::End(end) = &line {
-                self.end(end, before)?;
-                self.close_collection();
-            } else {
-                self.accept(line).map_err(|reason| self.wrong(&reason))?;
-            }
+            self.advance()?;
         }
         Ok(self.pieces.pop_front())
+    }
+
+    /// Returns the access policy, if the dump has one.
+    pub(super) fn take_policy(&mut self) -> Result<Option<Definition>, DumpError> {
+        if self.line == 1 {
+            self.advance()?;
+        }
+        Ok(self.policy.take())
+    }
+
+    /// Reads one line after the first.
+    fn advance(&mut self) -> Result<(), DumpError> {
+        let (line, before) = self.line()?.ok_or(DumpError::Cut)?;
+        let Line::End(end) = &line else {
+            return self.accept(line).map_err(|reason| self.wrong(&reason));
+        };
+        self.end(end, before)?;
+        self.close_collection();
+        Ok(())
     }
 
     /// Queues the pieces of a line between the first and the last.
@@ -211,7 +228,8 @@ impl<R: BufRead> Reader<R> {
                     "consumer groups, feeds and pending records need version {VERSION_MAX}"
                 ));
             }
-            Line::ConsumerGroup(group) => {
+            Line::ConsumerGroup(mut group) => {
+                self.rename(&mut group.topic);
                 Piece::Outbox(outbox::Part::Group(Group::of_line(*group)?.into()))
             }
             Line::Feed(feed) => Piece::Outbox(outbox::Part::of_feed(feed)?),
@@ -226,28 +244,46 @@ impl<R: BufRead> Reader<R> {
                 self.tally.add_key(&key, &value);
                 Piece::String { key, value, expires_at }
             }
+            Line::Policy(_) if self.line != 2 || self.header.version < VERSION_MAX => {
+                return Err(format!("a policy must be the second line, in version {VERSION_MAX}"));
+            }
+            Line::Policy(policy) => {
+                self.policy = Some(*policy);
+                return Ok(());
+            }
             Line::Record(_) if self.scheduled > 0 => {
                 return Err("a record after the scheduled records of its topic".to_owned());
             }
             Line::Record(record) => Piece::Record(self.record(record)?),
             Line::Scheduled { id, due, record } => self.scheduled(id, due, record)?,
-            Line::Topic(topic) => {
-                self.tally.counts.topics += 1;
-                self.scheduled = 0;
-                let options = TopicOptions {
-                    age: topic.age_seconds.map(Duration::from_secs),
-                    bytes: topic.bytes,
-                    records: topic.records,
-                    record_bytes_max: topic.record_bytes_max,
-                    compaction: topic.compaction.map(Compaction::from),
-                };
-                Item::Topic { name: topic.name.clone(), options }.check()?;
-                Piece::Topic { name: topic.name, options }
-            }
+            Line::Topic(topic) => self.topic(topic)?,
         };
         self.close_collection();
         self.pieces.push_back(piece);
         Ok(())
+    }
+
+    /// Checks and counts a topic.
+    fn topic(&mut self, mut topic: TopicLine) -> Result<Piece, String> {
+        self.rename(&mut topic.name);
+        self.tally.counts.topics += 1;
+        self.scheduled = 0;
+        let options = TopicOptions {
+            age: topic.age_seconds.map(Duration::from_secs),
+            bytes: topic.bytes,
+            records: topic.records,
+            record_bytes_max: topic.record_bytes_max,
+            compaction: topic.compaction.map(Compaction::from),
+        };
+        Item::Topic { name: topic.name.clone(), options }.check()?;
+        Ok(Piece::Topic { name: topic.name, options })
+    }
+
+    /// Every cluster has an audit topic of its own, so that of the dump is restored beside it.
+    fn rename(&self, topic: &mut String) {
+        if *topic == AUDIT_TOPIC {
+            *topic = format!("{AUDIT_TOPIC}.restored-{}", self.header.revision);
+        }
     }
 
     /// Checks and counts a record, and keeps its headers.

@@ -6,7 +6,9 @@
 //!           | from version 3: log time u64 | ahead u64 | eviction u64
 //!           | in version 4: ceiling u64, twice
 //!           | leases u64 | lease... | versions u64 | version...
+//!           | if bit 7 of the version is set: bytes u64 | the access policy as JSON
 //! lease     id u64 | time to live in ms u64 | kept u64 | from version 3: deadline u64
+//!           | if bit 6 of the version is set: owner u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
 //!           | key | value
 //! ```
@@ -20,17 +22,18 @@
 //! Pure. Allocations while reading are bounded by the input size.
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::command::ceiling::Ceiling;
 use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, VALUE_BYTES_MAX};
-use super::KvMachine;
 use super::index::Index;
 use super::key::Key;
 use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, Leases, Terms};
 use super::store::Store;
 use super::timers::Timer;
 use super::version::{Change, Numbers, Version};
+use super::{KvMachine, policy};
 use crate::cow::Map;
 use crate::kv::layout::ROW_BYTES_MAX;
 use crate::replica::{Image, InvalidSnapshot};
@@ -39,23 +42,34 @@ use crate::replica::{Image, InvalidSnapshot};
 const UNTIMED: u8 = 2;
 const TIMED: u8 = 3;
 const CAPPED: u8 = 4;
+/// Added to the version if the store has an access policy.
+const WITH_POLICY: u8 = 0x80;
+/// Added to the version if a lease has an owner.
+const WITH_OWNERS: u8 = 0x40;
 
 /// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(machine: &KvMachine) -> Image {
     let (store, leases) = (machine.store.clone(), machine.leases.open.clone());
     let settings = (machine.time, machine.index.eviction());
-    Box::new(move |out| write(&store, &leases, settings, out))
+    let table = Some(Arc::clone(&machine.policy)).filter(|table| table.definition.revision > 0);
+    Box::new(move |out| {
+        write(&store, &leases, settings, if table.is_some() { WITH_POLICY } else { 0 }, out)?;
+        table.as_ref().map_or(Ok(()), |table| policy::write(table, out))
+    })
 }
 
 fn write(
     store: &Store,
     leases: &Map<u64, Terms>,
     (time, eviction): (LogTime, Eviction),
+    flags: u8,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let is_timed = time.now > 0;
     let uncapped = if is_timed { TIMED } else { UNTIMED };
-    out.write_all(&[store.ceiling.map_or(uncapped, |_| CAPPED)])?;
+    let has_owners = leases.values().any(|terms| terms.owner != 0);
+    let flags = flags | if has_owners { WITH_OWNERS } else { 0 };
+    out.write_all(&[store.ceiling.map_or(uncapped, |_| CAPPED) | flags])?;
     write_numbers(out, &[store.revision, store.first])?;
     write_numbers(out, &store.configured.numbers())?;
     if is_timed {
@@ -68,6 +82,7 @@ fn write(
     for (id, terms) in leases.iter() {
         let ttl = u64::try_from(terms.ttl.as_millis()).unwrap_or(u64::MAX);
         write_numbers(out, &[*id, ttl, terms.kept, terms.deadline][..3 + usize::from(is_timed)])?;
+        write_numbers(out, has_owners.then_some(terms.owner).as_slice())?;
     }
     write_numbers(out, &[store.version_count()])?;
     store.try_for_each(|version| write_version(out, version))
@@ -95,6 +110,9 @@ fn write_numbers(out: &mut dyn Write, numbers: &[u64]) -> io::Result<()> {
 pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let mut format = [0];
     input.read_exact(&mut format)?;
+    let has_policy = format[0] & WITH_POLICY != 0;
+    let has_owners = format[0] & WITH_OWNERS != 0;
+    format[0] &= !(WITH_POLICY | WITH_OWNERS);
     let is_timed = matches!(format, [TIMED | CAPPED]);
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
@@ -112,10 +130,13 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
         ensure(ceiling.is_some(), "invalid ceiling")?;
         store.limit(limits, ceiling);
     }
-    let leases = read_leases(input, is_timed)?;
+    let leases = read_leases(input, is_timed, has_owners)?;
     let mut machine = KvMachine { store, leases, time, ..KvMachine::default() };
     ensure(first <= revision, "the oldest revision is after the latest")?;
     read_versions(input, &mut machine)?;
+    if has_policy {
+        machine.policy = Arc::new(policy::read(input)?);
+    }
     ensure(input.read(&mut [0])? == 0, "trailing bytes")?;
     machine.index = Index::of(&machine.store, eviction);
     for (id, terms) in machine.leases.open.iter().filter(|_| is_timed) {
@@ -131,7 +152,11 @@ fn read_settings(input: &mut dyn Read) -> Result<(LogTime, Eviction), InvalidSna
     Ok((time, eviction.ok_or_else(|| InvalidSnapshot::new("unknown eviction policy"))?))
 }
 
-fn read_leases(input: &mut dyn Read, is_timed: bool) -> Result<Leases, InvalidSnapshot> {
+fn read_leases(
+    input: &mut dyn Read,
+    is_timed: bool,
+    has_owners: bool,
+) -> Result<Leases, InvalidSnapshot> {
     let mut leases = Leases::default();
     for _ in 0..number(input)? {
         let (id, ttl, kept) = (number(input)?, number(input)?, number(input)?);
@@ -140,8 +165,10 @@ fn read_leases(input: &mut dyn Read, is_timed: bool) -> Result<Leases, InvalidSn
         let is_valid = (LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&ttl) && kept >= id && id > 0;
         let last = leases.open.iter().next_back().map_or(0, |(last, _)| *last);
         ensure(is_valid && id > last && is_timed == (deadline > 0), "invalid lease")?;
-        leases.open.insert(id, Terms { ttl, kept, deadline });
+        let owner = if has_owners { number(input)? } else { 0 };
+        leases.open.insert(id, Terms { owner, ttl, kept, deadline });
     }
+    ensure(has_owners == leases.open.values().any(|it| it.owner != 0), "no lease has an owner")?;
     Ok(leases)
 }
 

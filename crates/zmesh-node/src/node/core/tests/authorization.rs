@@ -1,13 +1,13 @@
 //! Tests of authorization by key.
 
 use super::*;
-use crate::keys::{Allowed, KeyPair};
+use crate::keys::{Allowed, KeyPair, Role};
 
-fn key(number: usize) -> PublicKey {
+pub(super) fn key(number: usize) -> PublicKey {
     KeyPair::from_secret(&[u8::try_from(number).unwrap() + 1; 32]).unwrap().public()
 }
 
-fn list(entries: &[(usize, &str, Role)]) -> Arc<AllowList> {
+pub(super) fn list(entries: &[(usize, &str, Role)]) -> Arc<AllowList> {
     let mut list = AllowList::default();
     for (number, node, role) in entries {
         let node = node.parse().unwrap();
@@ -20,7 +20,7 @@ const PEERS: [(usize, &str, Role); 3] =
     [(0, "a", Role::Peer), (1, "b", Role::Peer), (2, "c", Role::Peer)];
 
 /// Creates a world of nodes with keys, which all share this allow-list.
-fn keyed(nodes: usize, entries: &[(usize, &str, Role)]) -> World {
+pub(super) fn keyed(nodes: usize, entries: &[(usize, &str, Role)]) -> World {
     let mut world = World::default();
     for number in 0..nodes {
         world.add(|settings| {
@@ -51,7 +51,7 @@ fn peers_on_the_list_join_and_find_each_other() {
     assert_eq!(world.peers(2), ["a", "b"]);
     world.request(0, 2, 1.0, 7).unwrap();
     world.settle();
-    assert_eq!(world.nodes[2].deliveries[0].role, Role::Peer);
+    assert_eq!(world.nodes[2].deliveries[0].sender.role(), Role::Peer);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn clients_get_no_peer_privileges() {
     assert!(world.nodes[1].core.discovery.dialed().next().is_none(), "a client is never dialed");
     world.request(0, 1, 1.0, 1).unwrap();
     world.settle();
-    assert_eq!(world.nodes[1].deliveries[0].role, Role::Client);
+    assert_eq!(world.nodes[1].deliveries[0].sender.role(), Role::Client);
     // The client's gossip is ignored too: only the client knows c.
     let known = crate::protocol::system::KnownPeers {
         peers: vec![crate::protocol::system::KnownPeer {
