@@ -49,14 +49,14 @@ const FILES: &[(&str, &str)] = files![
     "/views/topics.js",
 ];
 
-/// Returns the text of the file at `path`.
-pub(super) fn file(path: &str) -> Option<&'static str> {
-    FILES.iter().find(|(known, _)| *known == path).map(|(_, text)| *text)
+/// Returns the path and text of the file at `path`.
+pub(super) fn file(path: &str) -> Option<(&'static str, &'static str)> {
+    FILES.iter().find(|(known, _)| *known == path).copied()
 }
 
 /// Serves the file at `path`.
 pub(super) fn respond(path: &str) -> Result<Response<Body>, Problem> {
-    let text = file(path).ok_or_else(|| Problem::no_such_path(path))?;
+    let (_, text) = file(path).ok_or_else(|| Problem::no_such_path(path))?;
     let kind = match path.rsplit('.').next() {
         Some("css") => "text/css; charset=utf-8",
         Some("html") => "text/html; charset=utf-8",

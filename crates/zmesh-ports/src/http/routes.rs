@@ -31,7 +31,7 @@ pub(super) enum Route<'a> {
     Outbox,
     OutboxTopic { topic: &'a str },
     Console,
-    ConsoleFile { path: &'a str },
+    ConsoleFile { path: &'static str },
     Publications { subject: &'a str },
     Readyz,
     Record { topic: &'a str, offset: &'a str },
@@ -105,8 +105,10 @@ impl<'a> Route<'a> {
             ["v1", "transactions"] => Self::Transactions,
             ["v1", "tree"] => Self::Tree,
             ["v1", "whoami"] => Self::Whoami,
-            _ if page::file(path).is_some() => Self::ConsoleFile { path },
-            _ => return Err(Problem::no_such_path(path)),
+            _ => match page::file(path) {
+                Some((path, _)) => Self::ConsoleFile { path },
+                None => return Err(Problem::no_such_path(path)),
+            },
         })
     }
 
@@ -136,7 +138,7 @@ impl<'a> Route<'a> {
             Self::Outbox => "/v1/outbox",
             Self::OutboxTopic { .. } => "/v1/outbox/{topic}",
             Self::Console => "/",
-            Self::ConsoleFile { .. } => "/{file}",
+            Self::ConsoleFile { path } => path,
             Self::Publications { .. } => "/v1/publications/{subject}",
             Self::Readyz => "/readyz",
             Self::Record { .. } => "/v1/topics/{topic}/records/{offset}",
