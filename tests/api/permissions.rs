@@ -7,6 +7,7 @@ mod store;
 mod topics;
 
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use zmesh::Effect;
@@ -78,7 +79,10 @@ fn batch(text: &str) -> Batch {
     let words =
         |line: &str| line.split_whitespace().map(|it| it.replace('~', " ").into()).collect();
     let commands = text.split(';').map(words).collect();
-    Batch { database: Some(0), seed: fastrand::u64(..), commands, ..Batch::default() }
+    // The seed names new collections, so no two batches may share it.
+    static SEED: AtomicU64 = AtomicU64::new(1);
+    let seed = fastrand::Rng::with_seed(SEED.fetch_add(1, Ordering::Relaxed)).u64(..);
+    Batch { database: Some(0), seed, commands, ..Batch::default() }
 }
 
 /// The replies to a batch on one line, or the code of its error.

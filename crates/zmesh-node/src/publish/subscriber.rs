@@ -284,7 +284,8 @@ impl Subscriber {
                     let feed = Feed { publisher: origin, id };
                     let is_misdirected = screening.is_restricted
                         && !patterns.get(&id).is_some_and(|it| it.matches(&content));
-                    if let Some(why) = rejection.or(is_misdirected.then_some(Rejection::Denied)) {
+                    let misdirected = is_misdirected.then_some(Rejection::Denied);
+                    if let Some(why) = rejection.or(misdirected) {
                         return inbox.reject(now, sender, feed, counts, why);
                     }
                     let message = message(from, PatternId::new(id - owner), content);

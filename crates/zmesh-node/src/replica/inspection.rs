@@ -49,6 +49,7 @@ pub struct Inspection<'a> {
     charged: Option<(Verb, Bytes)>,
 }
 
+#[expect(clippy::missing_errors_doc, reason = "each check fails with its denial")]
 impl<'a> Inspection<'a> {
     pub(super) fn new(rights: &'a Rights, guard: &'a Guard, charges: bool) -> Self {
         Self { rights, guard, is_metered: charges && rights.has_rate_quota(), charged: None }

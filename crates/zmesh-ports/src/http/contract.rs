@@ -44,6 +44,17 @@ const WRITE_GUARDS: &[&str] = &[
     "range",
     "repr-digest",
 ];
+/// The parameters that create a consumer group.
+const GROUP_OPTIONS: &[&str] = &[
+    "from",
+    "timeout",
+    "tries",
+    "ordered_by_key",
+    "backoff",
+    "backoff_factor",
+    "backoff_max",
+    "backoff_jitter",
+];
 
 /// Returns the contract of each method of a route.
 fn contracts(route: Route<'_>) -> Vec<Contract> {
@@ -64,20 +75,7 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
         }
         Route::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
         Route::Delivery { .. } => vec![post(&["verdict", "after"])],
-        Route::Group { .. } => vec![
-            get(&[]),
-            put(&[
-                "from",
-                "timeout",
-                "tries",
-                "ordered_by_key",
-                "backoff",
-                "backoff_factor",
-                "backoff_max",
-                "backoff_jitter",
-            ]),
-            delete(&[]),
-        ],
+        Route::Group { .. } => vec![get(&[]), put(GROUP_OPTIONS), delete(&[])],
         Route::Feed { .. } => {
             vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
         }

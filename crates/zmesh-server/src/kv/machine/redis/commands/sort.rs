@@ -124,9 +124,9 @@ impl<'a> Options<'a> {
 }
 
 /// The keys of a command: its source, the prefixes of those that it looks up, and its target.
-pub(super) fn keys<'a>(
-    args: &mut Args<'a>,
-) -> Answer<(&'a Bytes, Vec<&'a [u8]>, Option<&'a Bytes>)> {
+type Keys<'a> = (&'a Bytes, Vec<&'a [u8]>, Option<&'a Bytes>);
+
+pub(super) fn keys<'a>(args: &mut Args<'a>) -> Answer<Keys<'a>> {
     let (key, Options { by, gets, target, .. }) = (args.word()?, Options::read(args, true)?);
     let prefixes = gets.into_iter().chain([by]).filter_map(|pattern| match pattern {
         Pattern::Constant | Pattern::Element => None,
