@@ -26,7 +26,7 @@ fn token_is_valid_alone_or_as_the_password_of_its_identity() {
 #[test]
 fn reply_needs_no_rule_and_reaches_only_the_requester() {
     let rules = ["app call a", "app publish a", "other subscribe a", "other serve a"];
-    let world = World::start(&rules);
+    let world = World::start(&[&rules[..], &["other subscribe b"]].concat());
     let (mut app, mut server) = (world.nats("app"), world.nats("other"));
     assert_violation(&server.flush("SUB _INBOX.> 9|"));
     assert_eq!(server.flush("SUB a 1|SUB _INBOX.x.* 2|"), "");
@@ -38,7 +38,11 @@ fn reply_needs_no_rule_and_reaches_only_the_requester() {
     // The server would publish there with its own rights.
     assert_violation(&app.flush("PUB a shutdown 0||"));
 
+    // The end of a subscription shows that the connection has the new policy.
+    assert_eq!(server.flush("SUB b 3|"), "");
     world.withdraw("other serve a");
+    world.withdraw("other subscribe b");
+    assert_violation(&server.line());
     assert_eq!(app.flush("PUB a _INBOX.x.3 0||"), "");
     assert_eq!(server.flush(""), "MSG a 1 _INBOX.x.3 0||");
     assert_violation(&server.flush("PUB _INBOX.x.3 0||"));

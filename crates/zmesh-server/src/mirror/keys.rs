@@ -280,7 +280,7 @@ impl Keys<'_> {
             // Earlier releases copied the rows of collections as if they were keys.
             revisions::forget_rows(self.target).await?;
         }
-        self.check_jobs().await?;
+        self.inspect_outbox().await?;
         self.note_jobs(&source).await?;
         let revision = source.revision;
         (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (true, false);
@@ -347,7 +347,7 @@ impl Keys<'_> {
             };
             self.checkpoint.end = self.checkpoint.end.max(end);
             if !windows.is_empty() {
-                self.check_jobs().await?;
+                self.inspect_outbox().await?;
             }
             for window in windows {
                 let up_to = Revision { number: window.up_to, ..from };
@@ -356,7 +356,9 @@ impl Keys<'_> {
         }
     }
 
-    async fn check_jobs(&mut self) -> Result<(), kv::Error> {
+    /// Runs before changes are copied, so that no checkpoint has keys whose waiting records it omits.
+    async fn inspect_outbox(&mut self) -> Result<(), kv::Error> {
+        self.checkpoint.outbox.waiting = outbox::waiting(&self.source, None).await?;
         self.has_jobs = self.has_jobs || outbox::has_jobs(&self.source).await?;
         Ok(())
     }
