@@ -9,7 +9,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::text::InvalidPolicy;
 
@@ -24,7 +23,7 @@ pub struct TokenHash([u8; HASH_BYTES]);
 impl TokenHash {
     /// Hashes a token.
     pub fn of(token: &[u8]) -> Self {
-        Self(Sha256::digest(token).into())
+        Self(hmac_sha256::Hash::hash(token))
     }
 
     /// The first 12 digits, by which operators refer to the token.

@@ -7,7 +7,6 @@ use std::fmt;
 
 use crypto_box::SalsaBox;
 use crypto_box::aead::AeadInPlace;
-use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use super::{InvalidKey, KEY_BYTES, KeyPair, PublicKey};
@@ -96,8 +95,9 @@ fn nonce(token: &PublicKey) -> [u8; 24] {
 
 /// No purpose contains a zero byte, so different arguments give different inputs.
 fn hash(purpose: &str, input: &[u8]) -> [u8; KEY_BYTES] {
-    let hasher = Sha256::new().chain_update("zmesh ").chain_update(purpose).chain_update([0]);
-    hasher.chain_update(input).finalize().into()
+    let mut hasher = hmac_sha256::Hash::new();
+    [b"zmesh ", purpose.as_bytes(), &[0], input].iter().for_each(|part| hasher.update(part));
+    hasher.finalize()
 }
 
 #[cfg(test)]
