@@ -110,11 +110,8 @@ impl Certificate {
 
 impl Files {
     fn read(&self) -> Result<Contents, String> {
-        let read = |path: &Path| {
-            std::fs::read(path).map(Zeroizing::new).map_err(|error| file_error(path, &error))
-        };
-        let (chain, key) = (read(&self.chain)?, read(&self.key)?);
-        let client_ca = self.client_ca.as_deref().map(read).transpose()?.unwrap_or_default();
+        let (chain, key) = (read_pem(&self.chain)?, read_pem(&self.key)?);
+        let client_ca = self.client_ca.as_deref().map(read_pem).transpose()?.unwrap_or_default();
         Ok(Contents { chain, key, client_ca })
     }
 
@@ -155,6 +152,13 @@ impl Files {
     }
 }
 
+fn read_pem(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
+    let mut pem = Zeroizing::new(std::fs::read(path).map_err(|error| file_error(path, &error))?);
+    // PEM is ASCII, and its parser does not skip a byte order mark.
+    pem.retain(u8::is_ascii);
+    Ok(pem)
+}
+
 fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let all = all.map_err(|error| file_error(path, &error))?;
@@ -163,4 +167,17 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 
 fn file_error(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!("{}: {error}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pem_files_may_have_byte_order_marks_and_crlf() {
+        let pem = "\u{feff}-----BEGIN CERTIFICATE-----\r\nAAAA\r\n-----END CERTIFICATE-----\r\n";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, pem.repeat(2)).unwrap();
+        assert_eq!(certificates(file.path(), &read_pem(file.path()).unwrap()).unwrap().len(), 2);
+    }
 }
