@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use super::audit::{self, AuditEvent};
+use super::audit;
 use super::copy::PolicyCopy;
 use super::follower::{Follower, Member};
 use crate::kv::Kv;
@@ -91,7 +91,7 @@ async fn audit_changes(
     mut tables: watch::Receiver<Arc<PolicyTable>>,
 ) {
     let Some(log) = log else { return std::future::pending().await };
-    let (mut leadership, mut appended) = (store.leadership(), 0);
+    let mut leadership = store.leadership();
     loop {
         if tables.wait_for(|table| !table.journal.is_empty()).await.is_err()
             || leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_err()
@@ -99,14 +99,12 @@ async fn audit_changes(
             return;
         }
         let table = Arc::clone(&tables.borrow());
-        let new = table.journal.iter().filter(|change| change.revision > appended);
-        let events = Vec::from_iter(new.cloned().map(AuditEvent::Changed));
-        if events.is_empty() || audit::append(log, &events).await.is_ok() {
-            appended = table.definition.revision;
-            if kv.change_policy(&PolicyCommand::Audited(appended)).await.is_ok() {
-                continue;
-            }
+        let journal = Vec::from_iter(table.journal.iter().cloned());
+        let audited = PolicyCommand::Audited(table.definition.revision);
+        if audit::append_changes(log, &journal).await.is_err()
+            || kv.change_policy(&audited).await.is_err()
+        {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
