@@ -27,6 +27,8 @@ use super::{Effect, LogError, Session, print};
 
 /// Interval between checks for remaining records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the records of killed commands are offered back to a cluster that does not answer.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const VARIABLES: &str = "\
 The command receives the record's value on standard input and its metadata in the environment: \
@@ -144,7 +146,7 @@ async fn drain(
             _ = worker.drain() => return Ok(()),
             _ = signals.next() => {
                 if std::mem::replace(&mut is_interrupted, true) {
-                    let _superseded = worker.abort().await;
+                    let _superseded = tokio::time::timeout(ABORT_TIMEOUT, worker.abort()).await;
                     return Err(killed());
                 }
             }
