@@ -8,6 +8,7 @@ use zmesh::config::Period;
 use zmesh::{Effect, ErrorCode};
 
 use super::client::Client;
+use super::dump::QUORUM;
 use super::failure::{Exit, Failure};
 use super::{Connect, Context};
 
@@ -115,7 +116,7 @@ impl Session<'_> {
     }
 
     async fn read(&self) -> Result<Definition, Failure> {
-        self.access().read().await.map_err(|it| Failure::from_code(it.code(), Effect::None, &it))
+        self.access().read().await.map_err(|error| unread(&error))
     }
 
     /// Applies changes, and prints the revision.
@@ -128,11 +129,19 @@ impl Session<'_> {
     }
 }
 
-fn failed(error: &access::Error) -> Failure {
-    // `Failure` already prints the code in front of the message.
-    let (code, text) = (error.code(), error.to_string());
-    let message = text.strip_prefix(&format!("{code}: ")).unwrap_or(&text);
-    let failure = Failure::coded(Exit::of(code, error.effect()), code, message);
+/// Converts the error of a read of the policy.
+pub(super) fn unread(error: &zmesh::kv::Error) -> Failure {
+    with_quorum_hint(Failure::from_code(error.code(), Effect::None, error))
+}
+
+fn with_quorum_hint(failure: Failure) -> Failure {
+    if failure.exit() == Exit::Unreachable { failure.next(QUORUM) } else { failure }
+}
+
+/// Converts the error of a change of the policy.
+pub(super) fn failed(error: &access::Error) -> Failure {
+    let code = error.code();
+    let failure = Failure::from_code(code, error.effect(), error);
     if code == ErrorCode::Outdated {
         failure.next("upgrade every member: an access policy needs feature level 4")
     } else if matches!(error, access::Error::Rejected(Rejected::NotFound(_))) {
@@ -140,7 +149,7 @@ fn failed(error: &access::Error) -> Failure {
     } else if error.effect() == Effect::Unknown {
         failure.next("see `zmesh access show` for whether the change was made")
     } else {
-        failure
+        with_quorum_hint(failure)
     }
 }
 
@@ -161,4 +170,20 @@ impl Expiry {
 /// An expiry as text.
 fn time(until: Option<SystemTime>) -> Option<String> {
     until.map(|until| humantime::format_rfc3339_seconds(until).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lack_of_a_quorum_is_named_once_and_has_a_next_step() {
+        let (code, message) = (ErrorCode::NoQuorum, "no quorum".to_owned());
+        let error =
+            zmesh::kv::Error::Client(zmesh::replica::ClientError::Refused { code, message });
+        let expected = Failure::coded(Exit::Unreachable, code, "no quorum").next(QUORUM);
+        for failure in [unread(&error), failed(&error.into())] {
+            assert_eq!(format!("{failure:?}"), format!("{expected:?}"));
+        }
+    }
 }

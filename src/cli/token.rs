@@ -3,11 +3,12 @@
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
-use zmesh::access::{self, Change, JoinToken};
+use zmesh::access::{Change, JoinToken};
 use zmesh::join::{self, Terms, Token};
 use zmesh::keys::Role;
-use zmesh::{Effect, ErrorCode, NodeId};
+use zmesh::{ErrorCode, NodeId};
 
+use super::access::{failed, unread};
 use super::client::Client;
 use super::failure::{Exit, Failure};
 use super::output::{Output, Record};
@@ -161,11 +162,7 @@ async fn revoke(which: &str, client: &Client, out: Output) -> Result<(), Failure
 
 async fn read(client: &Client) -> Result<Vec<JoinToken>, Failure> {
     let policy = client.node.access().with_timeout(client.time_left()).read().await;
-    Ok(policy.map_err(|error| Failure::from_code(error.code(), Effect::None, &error))?.join_tokens)
-}
-
-pub(super) fn failed(error: &access::Error) -> Failure {
-    Failure::from_code(error.code(), error.effect(), error)
+    Ok(policy.map_err(|error| unread(&error))?.join_tokens)
 }
 
 /// What the cluster knows about a token.

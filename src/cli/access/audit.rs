@@ -10,7 +10,7 @@ use zmesh::log::{self, Log, Refusal, Start, Stored};
 use super::super::failure::Failure;
 use super::super::interrupted;
 use super::super::output::Output;
-use super::Session;
+use super::{Session, with_quorum_hint};
 
 /// Arguments of `zmesh access audit`.
 #[derive(Debug, clap::Args)]
@@ -24,7 +24,9 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) async fn run(args: &Args, session: &Session<'_>) -> Result<(), Failure> {
-    let failed = |error: log::Error| Failure::from_code(error.code(), Effect::None, &error);
+    let failed = |error: log::Error| {
+        with_quorum_hint(Failure::from_code(error.code(), Effect::None, &error))
+    };
     let log = Log::new(&session.client.node).with_timeout(session.client.timeout());
     let topic = log.topic(AUDIT_TOPIC);
     let view = match topic.view().await {

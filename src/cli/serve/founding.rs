@@ -10,6 +10,7 @@ use zmesh::join::{self, Terms};
 use zmesh::keys::Role;
 use zmesh::{Clock, Node};
 
+use super::super::access::failed;
 use super::super::enrollment::Keeper;
 use super::super::failure::{Exit, Failure};
 use super::super::token::{self, Lifetime};
@@ -56,13 +57,13 @@ impl Founding {
         let deadline = clock.now() + STEP_TIMEOUT;
         while let Err(error) = keeper.add_identities(node, STEP_TIMEOUT).await {
             if clock.now() >= deadline {
-                return Err(token::failed(&error));
+                return Err(failed(&error));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let terms = Terms::new(Role::Peer, self.lifetime.ttl.0);
         let issued = join::issue(node, &terms, STEP_TIMEOUT).await;
-        let (token, record) = issued.map_err(|error| token::failed(&error))?;
+        let (token, record) = issued.map_err(|error| failed(&error))?;
         keeper.save(node)?;
         token::print(&token, &record, context.out)?;
         if !context.out.is_json() {
