@@ -190,7 +190,7 @@ impl Record for Row<'_> {
         &["name", "member", "revision", "keys", "topics", "records", "bytes"];
 
     fn cells(&self) -> Vec<String> {
-        let Backup { name, member, revision, bytes, keys, topics, records } = self.backup;
+        let Backup { name, member, revision, bytes, keys, topics, records, .. } = self.backup;
         let counts = [revision, keys, topics, records, bytes].map(ToString::to_string);
         [name.to_string(), member.clone()].into_iter().chain(counts).collect()
     }

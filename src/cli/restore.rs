@@ -123,9 +123,7 @@ async fn restore(
     let mut progress = Progress::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let restored = with_deadline(client, import.run(reader, counts, &mut on_progress)).await;
-    if import.has_restored_policy() == Some(false) {
-        tracing::warn!("the dump's access policy was not merged: the cluster keeps its own");
-    }
+    warn_of_omissions(client, &import).await;
     let (failure, effect) = match restored {
         Ok(Ok(())) => return Ok(import.removed_records()),
         Ok(Err(error)) => (failed(&error), error.effect()),
@@ -140,6 +138,28 @@ async fn restore(
         (true, Effect::Unknown) => failure.adding("no write is known to have succeeded"),
         (false, _) => failure.adding(&format!("{} have been written", summarize(&written))),
     })
+}
+
+/// Says what a merge has left as the cluster had it.
+async fn warn_of_omissions(client: &Client, import: &Import) {
+    for (topic, group) in import.kept_groups() {
+        tracing::warn!(
+            "the consumer group {group} of {topic} is in use, so it keeps its own options, position \
+             and dead letters, and may repeat finished jobs: see `zmesh log groups show {topic} \
+             {group}`"
+        );
+    }
+    if import.has_restored_policy() == Some(false) {
+        let consequence = match client.node.access().read().await.map(|policy| policy.enforced) {
+            Ok(true) => "only the cluster's own rules protect the restored data",
+            Ok(false) => "enforcement is OFF, so every client can read and write the restored data",
+            Err(_) => "the restored data may be open to every client",
+        };
+        tracing::warn!(
+            "the dump's identities, rules, quotas and enforcement were not restored, because the \
+             cluster has rules or enforcement of its own; {consequence}: see `zmesh access show`"
+        );
+    }
 }
 
 /// Converts an error of the check that precedes the restore.

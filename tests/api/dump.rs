@@ -10,6 +10,8 @@ use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use zmesh::dump::{Export, ExportError, Import, ImportError, Reader};
 use zmesh::kv::{self, Failure, KeyRange, Operation, VALUE_BYTES_MAX};
+use zmesh::log::Start;
+use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Compaction, RECORD_BYTES_MAX, ReadLimits, Record, Topic, TopicOptions, Upkeep};
 use zmesh::testing::TestCluster;
 use zmesh_testkit::scale;
@@ -323,4 +325,39 @@ async fn cleared_keys_are_restored_from_the_previous_revision() {
         panic!("{too_old:?}")
     };
     assert_eq!(reported, first);
+}
+
+#[tokio::test]
+async fn waiting_consumer_continues_at_the_position_of_the_dump() {
+    let start = || TestCluster::builder(1).log_groups(1).start();
+    let (source, target) = (start().await.unwrap(), start().await.unwrap());
+    let jobs = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("jobs");
+    jobs(&source).append_batch(vec![Record::new("done"), Record::new("open")]).await.unwrap();
+    let options = GroupOptions { tries_max: 9, ..GroupOptions::default() };
+    jobs(&source).group("g").create(Start::First, options).await.unwrap();
+    let mut first = jobs(&source).group("g").member("m").join().await.unwrap();
+    first.next().await.unwrap().ack().await.unwrap();
+    let mut text = Vec::new();
+    Export::new(source.client(), "zmesh").write(&mut text, &mut |_, _, _| {}).await.unwrap();
+    let restore = async |mut import: Import| {
+        let open = || Reader::new(&text[..]);
+        let counts = open().unwrap().check(&mut |_| {}).unwrap();
+        import.check(open).await.unwrap();
+        import.run(open().unwrap(), counts, &mut |_, _, _| {}).await.unwrap();
+        import.kept_groups().to_vec()
+    };
+
+    let group = jobs(&target).group("g");
+    // A consumer learns of its replacement from a heartbeat.
+    let early = GroupOptions { session_timeout: Duration::from_secs(3), ..GroupOptions::default() };
+    group.create(Start::First, early).await.unwrap();
+    let mut early = group.member("m").join().await.unwrap();
+    let (delivery, kept) = tokio::join!(
+        tokio::time::timeout(DEADLINE, early.next()),
+        restore(Import::new(target.client()))
+    );
+    assert_eq!((delivery.unwrap().unwrap().offset, kept.len()), (1, 0));
+    assert_eq!(group.status().await.unwrap().options, options);
+    let kept = restore(Import::new(target.client()).merge()).await;
+    assert_eq!(kept, [("jobs".to_owned(), "g".to_owned())]);
 }

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use zmesh::access::{AUDIT_TOPIC, Account, AuditEvent, Cause, Change, Denied, Verb};
+use zmesh::access::{AUDIT_TOPIC, Account, AuditEvent, Cause, Change, Denied, JoinToken, Verb};
 use zmesh::dump::{Export, Import, Reader};
 use zmesh::host::Host;
 use zmesh::keys::{AllowList, KeyPair, Role};
@@ -234,6 +234,20 @@ async fn a_restore_adds_the_policy_and_nodes_follow_the_new_cluster() {
     assert_eq!(restore(Import::new(target.client()).merge(), &full).await, Some(false));
     assert_eq!(restore(Import::new(target.client()).merge(), &keys_only).await, None);
     assert_eq!(target.client().access().read().await.unwrap().rules.len(), 4);
+}
+
+#[tokio::test]
+async fn a_merge_restores_the_policy_without_join_tokens_if_the_cluster_has_no_rules() {
+    let start = || TestCluster::builder(1).log_groups(1).start();
+    let (source, target) = (start().await.unwrap(), start().await.unwrap());
+    let token = Change::AddJoinToken(JoinToken::new(keys(5).public(), Role::Peer));
+    change(source.client(), [add("app", Role::Client, 2), token, Change::Enforce(true)]).await;
+    let full = dump(Export::new(source.client(), "zmesh")).await;
+    target.kv().with_timeout(DEADLINE).set("smoke", "test").await.unwrap();
+
+    assert_eq!(restore(Import::new(target.client()).merge(), &full).await, Some(true));
+    let policy = target.client().access().read().await.unwrap();
+    assert_eq!((policy.enforced, policy.identities.len(), policy.join_tokens.len()), (true, 1, 0));
 }
 
 #[tokio::test]

@@ -112,13 +112,22 @@ fn verify(
     let mut input = Digested { input, digest: Digest::default(), progress };
     let mut reader = Reader::new(BufReader::new(&mut input)).map_err(io::Error::other)?;
     let counts = reader.check(&mut |_| {}).map_err(io::Error::other)?;
-    let revision = reader.header().revision;
+    let (revision, audit_records) = (reader.header().revision, reader.audit_records());
     drop(reader);
     if input.digest != written {
         return Err(io::Error::other("the dump differs from what was written"));
     }
     let (keys, topics, records) = (counts.keys, counts.topics, counts.records);
-    Ok(Backup { name, member, revision, bytes: written.bytes, keys, topics, records })
+    Ok(Backup {
+        name,
+        member,
+        revision,
+        bytes: written.bytes,
+        keys,
+        topics,
+        records,
+        audit_records,
+    })
 }
 
 /// Deletes files. One that cannot be deleted is logged, and stops neither the others nor a backup.

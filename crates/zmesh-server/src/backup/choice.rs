@@ -22,14 +22,15 @@ pub enum Choice<'a> {
     Nothing,
 }
 
-/// Chooses among `backups`. A cluster whose backups are all empty, and the cluster `unwanted`, are
-/// considered only if there is no other.
+/// Chooses among `backups`. A cluster whose backups have no keys and only its own audit records, and
+/// the cluster `unwanted`, are considered only if there is no other.
 pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> Choice<'_> {
     let mut clusters = BTreeMap::<Uuid, Vec<&Backup>>::new();
     for backup in backups {
         clusters.entry(backup.name.cluster).or_default().push(backup);
     }
-    let has_data = |all: &[&Backup]| all.iter().any(|it| it.keys > 0 || it.topics > 0);
+    let has_data =
+        |all: &[&Backup]| all.iter().any(|it| it.keys > 0 || it.records > it.audit_records);
     if clusters.values().any(|all| has_data(all)) {
         clusters.retain(|_, all| has_data(all));
     }
@@ -55,7 +56,16 @@ mod tests {
 
     fn backup(cluster: u128, started_ms: u64, revision: u64, keys: u64) -> Backup {
         let name = Name { started_ms, cluster: Uuid::from_u128(cluster), random: 0 };
-        Backup { name, member: "n1".to_owned(), revision, bytes: 1, keys, topics: 0, records: 0 }
+        Backup {
+            name,
+            member: "n1".to_owned(),
+            revision,
+            bytes: 1,
+            keys,
+            topics: 0,
+            records: 0,
+            audit_records: 0,
+        }
     }
 
     #[test]
@@ -66,6 +76,16 @@ mod tests {
         let started = with(backup(2, 30, 1, 1));
         assert_eq!(choose(&started, new), Choice::Newest(&lost), "it is the destination");
         assert_eq!(choose(&started, None), Choice::Ambiguous(vec![&lost, &started[2]]));
+    }
+
+    #[test]
+    fn cluster_with_only_audit_records_is_empty() {
+        let with = |records| {
+            let new = Backup { topics: 1, records, audit_records: 3, ..backup(2, 30, 0, 0) };
+            [backup(1, 20, 9, 5), new]
+        };
+        assert_eq!(choose(&with(3), None), Choice::Newest(&backup(1, 20, 9, 5)));
+        assert!(matches!(choose(&with(4), None), Choice::Ambiguous(_)));
     }
 
     #[test]

@@ -23,4 +23,7 @@ pub struct Backup {
     pub topics: u64,
     /// The number of records.
     pub records: u64,
+    /// How many of the records are of the cluster's own audit topic.
+    #[serde(default)]
+    pub audit_records: u64,
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::line::{BacklogLine, GroupLine};
 use crate::kv::command::outbox::GroupId;
 use crate::kv::{self, Kv};
+use crate::log::command::answer::Answer;
 use crate::log::control::{Action, Control};
 use crate::log::groups::{Backoff, DeadLetter, GroupOptions, GroupPolicy};
 use crate::log::position::{GroupPosition, KeyBacklog};
@@ -91,17 +92,21 @@ impl Group {
         }
     }
 
-    /// Restores the consumer group. One that is in use keeps its position, but also learns what was
-    /// processed, because the restored keys have the effects.
-    pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<(), kv::Error> {
+    /// Restores the consumer group, and returns whether it has the dump's position. One that has
+    /// delivered records keeps its own, but also learns what was processed, because the restored
+    /// keys have the effects.
+    pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<bool, kv::Error> {
         let (topic, name) = (log.topic(self.topic), self.position.name.clone());
         let (id, action) = (topic.view().await?.id, Action::Place(self.position));
         let command = Control { topic: topic.name_bytes(), id, action }.encode();
-        decode_answer(topic.client().await?.command(command).await.map_err(log::Error::from)?)?;
+        let answer = topic.client().await?.command(command).await.map_err(log::Error::from)?;
+        let is_placed = matches!(decode_answer(answer)?.1, Answer::Offset(0));
         let limit = log::CONSUMER_GROUPS_MAX as u64;
         let lineage = topic.lineage(&name).await?;
         let lineage = lineage.ok_or(log::Error::Refused(log::Refusal::GroupsFull { limit }))?;
         let runs = Vec::from_iter(self.processed.into_iter().flat_map(|it| lineage.runs(it)));
-        kv.add_processed(&GroupId { topic: topic.name_bytes(), name, id: lineage.id }, &runs).await
+        kv.add_processed(&GroupId { topic: topic.name_bytes(), name, id: lineage.id }, &runs)
+            .await?;
+        Ok(is_placed)
     }
 }

@@ -4,18 +4,17 @@
 //!
 //! Invariant: a reader sees each key either as it was, or whole as it is in the dump.
 
-use std::collections::BTreeMap;
 use std::io::BufRead;
 use std::time::Duration;
 
-use bytes::Bytes;
-
+use super::outbox::Part;
 use super::piece::Piece;
 use super::rows::WholeKeys;
 use super::{Counts, DumpError, Progress, Reader, VERSION};
 use crate::error::ErrorCode;
 use crate::kv::whole::{Staged, Writer, expire_step, string_steps};
 use crate::kv::{self, Kv};
+use crate::log::position::HOLD;
 use crate::log::{self, Log};
 use crate::node::Node;
 use crate::replica::Client;
@@ -28,6 +27,7 @@ mod policy;
 mod topic;
 mod unchanged;
 
+use check::Ahead;
 use documents::Documents;
 pub use error::ImportError;
 use topic::Restored;
@@ -69,8 +69,9 @@ pub struct Import {
     written: Counts,
     removed_records: u64,
     has_restored_policy: Option<bool>,
-    /// The expiry times that follow their strings in the dump, if it was checked.
-    expiries: BTreeMap<Bytes, u64>,
+    kept_groups: Vec<(String, String)>,
+    /// Empty unless the dump was checked.
+    ahead: Ahead,
 }
 
 impl Import {
@@ -87,7 +88,8 @@ impl Import {
             written: Counts::default(),
             removed_records: 0,
             has_restored_policy: None,
-            expiries: BTreeMap::new(),
+            kept_groups: Vec::new(),
+            ahead: Ahead::default(),
         }
     }
 
@@ -110,9 +112,16 @@ impl Import {
     }
 
     /// Returns whether the dump's access policy was added to the cluster's; `None` if the dump has
-    /// none. A merge adds it only while the cluster has no keys, no rules and no enforcement.
+    /// none. A merge adds it only while the cluster has no rules and no enforcement. Join tokens
+    /// are never restored.
     pub fn has_restored_policy(&self) -> Option<bool> {
         self.has_restored_policy
+    }
+
+    /// Returns the topics and names of the consumer groups that did not get the dump's options,
+    /// position and dead letters, because they had already delivered records.
+    pub fn kept_groups(&self) -> &[(String, String)] {
+        &self.kept_groups
     }
 
     /// Frees the part of a collection that a cancelled [`run`](Self::run) has written. This is best
@@ -129,6 +138,9 @@ impl Import {
     /// merging, has the space and the feature level, does not mirror any of the data, and has no
     /// topic that conflicts. `open` returns a reader of the dump, and is called at most twice.
     ///
+    /// Only after this check does a run keep waiting consumers from the records until their
+    /// consumer groups are restored.
+    ///
     /// # Errors
     ///
     /// Returns the [`ImportError`] that [`run`](Self::run) would meet after a part of the dump.
@@ -140,7 +152,7 @@ impl Import {
         &mut self,
         open: impl FnMut() -> Result<Reader<R>, DumpError>,
     ) -> Result<(), ImportError> {
-        self.expiries = check::check(&self.kv, &self.log, self.is_merge, open).await?;
+        self.ahead = check::check(&self.kv, &self.log, self.is_merge, open).await?;
         Ok(())
     }
 
@@ -161,6 +173,7 @@ impl Import {
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
         self.abandon().await;
+        self.kept_groups.clear();
         let keys = self.kv.state().await?.keys;
         if keys > 0 && counts.keys > 0 && !self.is_merge {
             return Err(ImportError::StoreInUse { keys });
@@ -170,7 +183,7 @@ impl Import {
         }
         if let Some(backup) = reader.take_policy()? {
             let access = self.node.access().with_timeout(OPERATION_MAX);
-            let restored = policy::restore(&access, &backup, self.is_merge, keys > 0).await?;
+            let restored = policy::restore(&access, backup, self.is_merge).await?;
             self.has_restored_policy = Some(restored);
         }
         self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
@@ -178,7 +191,7 @@ impl Import {
             if keys > 0 { Present::read(&self.kv).await? } else { Present::default() };
         let written = self.write(WholeKeys::new(reader), &mut present, counts, progress).await;
         present.release().await;
-        self.expiries.clear();
+        self.ahead.expiries.clear();
         self.abandon().await;
         // Ending the session is best effort, because it would expire anyway.
         drop(self.kv.client().end().await);
@@ -243,14 +256,14 @@ impl Import {
                     present.add_element(&element);
                     self.keys.stage(staged, element).await?;
                 }
-                Piece::Expiry { key, .. } if self.expiries.contains_key(&key) => {}
+                Piece::Expiry { key, .. } if self.ahead.expiries.contains_key(&key) => {}
                 Piece::Expiry { key, expires_at } => {
                     self.keys.amend(vec![expire_step(key, Some(expires_at))]).await?;
                 }
                 Piece::Outbox(part) => {
                     self.keys.flush().await?;
                     self.end(topic.take()).await?;
-                    self.written.records += part.restore(&self.kv, &self.log).await?;
+                    self.restore_part(part).await?;
                 }
                 Piece::Record(record) => {
                     let topic = topic.as_mut().expect("the reader rejects records before a topic");
@@ -262,7 +275,7 @@ impl Import {
                     self.written.records += topic.schedule(item).await?;
                 }
                 Piece::String { key, value, expires_at } => {
-                    let expires_at = expires_at.or_else(|| self.expiries.get(&key).copied());
+                    let expires_at = expires_at.or_else(|| self.ahead.expiries.get(&key).copied());
                     let mut steps = Vec::from_iter(documents.step_with(&key));
                     if !present.has_string(&key, &value, expires_at).await? {
                         steps.extend(string_steps(key, value, expires_at));
@@ -272,7 +285,7 @@ impl Import {
                 Piece::Topic { name, options } => {
                     self.keys.flush().await?;
                     self.end(topic.take()).await?;
-                    topic = Some(Restored::begin(&self.log, name, options, self.is_merge).await?);
+                    topic = Some(self.begin(name, options).await?);
                 }
             }
             let done = self.keys.written() + self.written.records;
@@ -282,7 +295,33 @@ impl Import {
             }
         }
         self.keys.flush().await?;
-        self.end(topic).await
+        self.end(topic).await?;
+        for name in std::mem::take(&mut self.ahead.consumed) {
+            self.log.topic(name).cursor(HOLD).clear().await?;
+        }
+        Ok(())
+    }
+
+    async fn restore_part(&mut self, part: Part) -> Result<(), ImportError> {
+        if let Part::Group(group) = &part {
+            // An interrupted run may have held the topic, even if this one was not checked.
+            self.ahead.consumed.insert(group.topic.clone());
+        }
+        self.written.records += part.restore(&self.kv, &self.log, &mut self.kept_groups).await?;
+        Ok(())
+    }
+
+    async fn begin(
+        &mut self,
+        name: String,
+        options: log::TopicOptions,
+    ) -> Result<Restored, ImportError> {
+        let is_consumed = self.ahead.consumed.contains(&name);
+        let topic = Restored::begin(&self.log, name, options, self.is_merge).await?;
+        if is_consumed {
+            topic.hold().await?;
+        }
+        Ok(topic)
     }
 
     async fn end(&mut self, topic: Option<Restored>) -> Result<(), ImportError> {

@@ -62,11 +62,23 @@ impl Part {
     }
 
     /// Restores the part, and returns the number of its records. Repeating that changes nothing.
-    pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<u64, kv::Error> {
+    /// A consumer group that keeps its own position is added to `kept`, as its topic and name.
+    pub(super) async fn restore(
+        self,
+        kv: &Kv,
+        log: &Log,
+        kept: &mut Vec<(String, String)>,
+    ) -> Result<u64, kv::Error> {
         let source = kv.client().node().unique_id();
         let (count, command) = match self {
             Self::Feed(feed) => (0, OutboxCommand::CreateFeed { source, feed }),
-            Self::Group(group) => return group.restore(kv, log).await.map(|()| 0),
+            Self::Group(group) => {
+                let names = (group.topic.clone(), group.position.name.clone());
+                if !group.restore(kv, log).await? {
+                    kept.push(names);
+                }
+                return Ok(0);
+            }
             Self::Pending(parcel, origin) => {
                 if origin.is_present(kv, log, &parcel.topic).await? {
                     return Ok(parcel.count.into());

@@ -65,6 +65,9 @@ pub struct Reader<R> {
     /// Whether a line of the outbox was read, which ends the last topic.
     has_outbox: bool,
     has_ended: bool,
+    /// Whether the current topic is the audit topic, and below the number of its records.
+    is_audit: bool,
+    audit_records: u64,
 }
 
 impl<R: BufRead> Reader<R> {
@@ -90,6 +93,8 @@ impl<R: BufRead> Reader<R> {
             scheduled: 0,
             has_outbox: false,
             has_ended: false,
+            is_audit: false,
+            audit_records: 0,
         };
         let (line, _) = reader.line()?.ok_or(DumpError::Cut)?;
         let Line::Zmesh(header) = line else {
@@ -115,6 +120,11 @@ impl<R: BufRead> Reader<R> {
     /// Returns the counts read so far.
     pub fn counts(&self) -> Counts {
         self.tally.counts
+    }
+
+    /// Returns how many of the records read so far are of the cluster's own audit topic.
+    pub(crate) fn audit_records(&self) -> u64 {
+        self.audit_records
     }
 
     /// Returns the number of bytes read so far.
@@ -198,6 +208,9 @@ impl<R: BufRead> Reader<R> {
         let is_of_outbox = matches!(line, Line::ConsumerGroup(_) | Line::Feed(_) | Line::Outbox(_));
         if std::mem::replace(&mut self.has_outbox, is_of_outbox) && !is_of_outbox {
             return Err("consumer groups, feeds and pending records must come last".to_owned());
+        }
+        if let Line::Topic(topic) = &line {
+            self.is_audit = topic.name == AUDIT_TOPIC;
         }
         let piece = match line {
             Line::Collection(CollectionLine { key, r#type, expires_at }) => {
@@ -292,6 +305,7 @@ impl<R: BufRead> Reader<R> {
             return Err("a record before the first topic".to_owned());
         }
         self.tally.counts.records += 1;
+        self.audit_records += u64::from(self.is_audit);
         self.headers = headers;
         let (key, value) = (key.map(Blob::bytes).transpose()?, value.bytes()?);
         Item::Record { key: key.clone(), value: value.clone() }.check()?;

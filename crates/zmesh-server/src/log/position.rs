@@ -28,6 +28,10 @@ use crate::log::name::is_name;
 /// The number of the consumer group query, and of its response.
 pub(super) const POSITION: u8 = 17;
 
+/// The cursor with which a restore keeps a topic's consumer groups from receiving records, from
+/// before the first record until they have their positions.
+pub(crate) const HOLD: &str = "_restoring";
+
 /// What a consumer group has still to do.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct GroupPosition {

@@ -1,12 +1,13 @@
 //! Shell: Finds out whether a cluster can accept a dump, before anything is written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 
 use bytes::Bytes;
 
 use super::error::ImportError;
 use super::topic::Restored;
+use crate::dump::outbox::Part;
 use crate::dump::piece::Piece;
 use crate::dump::rows::WholeKeys;
 use crate::dump::{DumpError, Reader};
@@ -32,7 +33,16 @@ struct Needs {
     element_bytes: u64,
     /// Whether the dump needs feature level 4.
     level: bool,
-    expiries: BTreeMap<Bytes, u64>,
+    ahead: Ahead,
+}
+
+/// What a restore must know before it reaches that part of the dump.
+#[derive(Debug, Default)]
+pub(super) struct Ahead {
+    /// The expiry times that follow their strings.
+    pub(super) expiries: BTreeMap<Bytes, u64>,
+    /// The topics that have consumer groups.
+    pub(super) consumed: BTreeSet<String>,
 }
 
 /// The keys of the store that a merge replaces.
@@ -43,13 +53,13 @@ struct Replaced {
     largest: u64,
 }
 
-/// Checks a dump, and returns the expiry times that follow their strings in it.
+/// Checks a dump.
 pub(super) async fn check<R: BufRead>(
     kv: &Kv,
     log: &Log,
     is_merge: bool,
     mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
-) -> Result<BTreeMap<Bytes, u64>, ImportError> {
+) -> Result<Ahead, ImportError> {
     let usage = kv.usage().await?;
     let (state, mirrored) = (usage.state, mirrored_prefixes(kv).await?);
     let (mut pieces, mut needs, mut topic) = (WholeKeys::new(open()?), Needs::default(), None);
@@ -87,7 +97,7 @@ pub(super) async fn check<R: BufRead>(
         let twice = Some(replaced.largest).filter(|it| *it > STAGE_BYTES_MAX as u64).unwrap_or(0);
         bytes = bytes.saturating_sub(replaced.bytes - twice);
     }
-    if bytes > free { Err(ImportError::NoSpace { bytes, free }) } else { Ok(needs.expiries) }
+    if bytes > free { Err(ImportError::NoSpace { bytes, free }) } else { Ok(needs.ahead) }
 }
 
 impl Needs {
@@ -99,10 +109,15 @@ impl Needs {
             }
             Piece::Element(element) => return self.element_bytes += element_cost(element),
             Piece::Expiry { key, expires_at } => {
-                self.expiries.insert(key.clone(), *expires_at);
+                self.ahead.expiries.insert(key.clone(), *expires_at);
                 (collection_cost(key.len()), Some(*expires_at))
             }
-            Piece::Outbox(part) => return self.bytes += part.cost(),
+            Piece::Outbox(part) => {
+                if let Part::Group(group) = part {
+                    self.ahead.consumed.insert(group.topic.clone());
+                }
+                return self.bytes += part.cost();
+            }
             Piece::Record(_) | Piece::Topic { .. } => return,
             Piece::Scheduled(_) => return self.level = true,
             Piece::String { key, value, expires_at } => {

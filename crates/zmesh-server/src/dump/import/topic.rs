@@ -10,6 +10,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::error::ImportError;
+use crate::log::position::HOLD;
 use crate::log::schedule::ScheduleCommand;
 use crate::log::schedule::payloads::id_in;
 use crate::log::{
@@ -135,6 +136,15 @@ impl Restored {
             appended_to: 0,
             removed: 0,
         }
+    }
+
+    /// Keeps consumers from the records until their consumer groups are restored, unless the topic
+    /// has had records. Then it is either in use, or still held by an interrupted restore.
+    pub(super) async fn hold(&self) -> Result<(), ImportError> {
+        if self.end == 0 {
+            self.topic.cursor(HOLD).store(0).await?;
+        }
+        Ok(())
     }
 
     /// Compares the next record with the topic's, and returns whether the topic reaches that far.

@@ -178,6 +178,11 @@ impl Groups {
         self.groups.get(name).is_some_and(|group| group.deliveries == 0 && group.members.is_empty())
     }
 
+    /// Whether a consumer group exists and has delivered a record.
+    pub(in crate::log) fn has_delivered(&self, name: &str) -> bool {
+        self.groups.get(name).is_some_and(|group| group.deliveries > 0)
+    }
+
     /// Deletes a consumer group that was [placed](Self::place) and not used since.
     pub(in crate::log) fn forget(&mut self, name: &str) {
         self.groups.remove(name);

@@ -15,7 +15,7 @@ use crate::log::consumers::extended::{ExtendedCommand, POLICIES_QUERY};
 use crate::log::consumers::{AlarmChange, Context, Extension, GroupAlarm, Groups};
 use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
 use crate::log::options::TopicOptions;
-use crate::log::position::POSITION;
+use crate::log::position::{HOLD, POSITION};
 use crate::replica::{Alarm, Effects};
 
 impl LogMachine {
@@ -31,10 +31,15 @@ impl LogMachine {
             Some(extended) => extended.map(Extension::split),
             None => GroupCommand::decode(command).map(|command| (command, Extension::None)),
         };
-        let (command, extension) = match decoded {
+        let (mut command, extension) = match decoded {
             Ok(decoded) => decoded,
             Err(refusal) => return Ok(Answer::Group(GroupResponse::Refused(refusal).encode())),
         };
+        if let GroupCommand::Fetch { max, .. } = &mut command
+            && self.is_held(name)
+        {
+            *max = 0;
+        }
         let begins = matches!(command, GroupCommand::Create { .. } | GroupCommand::Join { .. });
         let is_new = begins && !self.topics.contains_key(name);
         if begins && self.consumer_groups >= CONSUMER_GROUPS_MAX && !self.has_group(name, &command)
@@ -81,15 +86,24 @@ impl LogMachine {
         let response = GroupQuery::decode(query).map_or_else(GroupResponse::Refused, |query| {
             topic.groups.query(topic.bounds(), &query)
         });
+        let is_held = matches!(response, GroupResponse::Ready(true)) && self.is_held(name);
+        let response = if is_held { GroupResponse::Ready(false) } else { response };
         Ok(Answer::Group(response.encode()))
     }
 
     /// Whether a consumer group query must wait. A lagging replica may not have the topic yet.
     pub(super) fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
         let Ok(query) = GroupQuery::decode(query) else { return false };
-        self.topics.get(topic).map_or(matches!(query, GroupQuery::Ready { .. }), |topic| {
-            topic.groups.poll_query(topic.bounds(), &query).is_none()
-        })
+        let may_wait = matches!(query, GroupQuery::Ready { .. });
+        let topic = self.topics.get(topic).filter(|_| !self.is_held(topic));
+        topic.map_or(may_wait, |topic| topic.groups.poll_query(topic.bounds(), &query).is_none())
+    }
+
+    /// Whether a restore [holds](HOLD) the consumer groups of a topic. The clock stands for feature
+    /// level 4.
+    pub(super) fn is_held(&self, name: &Bytes) -> bool {
+        self.has_clock()
+            && self.topics.get(name).is_some_and(|it| it.cursors.contains_key(HOLD.as_bytes()))
     }
 
     /// Restarts all ack and session timeouts on the clock, after its start or a step.

@@ -14,6 +14,7 @@ use crate::log::command::query::{PAGE_ROWS_MAX, Query};
 use crate::log::command::refusal::Refusal;
 use crate::log::control::{Action, Control};
 use crate::log::copy::{Copy, MARK};
+use crate::log::position::HOLD;
 use crate::log::relayed::{RelayCommand, RelayQuery};
 use crate::log::schedule::{ScheduleCommand, ScheduleQuery};
 use crate::replica::{Checked, FEATURE_LEVEL, Inspection, Inspector};
@@ -131,7 +132,7 @@ fn check_command(inspection: &mut Inspection<'_>, command: Command) -> Result<()
         }
         // The mark of a mirror makes the topic read-only.
         Command::ClearCursor { topic, cursor } | Command::SetCursor { topic, cursor, .. } => {
-            (if cursor == MARK { Manage } else { Consume }, topic)
+            (if cursor == MARK || cursor == HOLD { Manage } else { Consume }, topic)
         }
         Command::Configure { topic, .. }
         | Command::Create { topic, .. }

@@ -234,14 +234,17 @@ impl LogMachine {
     /// Answers with 1 if the consumer group was not set, because it is local or over the limit.
     fn copy_group(&mut self, index: u64, name: &Bytes, position: &GroupPosition) -> Changed {
         let is_full = self.consumer_groups >= CONSUMER_GROUPS_MAX;
+        let is_held = self.is_held(name);
         let (is_new, is_set) = self.with(name, |topic| {
             let is_new = !topic.groups.contains(&position.name);
             let may_set = match is_new {
                 true => !is_full,
-                false => {
+                false if topic.is_mirror() => {
                     topic.copied.groups.contains(&position.name)
                         || topic.groups.is_unused(&position.name)
                 }
+                // Consumers that are waiting join again.
+                false => is_held || !topic.groups.has_delivered(&position.name),
             };
             let is_set = may_set && topic.groups.place(index, topic.bounds(), position);
             if is_set && topic.is_mirror() {
