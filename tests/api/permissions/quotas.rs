@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use zmesh::ErrorCode;
 use zmesh::access::{Change, Quota, Scope};
+use zmesh::log::Record;
 use zmesh::testing::TestCluster;
 use zmesh_server::kv::redis::batch::Batch;
 
@@ -76,4 +77,25 @@ async fn the_quotas_of_an_identity_limit_all_its_keys_and_its_rate() {
     zmesh_testkit::waiting::until("the rate is used up", async || is_busy().await.then_some(()))
         .await;
     kv.get("a").await.unwrap();
+}
+
+#[tokio::test]
+async fn records_that_wait_in_the_outbox_count_against_a_quota_of_bytes() {
+    let site = Site::start(&format!("{RULES}; app append out")).await;
+    site.change([limit_prefix(200_000)]).await;
+    let (kv, out) = (site.kv("app"), site.log.topic("out"));
+    kv.create_feed("feed", "app/", &out).await.unwrap();
+    out.delete().await.unwrap();
+    let mut written = 0;
+    while kv.set("app/a", vec![0; 100_000]).await.is_ok() {
+        written += 1;
+        assert!(written < 15);
+    }
+    assert!(written >= 2 && redis(&kv, "set app/a 1").await.starts_with("-OOM"));
+    let appended = kv.txn().then_append(&out, Record::new("")).await;
+    assert_eq!(appended.unwrap_err().code(), ErrorCode::QuotaExceeded);
+    kv.set("free/a", "").await.unwrap();
+    kv.clear("app/a").await.unwrap();
+    site.kv.discard_pending("out", u64::MAX).await.unwrap();
+    kv.set("app/a", "").await.unwrap();
 }

@@ -105,6 +105,21 @@ async fn the_outbox_and_feeds_need_the_rights_to_their_topics_and_keys() {
     denied(kv.pending_records("secret").await);
     denied(kv.discard_pending("out", 1).await);
     assert_eq!(site.kv("other").feeds().await.unwrap(), []);
-    assert!(!site.kv("other").delete_feed("own").await.unwrap());
+    denied(site.kv("other").delete_feed("own").await);
+    assert!(!site.kv("other").delete_feed("none").await.unwrap());
     assert!(kv.delete_feed("own").await.unwrap());
+}
+
+#[tokio::test]
+async fn a_refused_feed_creates_no_topic() {
+    let site = Site::start("app read app/; app append *; app manage *").await;
+    let (kv, log) = (site.kv("app"), site.log("app"));
+    kv.create_feed("taken", "app/", &log.topic("first")).await.unwrap();
+    kv.create_feed("taken", "app/", &log.topic("second")).await.unwrap_err();
+    for (prefix, shown) in [("red", "\"red*\""), ("", "\"*\"")] {
+        let error = kv.create_feed("wide", prefix, &log.topic("second")).await.unwrap_err();
+        assert!(error.to_string().contains(shown), "{error}");
+    }
+    let error = log.topic("second").view().await.unwrap_err();
+    assert_eq!(error.code(), zmesh::ErrorCode::TopicUnknown);
 }

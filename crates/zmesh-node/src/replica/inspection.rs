@@ -49,6 +49,18 @@ pub struct Inspection<'a> {
     charged: Option<(Verb, Bytes)>,
 }
 
+/// Shows a denied range as in a rule, if it consists of the keys with a prefix.
+fn as_pattern(denied: Denied, start: &[u8], end: &[u8]) -> Denied {
+    let is_prefix = match start.split_last().zip(end.split_last()) {
+        Some(((last, rest), (next, same))) => rest == same && last.checked_add(1) == Some(*next),
+        None => start.is_empty() && end.is_empty(),
+    };
+    match is_prefix {
+        true => Denied::new(denied.who, denied.verb, &[start, b"*"].concat(), denied.cause),
+        false => denied,
+    }
+}
+
 impl<'a> Inspection<'a> {
     pub(super) fn new(rights: &'a Rights, guard: &'a Guard, charges: bool) -> Self {
         Self { rights, guard, is_metered: charges && rights.has_rate_quota(), charged: None }
@@ -61,13 +73,14 @@ impl<'a> Inspection<'a> {
 
     /// Requires a right to all keys from `start` to `end`.
     pub fn require_all(&mut self, verb: Verb, start: &[u8], end: &[u8]) -> Result<(), Denied> {
-        self.rights.check_range(verb, start, end).map(|()| self.note(verb, start))
+        let checked = self.rights.check_range(verb, start, end);
+        checked.map(|()| self.note(verb, start)).map_err(|it| as_pattern(it, start, end))
     }
 
     /// Requires a right to some key from `start` to `end`.
     pub fn require_some(&mut self, verb: Verb, start: &[u8], end: &[u8]) -> Result<(), Denied> {
         if !self.rights.overlaps_range(verb, start, end) {
-            self.rights.check_range(verb, start, end)?;
+            self.require_all(verb, start, end)?;
         }
         self.note(verb, start);
         Ok(())

@@ -240,9 +240,9 @@ impl CreateFeed {
         let mut feed = Feed::new(name, topic.name().to_owned(), prefix, 0);
         feed.copying = has_current_keys.then(|| feed.prefix.clone());
         let source = kv.client.node().unique_id();
-        // Validate before the topic is created.
-        OutboxCommand::CreateFeed { source, feed: feed.clone() }.encode()?;
-        kv.require_level().await?;
+        // A refusal must come before the topic is created.
+        let unkeyed = Kv { client: kv.client.without_key(), ..kv.clone() };
+        unkeyed.change_outbox(&OutboxCommand::CheckFeed { feed: feed.clone() }).await?;
         feed.record_bytes_max = prepare(&topic).await?.record_bytes_max;
         kv.change_outbox(&OutboxCommand::CreateFeed { source, feed }).await.map(drop)
     }

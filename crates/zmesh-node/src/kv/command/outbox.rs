@@ -60,6 +60,10 @@ pub enum OutboxCommand {
         source: u64,
         feed: Feed,
     },
+    /// Fails if the feed could not be created, and changes nothing.
+    CheckFeed {
+        feed: Feed,
+    },
     DeleteFeed {
         name: Bytes,
     },
@@ -164,6 +168,10 @@ impl OutboxCommand {
                 out.put_u64_le(*source);
                 feed.write(&mut out);
             }
+            Self::CheckFeed { feed } => {
+                out.put_slice(&[FEED, 3]);
+                feed.write(&mut out);
+            }
             Self::DeleteFeed { name } => {
                 out.put_slice(&[FEED, 1]);
                 out.put_name(name);
@@ -221,6 +229,7 @@ impl OutboxCommand {
             (FEED, 0) => Self::CreateFeed { source: input.u64()?, feed: Feed::read(input)? },
             (FEED, 1) => Self::DeleteFeed { name: name(input)? },
             (FEED, 2) => Self::CopyKeys { topic: name(input)? },
+            (FEED, 3) => Self::CheckFeed { feed: Feed::read(input)? },
             (PROGRESS, 0) => Self::Confirm {
                 lane: Lane::read(input)?,
                 through: input.try_get_u128_le().map_err(Malformed::from)?,
@@ -254,7 +263,7 @@ impl OutboxCommand {
                 outputs.iter().flat_map(|it| &it.parcels).try_for_each(|it| named(&it.topic))?;
                 edit.check()
             }
-            Self::CreateFeed { feed, .. } => {
+            Self::CheckFeed { feed } | Self::CreateFeed { feed, .. } => {
                 let mut keys = feed.copying.iter().chain([&feed.prefix]);
                 if keys.any(|key| key.len() > KEY_BYTES_MAX) {
                     return Err(InvalidCommand::Key);

@@ -5,11 +5,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_protocol::access::Ranges;
 
 use super::KvMachine;
 use super::version::Version;
 use crate::kv::command::outbox::{Backlog, Entry, Lane};
 use crate::kv::outbox::{entry_of, entry_rows, number};
+
+/// The bytes of records that may be on their way to the log without counting against a quota, so
+/// that a burst of writes is not refused while the relay keeps up.
+const IN_TRANSIT_BYTES: u64 = 1 << 20;
 
 /// The lanes that have entries.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -65,6 +70,19 @@ impl KvMachine {
         topics.sort_unstable();
         topics.dedup();
         topics.into_iter().map(|topic| self.backlog(topic)).collect()
+    }
+
+    /// The bytes of the records for `topics` that count against a quota.
+    pub(super) fn overdue_bytes(&self, topics: &Ranges) -> u64 {
+        let (mut blocked, mut in_transit) = (0, 0_u64);
+        let lanes = self.index.backlogs.0.iter();
+        for (lane, size) in lanes.filter(|(it, _)| !it.is_acks && topics.contains(&it.topic)) {
+            match self.blocked(lane) {
+                Some(_) => blocked += size.bytes,
+                None => in_transit += size.bytes,
+            }
+        }
+        blocked + in_transit.saturating_sub(IN_TRANSIT_BYTES)
     }
 
     fn topics_after(&self, revision: u64) -> impl Iterator<Item = &[u8]> {

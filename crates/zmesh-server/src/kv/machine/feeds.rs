@@ -48,17 +48,24 @@ enum Content<'a> {
 }
 
 impl Draft<'_> {
-    /// Returns 0, the number of feeds removed.
-    pub(super) fn create_feed(&mut self, source: u64, feed: &Feed) -> Result<u64, Failure> {
+    /// Checks that a feed can be created, and returns whether it is new.
+    pub(super) fn check_feed(&self, feed: &Feed) -> Result<bool, Failure> {
         let feeds = &self.index.feeds;
         match feeds.get(&row(feed.name.as_bytes())) {
-            Some(known) if (&known.prefix, &known.topic) == (&feed.prefix, &feed.topic) => {}
-            Some(_) => return Err(Failure::FeedExists),
-            None if feeds.len() >= FEEDS_MAX => return Err(Failure::FeedsFull),
-            None => {
-                self.adopt_source(source);
-                self.put_feed(feed);
+            Some(known) if (&known.prefix, &known.topic) == (&feed.prefix, &feed.topic) => {
+                Ok(false)
             }
+            Some(_) => Err(Failure::FeedExists),
+            None if feeds.len() >= FEEDS_MAX => Err(Failure::FeedsFull),
+            None => Ok(true),
+        }
+    }
+
+    /// Returns 0, the number of feeds removed.
+    pub(super) fn create_feed(&mut self, source: u64, feed: &Feed) -> Result<u64, Failure> {
+        if self.check_feed(feed)? {
+            self.adopt_source(source);
+            self.put_feed(feed);
         }
         Ok(0)
     }

@@ -64,6 +64,9 @@ impl Inspector for StoreInspector {
             let denied = denial(rights, Write, format!("lease {lease}").as_bytes(), Cause::NoRule);
             denied.iter().for_each(|denied| inspection.report(denied));
         }
+        if failure == Failure::FeedExists {
+            return denial(rights, Write, b"this feed", Cause::NoRule).map_or(Ok(()), Err);
+        }
         let Failure::Quota { bytes_max } = failure else { return Ok(()) };
         let quota = rights.all_byte_quotas().find(|quota| quota.bytes_max == bytes_max);
         let start = quota.and_then(|quota| quota.spans.first()).map(|span| span.start.clone());
@@ -121,6 +124,9 @@ impl Check<'_, '_> {
         match command {
             OutboxCommand::Transact { edit, outputs, .. } => {
                 self.edit(edit)?;
+                if outputs.iter().any(|output| !output.parcels.is_empty()) {
+                    self.limit_all();
+                }
                 for output in outputs {
                     let appended = output.parcels.iter().map(|it| (Append, &it.topic));
                     let consumed = output.jobs.iter().map(|it| (Consume, &it.group.topic));
@@ -130,7 +136,7 @@ impl Check<'_, '_> {
                 }
                 Ok(())
             }
-            OutboxCommand::CreateFeed { feed, .. } => {
+            OutboxCommand::CheckFeed { feed } | OutboxCommand::CreateFeed { feed, .. } => {
                 self.range(Read, &KeyRange::prefix(feed.prefix.clone()))?;
                 self.inspection.require(Append, feed.topic.as_bytes())
             }
@@ -256,8 +262,26 @@ impl<'r> Check<'_, 'r> {
         self.restrict().topics = restriction::topics(self.rights(), &[Append]);
     }
 
+    /// Applies the caller's own quota, and those of all keys that it may write.
+    fn limit_all(&mut self) {
+        let rights = self.rights();
+        for quota in rights.all_byte_quotas() {
+            let mut spans = quota.spans.iter();
+            if quota.spans.is_empty()
+                || spans.any(|it| rights.overlaps_range(Write, &it.start, &it.end))
+            {
+                self.limit(quota.into());
+            }
+        }
+    }
+
+    /// Applies a quota to keys, and to the outbox's records for the caller's topics.
     fn limit(&mut self, quota: Allowance) {
-        let quotas = &mut self.restrict().quotas;
+        let rights = self.rights();
+        let Restriction { quotas, topics, .. } = self.restrict();
+        if quotas.is_empty() {
+            *topics = restriction::topics(rights, &[Append]);
+        }
         if !quotas.contains(&quota) {
             quotas.push(quota);
         }

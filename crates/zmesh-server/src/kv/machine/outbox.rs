@@ -13,12 +13,13 @@ use bytes::Bytes;
 use super::capacity::Priority;
 use super::draft::{Access, Draft};
 use super::moment::Moment;
+use super::restricted::denied;
 use super::{KvMachine, failed};
 use crate::kv::command::edit::Edit;
 use crate::kv::command::outbox::{
     Entry, Item, Lane, OutboxCommand, OutboxQuery, OutboxResponse, Output,
 };
-use crate::kv::command::{KeyRange, LogTime, Response};
+use crate::kv::command::{Failure, KeyRange, LogTime, Response};
 use crate::kv::outbox::{
     BLOCKED, RESTORED, SOURCE, encode_entry, entry_of, entry_row, entry_rows, lane_row, number,
 };
@@ -123,8 +124,11 @@ impl KvMachine {
                 let response = self.transact_once(revision, checked, &edit, outputs, effects);
                 return response.map_or_else(|failure| failure.encode(), OutboxResponse::encode);
             }
+            OutboxCommand::CheckFeed { feed } => draft.check_feed(&feed).map(|_| 0),
             OutboxCommand::CreateFeed { source, feed } => draft.create_feed(source, &feed),
-            OutboxCommand::DeleteFeed { name } if !self.may_delete_feed(&name) => Ok(0),
+            OutboxCommand::DeleteFeed { name } if !self.may_delete_feed(&name) => {
+                return denied(Failure::FeedExists).encode();
+            }
             OutboxCommand::DeleteFeed { name } => Ok(draft.delete_feed(&name)),
             OutboxCommand::CopyKeys { topic } => {
                 draft.copy_keys(self.view(&moment), stamp, &topic);

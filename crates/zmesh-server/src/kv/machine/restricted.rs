@@ -17,7 +17,8 @@ use crate::kv::command::edit::{Edit, Step};
 use crate::kv::command::outbox::{Feed, OutboxResponse};
 use crate::kv::command::{EventQuery, Events, Failure, KeyRange, Operation, Response};
 use crate::kv::layout::{ELEMENTS, NOTIFICATIONS, Row, TRIMS, element_row, header_rows, trim_row};
-use crate::restriction::{Restriction, within};
+use crate::kv::outbox::entry_of;
+use crate::restriction::{Allowance, Restriction, within};
 
 /// In a failure, the number of an operation that no command has. It marks a denial.
 pub(super) const DENIED: u8 = u8::MAX;
@@ -58,10 +59,29 @@ impl KvMachine {
     /// Checks the changes of the command that is being applied against its quotas.
     pub(super) fn check_quotas(&self, changes: &Changes) -> Result<(), Response> {
         let Some(restriction) = &self.restriction else { return Ok(()) };
-        match self.meter.exceeded(&self.store, &restriction.quotas, changes) {
+        let exceeded = self.meter.exceeded(&self.store, &restriction.quotas, changes);
+        match exceeded.or_else(|| self.exceeded_by_outbox(restriction, changes)) {
             Some(quota) => Err(denied(Failure::Quota { bytes_max: quota.bytes_max })),
             None => Ok(()),
         }
+    }
+
+    /// The first quota that the records for the caller's topics have used up, if the changes would
+    /// add more. The records of deletions are never refused.
+    fn exceeded_by_outbox<'a>(
+        &self,
+        Restriction { topics, quotas, .. }: &'a Restriction,
+        changes: &Changes,
+    ) -> Option<&'a Allowance> {
+        let is_fed = |key| self.index.feeds.of(key).any(|it| topics.contains(it.topic.as_bytes()));
+        let mut written = changes.iter().filter(|(_, new)| new.is_some()).map(|(row, _)| row);
+        let adds_records = !quotas.is_empty()
+            && written.any(|row| match entry_of(row) {
+                Some((lane, _)) => !lane.is_acks,
+                None => Row::of(row).key().is_some_and(is_fed),
+            });
+        let overdue = adds_records.then(|| self.overdue_bytes(topics))?;
+        quotas.iter().find(|quota| overdue > quota.bytes_max)
     }
 
     /// Reads a page of the changes that the caller sees.
@@ -85,11 +105,11 @@ impl KvMachine {
         Ok(found)
     }
 
-    /// Whether the caller may delete a feed: it could have created it.
+    /// Whether the caller may delete a feed: it could have created it, or there is none.
     pub(super) fn may_delete_feed(&self, name: &[u8]) -> bool {
         self.restriction.as_ref().is_none_or(|restriction| {
             let is_it = |feed: &Feed| feed.name.as_bytes() == name;
-            self.index.feeds.list().iter().any(|it| is_it(it) && shows_feed(restriction, it))
+            self.index.feeds.list().iter().all(|it| !is_it(it) || shows_feed(restriction, it))
         })
     }
 }
@@ -160,6 +180,6 @@ fn collections<'a>(view: View<'a>, keys: &'a Ranges) -> impl Iterator<Item = u64
     rows.filter_map(|(_, header)| collection(header?.value()))
 }
 
-fn denied(failure: Failure) -> Response {
+pub(super) fn denied(failure: Failure) -> Response {
     Response::Failed { operation: DENIED, failure }
 }

@@ -77,11 +77,7 @@ impl Check<'_, '_> {
         let rights = self.rights();
         self.restrict_reads();
         self.restrict_writes();
-        for quota in rights.all_byte_quotas() {
-            if quota.spans.iter().any(|it| rights.overlaps_range(Write, &it.start, &it.end)) {
-                self.limit(quota.into());
-            }
-        }
+        self.limit_all();
         let verb = if rights.overlaps_range(Write, b"", b"") { Write } else { Read };
         match key.filter(|key| rights.allows(verb, key)) {
             Some(key) => self.inspection.require(verb, key),
