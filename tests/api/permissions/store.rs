@@ -318,3 +318,17 @@ async fn an_own_state_machine_needs_the_right_to_call_its_service() {
     denied(other.command("x".into()).await);
     denied(other.query("x".into()).await);
 }
+
+#[tokio::test]
+async fn a_status_shows_only_the_subjects_that_its_reader_may_use() {
+    let site = Site::start("red call red.>").await;
+    let server = site.cluster.node(0);
+    for subject in ["blue.a", "red.a"] {
+        server.on(subject).request_raw(|_| async { Ok(bytes::Bytes::new()) }).unwrap();
+    }
+    let own = zmesh::status::overview(site.cluster.client(), server.id(), super::DEADLINE);
+    let all = own.await.unwrap();
+    let rights = server.access().policy().rights(&super::client("red"));
+    assert_eq!(all.served, ["blue.a", "red.a"]);
+    assert_eq!(all.seen_with(&rights).served, ["red.a"]);
+}

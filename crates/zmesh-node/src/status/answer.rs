@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_protocol::access::{Rights, Verb};
 
 use super::{Build, Latency, Overview, Peer, RemoteNode, ReplicaStatus, SUBJECT, Status};
 use crate::error::ErrorCode;
@@ -32,7 +33,8 @@ pub(crate) fn serve_default(node: &Node, transport: Kind) -> Result<(), Register
             Some(node) => {
                 let status = node.status();
                 let build = Build::of(&status, transport);
-                encode(&Overview::new(&node, Status::new(status, None, Vec::new(), build)))
+                let overview = Overview::new(&node, Status::new(status, None, Vec::new(), build));
+                encode(&overview.seen_with(call.peer.rights()))
             }
             None => Err(shutting_down()),
         };
@@ -59,6 +61,15 @@ impl Overview {
         };
         overview.count("handler", &node.handled());
         overview
+    }
+
+    /// Removes the served patterns that have no subject which `rights` allow in some way.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn seen_with(mut self, rights: &Rights) -> Self {
+        let verbs = [Verb::Call, Verb::Publish, Verb::Serve, Verb::Subscribe];
+        self.served.retain(|pattern| verbs.iter().any(|verb| rights.overlaps(*verb, pattern)));
+        self
     }
 
     pub(super) fn count(&mut self, work: &str, durations: &Durations) {

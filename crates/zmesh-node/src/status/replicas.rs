@@ -31,14 +31,14 @@ pub fn serve(
     let (weak, replica) = (node.downgrade(), replica.map(replica::Replica::downgrade));
     let log: Arc<[_]> = log.iter().map(replica::Replica::downgrade).collect();
     node.on_system(SUBJECT, keys::Role::Client).concurrent(ANSWERS_MAX).request_raw(
-        move |_call| {
+        move |call| {
             let (weak, replica, build) = (weak.clone(), replica.clone(), build.clone());
-            let log = Arc::clone(&log);
+            let (log, rights) = (Arc::clone(&log), call.peer.rights().clone());
             async move {
                 let node = weak.upgrade().ok_or_else(shutting_down)?;
                 let replica = replica.and_then(|replica| replica.upgrade());
                 let log: Vec<_> = log.iter().filter_map(|replica| replica.upgrade()).collect();
-                encode(&Overview::of(&node, replica.as_ref(), &log, build).await)
+                encode(&Overview::of(&node, replica.as_ref(), &log, build).await.seen_with(&rights))
             }
         },
     )?;

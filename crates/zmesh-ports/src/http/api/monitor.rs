@@ -29,6 +29,9 @@ pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Bod
         writer.object(&fields, "nodes", |writer| {
             writer.list(state.roster.nodes(), |writer, known| {
                 let mut node = json!(known);
+                if !rights.is_unrestricted() {
+                    node["status"] = json!(known.status.clone().map(|it| it.seen_with(&rights)));
+                }
                 node["seen_ms_ago"] = known.seen.map(|seen| milliseconds(now - seen)).into();
                 writer.json(&node);
             });

@@ -22,7 +22,8 @@ const PEERS_MAX: usize = 64;
 
 /// Returns this node's status and, with `all`, that of every peer that has an address.
 pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
-    let own = mesh.overview().await;
+    let rights = request.credentials.rights();
+    let own = mesh.overview().await.seen_with(&rights);
     if !request.query()?.flag("all")? {
         return Ok(response::json(StatusCode::OK, &own));
     }
@@ -35,7 +36,7 @@ pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Bo
     let (mut nodes, mut silent) = (vec![own], Vec::new());
     for (status, peer) in queries.join_all().await {
         match status {
-            Ok(status) => nodes.push(status),
+            Ok(status) => nodes.push(status.seen_with(&rights)),
             // An embedded node need not serve its status.
             Err(AskError::Request(RequestError::Handler { .. })) => {}
             Err(_) => silent.push(peer),

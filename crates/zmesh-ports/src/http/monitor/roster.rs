@@ -65,7 +65,7 @@ pub(in crate::http) struct Known {
     /// Empty unless it has responded to the last survey.
     pub(super) figures: Figures,
     /// The last report, without its lists of other nodes.
-    status: Option<Overview>,
+    pub(in crate::http) status: Option<Overview>,
     /// When it was last up.
     #[serde(skip)]
     pub(in crate::http) seen: Option<Time>,
