@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use zmesh::link::dialer::DialerEvent;
 use zmesh::link::trust::{NotDialed, NotDialedReason};
-use zmesh::protocol::system::Labels;
+use zmesh::protocol::system::{Labels, RefuseReason};
 use zmesh::route::{Candidate, Filter};
 use zmesh::status::{AskError, Overview, Status};
 use zmesh::transport::Kind;
@@ -68,6 +68,7 @@ impl Client {
         match tokio::time::timeout(timeout, first).await {
             Ok(Ok(peer)) => {
                 let response_time = timeout.saturating_sub(deadline.saturating_since(clock.now()));
+                tokio::spawn(report_refusals(node.events()));
                 Ok(Self { node, peer, response_time, timeout, clock, deadline })
             }
             Ok(Err(failure)) => {
@@ -262,6 +263,28 @@ async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
         }
     }
     Err(no_response(node, connect))
+}
+
+/// Logs when a node stops accepting this command's key. The command goes on, because the key may be
+/// allowed again.
+async fn report_refusals(mut events: Events) {
+    let mut reported = BTreeSet::new();
+    while let Some(event) = next(&mut events).await {
+        let Event::Client { address, event } = event else { continue };
+        if let DialerEvent::ServerJoined { .. } = event {
+            reported.remove(&address);
+            continue;
+        }
+        let is_of_key = matches!(event, DialerEvent::Refused { reason: RefuseReason::Key })
+            || matches!(&event, DialerEvent::Closed { reason } if reason.contains("our key"));
+        if is_of_key && reported.insert(address.clone()) {
+            tracing::error!(
+                %address,
+                "REFUSED: the node no longer accepts this key, which is revoked or has expired; \
+                 nothing succeeds there unless an administrator allows it again"
+            );
+        }
+    }
 }
 
 /// Returns the next event. Missed events are ignored, because the caller needs only one of many

@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use zmesh::dump::{Counts, Export, ExportError, Report};
 use zmesh::kv::{self, KeyRange, Kv};
 use zmesh::replica::ClientError;
-use zmesh::{Effect, log};
+use zmesh::{Effect, ErrorCode, log};
 
 use super::client::Client;
 use super::failure::{Exit, Failure};
@@ -177,6 +177,14 @@ pub(super) async fn with_deadline<T>(
     })
 }
 
+/// The next step after a failed read.
+fn remedy(code: ErrorCode) -> &'static str {
+    match code == ErrorCode::Refused {
+        true => "dump only what you may read (--prefix), or use the key of an administrator",
+        false => QUORUM,
+    }
+}
+
 fn failed(error: &ExportError, args: &Args) -> Failure {
     if let ExportError::Kv(error) = error {
         let failure = Failure::from_code(error.code(), Effect::None, error);
@@ -192,11 +200,11 @@ fn failed(error: &ExportError, args: &Args) -> Failure {
             (kv::Error::Failed(kv::Failure::Behind { .. }), _) => {
                 "see `zmesh kv state` for the current revision".to_owned()
             }
-            _ => QUORUM.to_owned(),
+            _ => remedy(error.code()).to_owned(),
         });
     }
     if let ExportError::Log(error) = error {
-        return Failure::from_code(error.code(), Effect::None, error).next(QUORUM);
+        return Failure::from_code(error.code(), Effect::None, error).next(remedy(error.code()));
     }
     if let ExportError::TopicRemade { .. } = error {
         return Failure::from_error(Exit::Refused, error).next("run the command again");

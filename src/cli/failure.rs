@@ -91,7 +91,10 @@ impl Failure {
 
     /// Creates a failure whose exit code is derived from `code` and `effect`.
     pub(crate) fn from_code(code: ErrorCode, effect: Effect, error: &dyn Error) -> Self {
-        Self { code: Some(code), ..Self::from_error(Exit::of(code, effect), error) }
+        // The code is printed in front of the message.
+        let text = chain(error);
+        let message = text.strip_prefix(&format!("{code}: ")).unwrap_or(&text);
+        Self::coded(Exit::of(code, effect), code, message)
     }
 
     /// Creates a failure with an error code and an explicit exit code.

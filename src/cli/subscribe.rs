@@ -129,6 +129,9 @@ async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Mes
             Err(Loss::Log(error)) => {
                 return Err(Failure::from_code(error.code(), Effect::None, &error));
             }
+            Err(loss @ Loss::Denied(_)) => {
+                return Err(Failure::from_code(loss.code(), Effect::None, &loss));
+            }
             Err(loss) => {
                 return Err(Failure::from_code(loss.code(), Effect::None, &loss)
                     .next("use another --policy, or share the work: --group NAME"));

@@ -170,9 +170,11 @@ impl Access {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn change(&self, changes: impl IntoIterator<Item = Change>) -> Result<u64, Error> {
-        let (by, changes) = (self.author(), changes.into_iter().collect());
-        let command = PolicyCommand::Change { by, changes };
-        Ok(self.kv().change_policy(&command).await??)
+        let (changes, clock) = (changes.into_iter().collect(), self.node.clock());
+        let deadline = clock.now() + self.timeout;
+        let command = PolicyCommand::Change { changes, by: self.author().await };
+        let kv = self.kv().with_timeout(deadline.saturating_since(clock.now()));
+        Ok(kv.change_policy(&command).await??)
     }
 
     /// Generates a bearer token for an identity. The store keeps only its hash, so it cannot be
@@ -203,15 +205,20 @@ impl Access {
     }
 
     /// How the audit topic names this node as the author of a change.
-    fn author(&self) -> String {
+    async fn author(&self) -> String {
         if let Some(identity) = self.node.behalf() {
             return identity.name().to_string();
         }
         let Some(key) = self.node.keys().map(|keys| keys.public()) else {
             return self.node.id().to_string();
         };
-        match self.policy().identify_key(&key) {
-            Some(identity) => identity.name().to_string(),
+        if let Some(identity) = self.policy().identify_key(&key) {
+            return identity.name().to_string();
+        }
+        // A node that has just started has no copy of the policy yet.
+        let stored = self.kv().with_timeout(self.timeout / 2).policy().await.unwrap_or_default();
+        match stored.identities.iter().find(|(_, account)| account.keys.contains(&key)) {
+            Some((name, _)) => name.to_string(),
             None => format!("{} with key {key}", self.node.id()),
         }
     }

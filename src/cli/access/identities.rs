@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use zmesh::NodeId;
-use zmesh::access::{Account, Change, Who};
+use zmesh::access::{Account, Change, Quota, Scope, Who};
 use zmesh::keys::{PublicKey, Role};
 
 use super::super::failure::{Exit, Failure};
@@ -47,7 +47,7 @@ pub(in crate::cli) struct Revoke {
 /// Arguments of `zmesh access remove`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Remove {
-    /// Name of the identity. Its rules remain.
+    /// Name of the identity. The rules and the quota for exactly this name are removed too.
     name: NodeId,
 }
 
@@ -120,5 +120,13 @@ pub(super) async fn revoke(args: &Revoke, session: &Session<'_>) -> Result<(), F
 }
 
 pub(super) async fn remove(args: &Remove, session: &Session<'_>) -> Result<(), Failure> {
-    session.change(vec![Change::RemoveIdentity(args.name.clone())]).await
+    let policy = session.read().await?;
+    let is_it = |who: &Who| who.as_str() == args.name.as_str();
+    let rules = policy.rules.into_iter().filter(|rule| is_it(rule.who()));
+    let scopes = policy.quotas.into_iter().map(|quota| quota.scope);
+    let scopes = scopes.filter(|scope| matches!(scope, Scope::Identity(who) if is_it(who)));
+    let mut changes = vec![Change::RemoveIdentity(args.name.clone())];
+    changes.extend(rules.map(Change::Withdraw));
+    changes.extend(scopes.map(|scope| Change::SetQuota(Quota::new(scope, None, None))));
+    session.change(changes).await
 }

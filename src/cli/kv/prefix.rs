@@ -130,7 +130,9 @@ async fn refuse_mirrored(store: &Store, prefix: &Bytes) -> Result<(), Failure> {
         return Ok(());
     }
     let mut marks = store.kv().list(KeyRange::prefix(MARKS)).keys_only().pages();
-    while let Some(page) = store.read(marks.next()).await? {
+    // Permissions need feature level 4, where the store itself refuses the one write.
+    let unless_denied = |it: Failure| if it.is(ErrorCode::Refused) { Ok(None) } else { Err(it) };
+    while let Some(page) = store.read(marks.next()).await.or_else(unless_denied)? {
         for mark in &page.entries {
             let mirrored = mark.key.slice(MARKS.len()..);
             let Some(shared) = overlap(prefix, &mirrored) else { continue };

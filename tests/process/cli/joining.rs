@@ -263,3 +263,56 @@ async fn new_cluster_stays_usable_after_the_restore_of_an_old_one() {
     let of_client = machines.ok("token create");
     assert_eq!(machines.ok(&format!("kv get colour --join-token {of_client}")), "green");
 }
+
+/// Starts `a` with the restricted identity `red`, and returns the flags of its commands.
+fn with_tenant(machines: &mut Machines) -> String {
+    machines.init();
+    let (node, key) = (machines.ok("key show a/node.key"), machines.ok("key new red.key"));
+    machines.ok(&format!("access add red --key {key}"));
+    machines.ok("access grant red read,write red/");
+    machines.ok("access grant red subscribe red.>");
+    machines.ok("access enforce on");
+    format!("--connect {}#{node} --key-file red.key", machines.address("a"))
+}
+
+#[test]
+fn restricted_identity_clears_its_prefix_and_leaves_no_rules_behind() {
+    let mut machines = Machines::new();
+    let red = with_tenant(&mut machines);
+    machines.ok(&format!("kv set red/a 1 {red}"));
+    assert!(machines.ok(&format!("kv clear --prefix red/ {red}")).ends_with("1 keys cleared"));
+    let dump = machines.run(&format!("dump --prefix blue {red}")).stderr;
+    assert!(dump.matches("REFUSED").count() == 1 && dump.contains("you may read"), "{dump}");
+
+    machines.ok("access grant red* read common/");
+    machines.ok("access quota --identity red --bytes 4KiB");
+    machines.ok("access remove red");
+    let policy = machines.ok("access show");
+    assert!(
+        policy.contains("common/") && !policy.contains("red/") && !policy.contains("4096"),
+        "{policy}"
+    );
+    let audit = machines.ok("access audit");
+    assert!(audit.contains("by operator") && !audit.contains("by cli-"), "{audit}");
+}
+
+#[tokio::test]
+async fn running_command_says_that_its_key_is_revoked() {
+    let mut machines = Machines::new();
+    let red = with_tenant(&mut machines);
+    let mut watch = zmesh(machines.dir.path());
+    watch.args(format!("kv watch --prefix red/ --timeout 30s {red}").split(' '));
+    let log = || File::options().create(true).append(true).open(machines.dir.path().join("b.log"));
+    let child = watch.stdout(log().unwrap()).stderr(log().unwrap()).spawn().unwrap();
+    machines.running.insert("b", child);
+    until("the watch runs", async || {
+        machines.ok("kv set red/a seen");
+        machines.log("b").contains("seen").then_some(())
+    })
+    .await;
+    machines.ok("access revoke red");
+    let is_told = || machines.log("b").contains("no longer accepts this key");
+    until("the refusal is logged", async || is_told().then_some(())).await;
+    let audit = machines.ok("access audit");
+    assert!(!audit.contains("unknown may not"), "{audit}");
+}

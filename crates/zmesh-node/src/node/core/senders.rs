@@ -106,7 +106,15 @@ impl<T> Core<T> {
         let Some(Origin { route, remote, behalf, .. }) = sender.origin() else {
             return Sender::default();
         };
-        self.cached(*route, remote.as_ref(), behalf.as_ref().map(Behalf::as_str))
+        let current = self.cached(*route, remote.as_ref(), behalf.as_ref().map(Behalf::as_str));
+        // The name of a revoked key is no longer known, but its denials should have it.
+        match current.origin().zip(sender.identity()) {
+            Some((origin, former)) if current.role() == Role::Revoked && behalf.is_none() => {
+                let revoked = Identity::new(former.name().clone(), Role::Revoked);
+                Sender::new(origin.clone(), Some(revoked), &self.policy)
+            }
+            Some(_) | None => current,
+        }
     }
 
     /// A reachable node as a sender, if the policy limits it.
