@@ -61,6 +61,7 @@ fn as_pattern(denied: Denied, start: &[u8], end: &[u8]) -> Denied {
     }
 }
 
+#[expect(clippy::missing_errors_doc, reason = "each check fails with its denial")]
 impl<'a> Inspection<'a> {
     pub(super) fn new(rights: &'a Rights, guard: &'a Guard, charges: bool) -> Self {
         Self { rights, guard, is_metered: charges && rights.has_rate_quota(), charged: None }
