@@ -33,10 +33,11 @@ impl Nats {
         sent.map_err(|error| error.to_string())
     }
 
-    /// Returns the next payload or `PONG`.
+    /// Returns the next payload or `PONG`. The port's own `PING` may come at any time.
     fn receive(&mut self) -> Said<String> {
         let mut lines = (&mut self.stream).lines().map_while(Result::ok);
-        let line = lines.find(|line| !line.starts_with("MSG ")).ok_or("no reply")?;
+        let line =
+            lines.find(|line| !line.starts_with("MSG ") && line != "PING").ok_or("no reply")?;
         if line.starts_with("-ERR") { Err(line) } else { Ok(line) }
     }
 
