@@ -324,11 +324,11 @@ async fn a_status_shows_only_the_subjects_that_its_reader_may_use() {
     let site = Site::start("red call red.>").await;
     let server = site.cluster.node(0);
     for subject in ["blue.a", "red.a"] {
-        server.on(subject).request_raw(|_| async { Ok(bytes::Bytes::new()) }).unwrap();
+        server.on(subject).request_raw(|_| async { Ok(Bytes::new()) }).unwrap();
     }
-    let own = zmesh::status::overview(site.cluster.client(), server.id(), super::DEADLINE);
+    let own = zmesh::status::overview(site.cluster.client(), server.id(), DEADLINE);
     let all = own.await.unwrap();
-    let rights = server.access().policy().rights(&super::client("red"));
+    let rights = server.access().policy().rights(&client("red"));
     assert_eq!(all.served, ["blue.a", "red.a"]);
     assert_eq!(all.seen_with(&rights).served, ["red.a"]);
 }
