@@ -91,7 +91,7 @@ impl Failure {
 
     /// Creates a failure whose exit code is derived from `code` and `effect`.
     pub(crate) fn from_code(code: ErrorCode, effect: Effect, error: &dyn Error) -> Self {
-        // The code is printed in front of the message.
+        // The code is printed in front of the message, and some errors begin with it.
         let text = chain(error);
         let message = text.strip_prefix(&format!("{code}: ")).unwrap_or(&text);
         Self::coded(Exit::of(code, effect), code, message)
