@@ -49,16 +49,18 @@ pub struct Inspection<'a> {
     charged: Option<(Verb, Bytes)>,
 }
 
-/// Shows a denied range as in a rule, if it consists of the keys with a prefix.
+/// Shows a denied range as in a rule, if it consists of one key or of the keys with a prefix.
 fn as_pattern(denied: Denied, start: &[u8], end: &[u8]) -> Denied {
     let is_prefix = match start.split_last().zip(end.split_last()) {
         Some(((last, rest), (next, same))) => rest == same && last.checked_add(1) == Some(*next),
         None => start.is_empty() && end.is_empty(),
     };
-    match is_prefix {
-        true => Denied::new(denied.who, denied.verb, &[start, b"*"].concat(), denied.cause),
-        false => denied,
+    let is_key = end.strip_suffix(&[0]) == Some(start);
+    if !is_prefix && !is_key {
+        return denied;
     }
+    let what = [start, if is_prefix { &b"*"[..] } else { &[] }].concat();
+    Denied::new(denied.who, denied.verb, &what, denied.cause)
 }
 
 #[expect(clippy::missing_errors_doc, reason = "each check fails with its denial")]
