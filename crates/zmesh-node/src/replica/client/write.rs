@@ -114,7 +114,8 @@ impl Client {
             let ours = self.cluster.unwrap_or(cluster);
             match self.key {
                 Some(key) if level >= NAMES_LEVEL => {
-                    return Ok(Some(Name { id: key.id(), cluster: ours, began: key.began() }));
+                    let (id, began) = (key.id(), key.began());
+                    return Ok(Some(Name { id, cluster: ours, began, is_early: false }));
                 }
                 Some(_) if self.node.is_stopped() => {
                     return Err(ClientError::Stopped { effect: Effect::None });
@@ -131,7 +132,8 @@ impl Client {
                 // The members may not have agreed on the level yet. They then either agree before
                 // the command is applied, or reject the command.
                 None if supported.max(level) >= NAMES_LEVEL && ours == cluster => {
-                    let name = Name { id: self.generate_name(), cluster, began: applied };
+                    let (id, is_early) = (self.generate_name(), level < NAMES_LEVEL);
+                    let name = Name { id, cluster, began: applied, is_early };
                     let mut names = self.shared.names.lock();
                     let has_capacity = names.len() < NAMES_MAX;
                     names.extend(has_capacity.then_some(name));
@@ -181,6 +183,14 @@ impl Client {
                     Some(Outcome::Refused(SessionError::Expired)) if !attempts.is_uncertain() => {
                         identity.settle();
                         return None;
+                    }
+                    // A lost attempt may still arrive after the agreement, so the command must keep
+                    // its name.
+                    Some(Outcome::Refused(SessionError::Expired))
+                        if identity.is_early() && self.has_time(deadline) =>
+                    {
+                        self.pause(&mut attempts, deadline).await;
+                        continue;
                     }
                     Some(Outcome::Refused(SessionError::Full)) if self.has_time(deadline) => {
                         if !identity.evict_lost() {
@@ -272,4 +282,49 @@ fn outcome(applied: &Applied, acks: Acks) -> Option<Outcome> {
         return Some(Outcome::Done { index: applied.index, response: Bytes::new() });
     }
     Outcome::decode(&applied.response)
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::keys::Role;
+    use crate::node::route::Filter;
+    use crate::node::{HandlerError, Node};
+    use crate::replica::ack::AckLevel;
+    use crate::replica::{labels, levels, operation};
+
+    /// The first attempt is lost in an election, and the second precedes the agreement on a level.
+    #[tokio::test]
+    async fn first_write_to_a_forming_cluster_outlasts_an_election() {
+        const LONG: Duration = Duration::from_secs(60);
+        let replica = Node::builder("replica").bind("tcp://127.0.0.1:0").start().unwrap();
+        replica.set_system_label(&labels::raft_id_label("s"), Some("1".to_owned()));
+        replica.set_system_label(&labels::cluster_label("s"), Some(uuid::Uuid::max().to_string()));
+        replica.set_system_label(levels::LEVEL_LABEL, Some(NAMES_LEVEL.to_string()));
+        let attempts = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&attempts);
+        let handler = move |call: crate::node::Call| {
+            let mut seen = seen.lock();
+            seen.push(call.payload);
+            let outcome = match seen.len() {
+                1 => Err(HandlerError::new(ErrorCode::QuorumFailed, "lost")),
+                2 => Ok(Outcome::Refused(SessionError::Expired)),
+                _ => Ok(Outcome::Done { index: 9, response: "done".into() }),
+            };
+            std::future::ready(outcome.map(|outcome| {
+                let (level, response) = (AckLevel::Quorum, outcome.encode());
+                operation::encode(&Applied { index: 9, term: 1, level, response })
+            }))
+        };
+        replica.on_system("_s.command", Role::Client).request_raw(handler).unwrap();
+        let node = Node::builder("client").connect(replica.address().unwrap()).start().unwrap();
+        node.wait_for_peers(&Filter::any(), 1, LONG).await.unwrap();
+
+        let client = Client::new(&node, "s").with_timeout(LONG);
+        assert_eq!(client.command("write".into()).await.unwrap().1.response, "done");
+        let attempts = attempts.lock();
+        assert_eq!(attempts[1..], [attempts[0].clone(), attempts[0].clone()], "one name");
+    }
 }
