@@ -15,7 +15,7 @@ use zmesh::replica::{FEATURE_LEVEL, ReplicaSettings};
 use zmesh::transport::Options;
 use zmesh::transport::memory::Network;
 use zmesh::wal::MemoryDisk;
-use zmesh::{Address, ErrorCode, Headers, Node};
+use zmesh::{Address, ErrorCode, Headers, Node, Wall};
 use zmesh_server::mutant;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
@@ -37,7 +37,11 @@ impl Site {
     /// Starts one member on this thread, so that time can be paused and mistakes planted.
     async fn with_log_groups(groups: u16) -> Self {
         let (network, address) = (Network::new(1), Address::tcp("memory", 7_000));
-        let node = |name| Node::builder(name).transport(network.transport(Options::default()));
+        // The system's wall clock would stand almost still while paused time advances.
+        let wall = Wall::set_by_hand(Duration::from_millis(Wall::system().unix_ms()));
+        let node = |name| {
+            Node::builder(name).wall(wall.clone()).transport(network.transport(Options::default()))
+        };
         let member = node("member").bind(address.clone()).start().unwrap();
         let mut settings = ReplicaSettings::new("/data", vec![member.id().clone()]);
         (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (8 << 20, 0);

@@ -21,6 +21,7 @@ use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode};
 use zmesh_testkit::raw::Raw;
 use zmesh_testkit::scale;
+use zmesh_testkit::waiting::until;
 
 const NAME: &str = "counter";
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -250,7 +251,8 @@ async fn command_with_an_id_is_applied_once_across_nodes_and_leaders() {
         for node in 0..cluster.nodes() {
             let address = cluster.node(node).address().unwrap().clone();
             let mut raw = Raw::join(&format!("stranger-{round}-{node}"), &address).await;
-            let answer = raw.request("_counter.command", &submission).await.unwrap();
+            let submit = async || raw.request("_counter.command", &submission).await.ok();
+            let answer = until("an outcome after the election", submit).await;
             // The outcome follows the index and the term in the reply.
             outcomes.push(answer.slice(17..));
         }
