@@ -14,7 +14,7 @@ use imports::Imports;
 /// Top-level modules, lowest layer first. A module may import from its own layer and lower ones.
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
-    &["memory", "origin", "tier", "timestamp"],
+    &["memory", "origin", "tier", "timestamp", "watch"],
     &["keys"],
     &["transport"],
     &["protocol"],
@@ -115,6 +115,19 @@ fn imports() -> impl Iterator<Item = Imports> {
         let files = sources(&folder);
         Imports::read(files.iter().map(|(file, text)| (&file[folder.len() + 1..], text.as_str())))
     })
+}
+
+/// tokio picks a branch of an unbiased `select!`, and the order in which a watch channel wakes its
+/// receivers, with a generator that a simulation cannot seed.
+#[test]
+fn simulated_code_uses_no_randomness_of_tokio() {
+    for (file, text) in ["crates/zmesh-node/src", "crates/zmesh-server/src"].map(sources).concat() {
+        let code = code(&text);
+        let is_biased = |branches: &str| branches.trim_start().starts_with("biased;");
+        assert!(code.split("select! {").skip(1).all(is_biased), "{file}: add `biased;`");
+        let is_import = |line: &str| line.starts_with("use tokio::sync") && line.contains("watch");
+        assert!(!code.lines().any(is_import), "{file}: use `zmesh_base::watch`");
+    }
 }
 
 #[test]

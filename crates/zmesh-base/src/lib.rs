@@ -14,6 +14,7 @@ pub mod text;
 pub mod tier;
 pub mod time;
 pub mod timestamp;
+pub mod watch;
 
 pub use error::{Effect, ErrorCode};
 pub use id::{Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId};

@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tokio::sync::watch;
 pub use zmesh_protocol::access::{
     AUDIT_TOPIC, Account, ByteQuota, Cause, Change, Decision, Definition, Denied, Identity,
     InvalidPolicy, JoinToken, POLICY_BYTES_MAX, Policy, Quota, Redemption, Rejected, Rights, Rule,
@@ -112,8 +111,8 @@ impl Access {
 
     /// Follows the policy. It also changes, with the same revision, when a credential expires.
     #[doc(hidden)]
-    pub fn changes(&self) -> watch::Receiver<Arc<Policy>> {
-        self.node.guard().changes()
+    pub fn changes(&self) -> tokio::sync::watch::Receiver<Arc<Policy>> {
+        self.node.guard().policy.subscribe_unordered()
     }
 
     /// Like [`Builder::policy_file`], for a running node that has none.

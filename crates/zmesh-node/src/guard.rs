@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
+use zmesh_base::watch;
 use zmesh_protocol::access::{Denied, Meter, Policy, Rights, Verb};
 
 use crate::time::Clock;
@@ -21,7 +22,7 @@ pub(crate) use denials::Denials;
 #[derive(Debug)]
 pub(crate) struct Guard {
     clock: Clock,
-    policy: watch::Sender<Arc<Policy>>,
+    pub(crate) policy: watch::Sender<Arc<Policy>>,
     meter: Mutex<Meter>,
     denied: AtomicU64,
     unreported: Mutex<Denials>,

@@ -61,7 +61,8 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
+use zmesh_base::watch;
 
 pub use self::any::Any;
 pub(crate) use self::body::{Body, Encoded};

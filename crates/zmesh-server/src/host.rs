@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use zmesh_base::watch;
 use zmesh_node::access::{Membership, POLICY_FILE};
 
 use crate::id::NodeId;

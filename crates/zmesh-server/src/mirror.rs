@@ -292,15 +292,17 @@ impl Mirror {
     ) -> Result<Infallible, MirrorError> {
         let name = checkpoint::lock_name(&self.what);
         let guard = tokio::select! {
-            guard = store.lock(&name, LOCK_TTL) => guard?,
+            biased;
             promoted = promotion::wait(store, &self.what) => return promoted,
+            guard = store.lock(&name, LOCK_TTL) => guard?,
         };
         if last_error.take().is_some() {
             tracing::info!(what = %self.what, "mirror resumed");
         }
         let Err(error) = tokio::select! {
-            stopped = self.copy(store) => stopped,
+            biased;
             () = guard.lost() => Err(MirrorError::Overtaken),
+            stopped = self.copy(store) => stopped,
         };
         // Best effort: the lock is also released when its lease expires.
         if let MirrorError::Ended(_) = error {
@@ -324,8 +326,9 @@ impl Mirror {
             }
         };
         tokio::select! {
-            stopped = copying => stopped,
+            biased;
             stopped = self.observe(store) => stopped,
+            stopped = copying => stopped,
         }
     }
 

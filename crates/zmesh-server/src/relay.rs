@@ -74,7 +74,7 @@ impl Drop for Relay {
 }
 
 async fn while_leading(ends: &Ends) {
-    let mut leadership = ends.store.leadership();
+    let mut leadership = ends.store.leadership_in_order();
     loop {
         if leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_err() {
             return;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
 use uuid::Uuid;
+use zmesh_base::watch;
 use zmesh_protocol::access::Definition;
 
 use super::selector::Version;

@@ -11,7 +11,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
+use zmesh_base::watch;
 use zmesh_protocol::access::Policy;
 
 use super::copy::{self, PolicyCopy};

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use zmesh_base::watch;
 
 use super::audit;
 use super::copy::PolicyCopy;
@@ -91,7 +91,7 @@ async fn audit_changes(
     mut tables: watch::Receiver<Arc<PolicyTable>>,
 ) {
     let Some(log) = log else { return std::future::pending().await };
-    let mut leadership = store.leadership();
+    let mut leadership = store.leadership_in_order();
     loop {
         if tables.wait_for(|table| !table.journal.is_empty()).await.is_err()
             || leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_err()

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tokio::sync::watch;
+use zmesh_base::watch;
 
 use super::error::Error;
 use super::follower::Follower;

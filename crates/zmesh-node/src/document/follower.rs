@@ -9,8 +9,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::AbortHandle;
+use zmesh_base::watch;
 
 use super::error::Error;
 use super::holder::{Draft, Gap, Holder};

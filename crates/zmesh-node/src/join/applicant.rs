@@ -119,8 +119,9 @@ impl Applicant<'_> {
             let ready = links.iter().filter(|(_, link)| link.is_ready);
             let next = ready.min_by_key(|(_, link)| link.asked).map(|(id, _)| *id);
             let event = tokio::select! {
-                event = poll_fn(|cx| transport.poll_event(cx)) => Some(event),
+                biased;
                 () = &mut pause => None,
+                event = poll_fn(|cx| transport.poll_event(cx)) => Some(event),
             };
             match (event, next) {
                 (Some(event), _) => {

@@ -48,7 +48,7 @@ async fn admit(call: Call, log_groups: u16) -> Result<Bytes, HandlerError> {
     // A key that is already admitted needs no quorum.
     if list.role(&key) == Role::Revoked {
         let timeout = call.peer.time_left().unwrap_or(Duration::ZERO);
-        let (access, mut policies) = (access.with_timeout(timeout), node.access().changes());
+        let (access, mut policies) = (access.with_timeout(timeout), node.guard().changes());
         let revision = access.change([Change::Redeem(redemption)]).await.map_err(failed)?;
         tracing::info!(identity = %name, %role, %key, "a join token has admitted a key");
         // The newcomer dials as soon as it has the reply.

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use zmesh_base::watch;
 
 use super::core::{Core, Settings, system_bytes_max};
 use super::driver::Driver;

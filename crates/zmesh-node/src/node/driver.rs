@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::watch;
 use tokio::time::Sleep;
+use zmesh_base::watch;
 
 use super::Node;
 use super::busy_poll::BusyPoll;

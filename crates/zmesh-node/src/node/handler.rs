@@ -150,6 +150,7 @@ impl Peer {
             }
         };
         tokio::select! {
+            biased;
             () = self.receiver.shared.unfinished.cancelled(self.route, self.request) => {}
             () = late => {}
         }

@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use zmesh_base::watch;
 
 use super::Node;
 use super::tally::{Counted, Tally};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use zmesh_base::watch;
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 
 use super::Node;

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
+use zmesh_base::watch;
 
 use super::burst::{BURST_BYTES_MAX, Burst};
 use super::core::{Core, Message, Reply};

@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use uuid::Uuid;
+use zmesh_base::watch;
 
 use super::ack::Applied;
 use super::ack::{Acknowledged, Acks};
@@ -168,7 +169,13 @@ impl Replica {
     }
 
     /// Watches the current leader.
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership> {
+        self.handle.shared.leadership.subscribe_unordered()
+    }
+
+    /// Like [`leadership`](Self::leadership), for tasks that a simulation must replay.
+    #[doc(hidden)]
+    pub fn leadership_in_order(&self) -> watch::Receiver<Leadership> {
         self.handle.shared.leadership.subscribe()
     }
 
@@ -179,8 +186,8 @@ impl Replica {
     }
 
     /// Watches the set of in-sync voters, which is empty while this replica is not the leader.
-    pub fn in_sync(&self) -> watch::Receiver<InSync> {
-        self.handle.shared.in_sync.subscribe()
+    pub fn in_sync(&self) -> tokio::sync::watch::Receiver<InSync> {
+        self.handle.shared.in_sync.subscribe_unordered()
     }
 
     /// Waits until the cluster has formed and this replica has a leader.
@@ -194,7 +201,7 @@ impl Replica {
     ///
     /// Safe to drop and to call again.
     pub async fn ready(&self, timeout: Duration) -> Result<NodeId, ReplicaError> {
-        let mut leadership = self.leadership();
+        let mut leadership = self.leadership_in_order();
         let wait = async {
             loop {
                 let leader = leadership.borrow_and_update().leader.clone();
@@ -350,7 +357,7 @@ impl Replica {
     ///
     /// Nothing is lost if the future is dropped.
     pub async fn stopped(&self) -> Stopped {
-        let mut leadership = self.leadership();
+        let mut leadership = self.leadership_in_order();
         loop {
             if let Phase::Stopped(stopped) = &*self.handle.shared.progress.lock() {
                 return stopped.clone();

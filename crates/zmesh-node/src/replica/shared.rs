@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::futures::Notified;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
+use zmesh_base::watch;
 
 use super::ack::Acks;
 use super::admission::Admission;

@@ -165,6 +165,7 @@ impl Service {
                 }
             };
             tokio::select! {
+                biased;
                 () = changed => {}
                 () = self.work.notified() => {}
                 () = sleep => {}
@@ -404,6 +405,7 @@ impl Service {
             }
             seen.revision = page.revision;
             tokio::select! {
+                biased;
                 () = &mut changed => {}
                 () = tokio::time::sleep_until(self.clock.instant(until)) => {}
                 () = call.peer.cancelled() => return Err(HandlerError::refused("the request was cancelled")),

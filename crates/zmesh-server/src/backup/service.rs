@@ -98,6 +98,7 @@ impl Backups {
             self.waiting.retain(|requester| !requester.is_closed());
             let has_capacity = self.waiting.len() < REQUESTS_MAX;
             tokio::select! {
+                biased;
                 Some(next) = self.requests.recv(), if has_capacity => self.waiting.push(next),
                 () = tokio::time::sleep(tick) => {}
             }

@@ -113,8 +113,8 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
 
 fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
     tokio::spawn(key_scans::run(replica));
-    tokio::spawn(releaser::run(replica.downgrade(), replica.leadership()));
-    let (weak, mut leadership) = (replica.downgrade(), replica.leadership());
+    tokio::spawn(releaser::run(replica.downgrade(), replica.leadership_in_order()));
+    let (weak, mut leadership) = (replica.downgrade(), replica.leadership_in_order());
     tokio::spawn(async move {
         loop {
             if leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_err() {

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use zmesh_base::watch;
 
 use super::checkpoint::{self, Checkpoint};
 use super::outbox::Relayed;
@@ -79,8 +79,9 @@ pub(super) async fn copy(
         copied_schedule,
     };
     let Err(error) = tokio::select! {
-        stopped = records.follow() => stopped,
+        biased;
         stopped = records.report() => stopped,
+        stopped = records.follow() => stopped,
     };
     let MirrorError::Log(Error::Refused(refusal)) = error else { return Err(error) };
     if refusal == Refusal::TopicUnknown && target::view(&records.source).await?.is_none() {

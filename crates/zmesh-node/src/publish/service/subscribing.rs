@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
-use tokio::sync::watch;
+use zmesh_base::watch;
 use zmesh_protocol::access::{Denied, Verb};
 
 use super::Service;
@@ -318,14 +318,15 @@ impl Task {
                 }
             };
             tokio::select! {
+                biased;
+                changed = rights.changed() => match (changed, service.node.upgrade()) {
+                    (Ok(()), Some(node)) => service.end_denied(&node),
+                    _ => return,
+                },
                 event = events.next() => match event {
                     Ok(Some(event)) => service.take_event(&event),
                     Ok(None) => return,
                     Err(_lagged) => service.subscribing.lock().table.joined(None),
-                },
-                changed = rights.changed() => match (changed, service.node.upgrade()) {
-                    (Ok(()), Some(node)) => service.end_denied(&node),
-                    _ => return,
                 },
                 () = service.work.notified() => {}
                 () = sleep => {}

@@ -14,7 +14,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs whenever the replica is the leader, until the replica is dropped.
 pub(super) fn run(replica: &Replica) -> impl Future<Output = ()> + use<> {
-    let (replica, mut leadership) = (replica.downgrade(), replica.leadership());
+    let (replica, mut leadership) = (replica.downgrade(), replica.leadership_in_order());
     async move {
         let (mut last, mut is_warned) = (KeyScan::default(), false);
         while leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_ok() {

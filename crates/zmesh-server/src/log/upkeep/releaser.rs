@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
+use zmesh_base::watch;
 
 use super::{TIMEOUT, upgrade};
 use crate::consensus::Role;

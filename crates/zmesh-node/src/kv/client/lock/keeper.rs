@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use zmesh_base::watch;
 
 use super::{Fence, is_gone};
 use crate::error::ErrorCode;

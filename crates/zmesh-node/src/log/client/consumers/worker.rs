@@ -8,7 +8,7 @@ mod prefetch;
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use zmesh_base::watch;
 
 use super::error::GroupError;
 use super::group::Group;

@@ -6,7 +6,8 @@
 use std::ops::Deref;
 use std::time::Duration;
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
+use zmesh_base::watch;
 
 use crate::log::client::consumers::delivery::Delivery;
 use crate::log::client::consumers::error::GroupError;

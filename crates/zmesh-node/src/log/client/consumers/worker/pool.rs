@@ -11,9 +11,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task::{self, JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
+use zmesh_base::watch;
 
 use super::job::{Job, JobError};
 use super::prefetch::{Prefetch, WAIT_MAX};
