@@ -164,6 +164,7 @@ async fn catch_up() -> Evidence {
     let wal = wal::Options { segment_bytes: 128 << 10, reserve_bytes: 0, ..Default::default() };
     let mut site = Site::of(TestCluster::builder(3).memory_disks().options(options).wal(wal)).await;
     site.clients.kv.require_level().await.unwrap();
+    wait_for_level(&site.cluster, FEATURE_LEVEL).await;
     site.cluster.stop(ABSENT).await;
     let evidence = Evidence::begin(&mut site).await;
     truncate_logs(&site, ABSENT).await;
