@@ -1,9 +1,10 @@
 //! Everything that differs between operating systems. No other module has a platform `cfg`.
 //!
-//! A build without default features needs only [`ipc`] and [`permissions`], which compile
+//! A build without default features needs only [`cpu`], [`ipc`] and [`permissions`], which compile
 //! everywhere. The modules behind the `system` feature need Unix: each has a Linux version and a
 //! portable one for macOS.
 
+pub mod cpu;
 #[cfg(feature = "system")]
 pub mod fs;
 pub mod ipc;

@@ -362,7 +362,8 @@ macro_rules! all_fixtures {
         conformance!(tcp_curve, Curve::<keys::Zmq>(Default::default()), contract [$($case),*]);
         conformance!(native_tcp, NativeTcp("tcp://127.0.0.1:0"), contract [$($case),*]);
         conformance!(native_tcp_ipv6, NativeTcp("tcp://[::1]:0"), contract [$($case),*]);
-        conformance!(native_curve, Curve::<keys::Native>(Default::default()), contract [$($case),*]);
+        conformance!(native_curve, Curve::<keys::WithoutTls>(Default::default()), contract [$($case),*]);
+        conformance!(native_tls, Curve::<keys::Native>(Default::default()), contract [$($case),*]);
         conformance!(native_ipc, NativeIpc(tempfile::tempdir().unwrap()), contract [$($case),*]);
         #[cfg(target_os = "linux")]
         conformance!(abstract_ipc, AbstractIpc, contract [$($case),*]);

@@ -10,6 +10,7 @@
 //! `celerity` 0.1 supports neither ROUTER nor DEALER.
 //!
 //! With keys, this transport uses the same CURVE encryption as libzmq, so either end may be libzmq.
+//! Two native ends with the feature `tls` continue in TLS 1.3 after the CURVE handshake.
 //! It supports TCP and Unix sockets, and rejects `inproc` addresses.
 //!
 //! Bytes move only while the transport is polled, so a stalled node sends no heartbeats. Unlike
@@ -34,12 +35,14 @@ mod connection;
 mod failures;
 mod link;
 mod socket;
+mod tls;
 mod wire;
 
 use connection::{Connection, Loss, Owner};
 use failures::Failures;
-use link::Link;
+use link::{Link, permanent_failure};
 use socket::{Acceptor, NO_INPROC, Stream};
+use tls::Offer;
 use wire::{Item, Role};
 
 use super::refusal_log::RefusalLog;
@@ -48,8 +51,8 @@ use super::run_queue::{self, Polled, RunQueue, Step};
 use super::zmtp::WireError;
 use super::zmtp::curve::Curve;
 use super::{
-    Address, BindError, Counters, DialError, Event, HANDSHAKE_CLOSES_MAX, Linger, LinkId, Options,
-    Report, Route, RoutingId, SendError, Transport,
+    Address, BindError, Counters, DialError, Event, Linger, LinkId, Options, Report, Route,
+    RoutingId, SendError, Transport,
 };
 
 use crate::keys::{AllowList, KeyPair};
@@ -72,6 +75,8 @@ const STABLE: Duration = Duration::from_millis(500);
 pub struct NativeTransport {
     options: Options,
     keys: Option<KeyPair>,
+    /// Makes a connection's offer of TLS.
+    offer: fn() -> Option<Offer>,
     allowed: Arc<AllowList>,
     refusals: RefusalLog,
     reports: Reports,
@@ -121,6 +126,7 @@ impl NativeTransport {
         Self {
             options,
             keys: None,
+            offer: Offer::generate,
             allowed: Arc::default(),
             refusals: RefusalLog::default(),
             reports: Reports::default(),
@@ -144,6 +150,12 @@ impl NativeTransport {
     pub fn with_keys(mut self, keys: impl Into<Option<KeyPair>>) -> Self {
         self.keys = keys.into();
         self
+    }
+
+    /// Behaves like a build without the feature `tls`.
+    #[cfg(test)]
+    pub(super) fn without_tls(self) -> Self {
+        Self { offer: || None, ..self }
     }
 
     fn schedule(&mut self, key: Key) {
@@ -193,7 +205,9 @@ impl NativeTransport {
         let id = self.next_connection;
         self.next_connection += 1;
         let waker = self.queue.waker(Key::Connection(id)).into();
-        let connection = Connection::new(stream, owner, role, curve, &self.options, waker, now());
+        let encryption = curve.map(|curve| (curve, (self.offer)()));
+        let connection =
+            Connection::new(stream, owner, role, encryption, &self.options, waker, now());
         self.connections.insert(id, connection);
         self.mark_unflushed(id);
         self.schedule(Key::Connection(id));
@@ -430,24 +444,6 @@ impl NativeTransport {
             Route::Downstream(peer) => self.listener.as_ref()?.routes.get(&peer).copied(),
             Route::Upstream(link) => self.links.get(&link)?.connection,
         }
-    }
-}
-
-/// Why a dialed link has failed permanently, if it has. The wording matches the libzmq transport.
-fn permanent_failure(loss: &Loss, encrypted: bool, handshake_closes: u32) -> Option<&'static str> {
-    let wrong_peer = match encrypted {
-        true => "the peer did not prove the key in the address",
-        false => "the peer uses another protocol, or requires a key: HOST:PORT#KEY",
-    };
-    match loss {
-        Loss::Wire(WireError::Refused) if encrypted => Some("the peer does not allow our key"),
-        Loss::Wire(_) => Some(wrong_peer),
-        // A peer that cannot read our first message sends its ZMTP greeting and disconnects. A
-        // single disconnect is not conclusive, because the peer may have crashed.
-        Loss::Closed | Loss::Io(_) => {
-            (handshake_closes >= HANDSHAKE_CLOSES_MAX).then_some(wrong_peer)
-        }
-        Loss::Key | Loss::Silence | Loss::Taken => None,
     }
 }
 

@@ -61,6 +61,8 @@ pub struct Metadata {
     pub routing_id: Vec<u8>,
     /// The key that a CURVE client has proved.
     pub key: Option<PublicKey>,
+    /// The key with which a node offers to continue in TLS.
+    pub tls_key: Vec<u8>,
 }
 
 impl Metadata {
@@ -74,6 +76,7 @@ impl Metadata {
             match name.to_ascii_lowercase().as_slice() {
                 b"socket-type" => metadata.socket_type = value.to_vec(),
                 b"identity" => metadata.routing_id = value.to_vec(),
+                b"x-tls-key" => metadata.tls_key = value.to_vec(),
                 _ => {}
             }
         }
@@ -166,6 +169,11 @@ impl Codec {
     /// Whether the connection is encrypted.
     pub fn is_encrypted(&self) -> bool {
         self.curve.is_some()
+    }
+
+    /// Leaves encryption to another layer after the handshake: further frames are unencrypted.
+    pub(super) fn end_curve(&mut self) {
+        self.curve = None;
     }
 
     /// The number of bytes that the input buffer must hold before the next item can be decoded.
@@ -420,10 +428,19 @@ impl Codec {
 
 /// Encodes the properties of the local socket for its handshake.
 pub fn properties(socket_type: &str, routing_id: &[u8]) -> Bytes {
-    let mut properties = BytesMut::with_capacity(64);
-    for (name, value) in [(&b"Socket-Type"[..], socket_type.as_bytes()), (b"Identity", routing_id)]
-    {
-        put_short(name, &mut properties);
+    properties_with(socket_type, routing_id, None)
+}
+
+/// Like [`properties`], with the [key](Metadata::tls_key) of an offer of TLS.
+pub(super) fn properties_with(
+    socket_type: &str,
+    routing_id: &[u8],
+    tls_key: Option<&[u8]>,
+) -> Bytes {
+    let mut properties = BytesMut::with_capacity(128);
+    let standard = [("Socket-Type", socket_type.as_bytes()), ("Identity", routing_id)];
+    for (name, value) in standard.into_iter().chain(tls_key.map(|key| ("X-Tls-Key", key))) {
+        put_short(name.as_bytes(), &mut properties);
         properties.put_u32(u32::try_from(value.len()).expect("a few bytes"));
         properties.put_slice(value);
     }

@@ -23,6 +23,7 @@ fn allowed(numbers: &[u8]) -> Arc<AllowList> {
 /// Creates transports with keys.
 pub(super) trait Keyed {
     type Transport: Transport + 'static;
+    const OFFERS_TLS: bool = false;
 
     fn make(options: Options, keys: KeyPair) -> Self::Transport;
 
@@ -52,9 +53,21 @@ pub(super) struct Native;
 
 impl Keyed for Native {
     type Transport = NativeTransport;
+    const OFFERS_TLS: bool = cfg!(feature = "tls");
 
     fn make(options: Options, keys: KeyPair) -> NativeTransport {
         NativeTransport::new(options).with_keys(keys)
+    }
+}
+
+/// The native transport of the light library and of the releases.
+pub(super) struct WithoutTls;
+
+impl Keyed for WithoutTls {
+    type Transport = NativeTransport;
+
+    fn make(options: Options, keys: KeyPair) -> NativeTransport {
+        Native::make(options, keys).without_tls()
     }
 }
 
@@ -89,7 +102,7 @@ async fn messages_carry_the_sender_key<L: Keyed, D: Keyed>() {
         let mut dialer = D::transport(number, &[]);
         dialer.dial(LINK, &address, routing_id()).unwrap();
         assert_eq!(next(&mut dialer).await, Event::Ready { link: LINK });
-        for size in [0, 1, 200, 300, 70_000] {
+        for size in [0, 1, 200, 300, 70_000, 3_000_000] {
             let message = Bytes::from(vec![number; size]);
             dialer.send(UP, &message).unwrap();
             let event = next(&mut listener).await;
@@ -201,6 +214,8 @@ async fn traffic_is_encrypted_and_tamper_proof<L: Keyed, D: Keyed>() {
     assert_eq!(&next_message(&mut listener).await.1[..], SECRET);
     let found = |bytes: &[u8]| bytes.windows(16).any(|window| window == &SECRET[..16]);
     assert!(!found(&seen.lock().0), "plaintext on the wire");
+    let has_box = seen.lock().0.windows(8).any(|window| window == b"\x07MESSAGE");
+    assert_eq!(has_box, !(L::OFFERS_TLS && D::OFFERS_TLS), "CURVE unless both offer TLS");
     seen.lock().1 = true;
     dialer.send(UP, &Bytes::from_static(b"to be changed")).unwrap();
     assert_silent(&mut listener).await;
@@ -272,6 +287,8 @@ macro_rules! all_pairs {
 
 all_pairs! {
     native_and_native: Native, Native;
+    native_and_without_tls: Native, WithoutTls;
+    without_tls_and_native: WithoutTls, Native;
     native_and_zmq: Native, Zmq;
     zmq_and_native: Zmq, Native;
     zmq_and_zmq: Zmq, Zmq;

@@ -2,7 +2,8 @@
 //!
 //! All messages queued in one event loop iteration are written with one system call, and one call
 //! reads all available input. Small bodies are copied into a shared buffer; large ones are not
-//! copied.
+//! copied. With [TLS](tls), the output queue holds plaintext, which is encrypted as the socket
+//! accepts it.
 //!
 //! Shell: reads and writes a socket; time is passed in as `now`. Invariants: buffers grow with the
 //! bytes received, not with the lengths a peer declares; a peer that does not read costs at most
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::socket::Stream;
+use super::tls::{self, Offer, Session};
 use super::wire::{Codec, Item, Role};
 use crate::keys::PublicKey;
 use crate::transport::refusal_log::RefusalLog;
@@ -45,6 +47,8 @@ const COPIED_BYTES_MAX: usize = 8 * 1024;
 /// The unwritten bytes at which a connection is full. The rest waits in the node's send queues,
 /// which have a limit for all peers together. No buffer of a larger frame is reused.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
+/// How much is encrypted with TLS before it is written.
+const ENCRYPTED_BYTES_MAX: usize = 128 * 1024;
 /// Maximum slices in one vectored write.
 const SLICES_MAX: usize = 32;
 
@@ -68,6 +72,8 @@ pub(super) enum Loss {
     Silence,
     #[error("the peer's routing id is in use by another connection")]
     Taken,
+    #[error(transparent)]
+    Tls(#[from] tls::Failure),
     #[error("the peer violated the protocol: {0}")]
     Wire(#[from] WireError),
 }
@@ -93,6 +99,7 @@ pub(super) struct Connection {
     pub(super) ip: Option<IpAddr>,
     stream: Stream,
     codec: Codec,
+    tls: Option<Box<Session>>,
     waker: Waker,
     input: BytesMut,
     read_bytes: usize,
@@ -101,7 +108,7 @@ pub(super) struct Connection {
     tail: BytesMut,
     /// The end offset of each queued message, in bytes from the start of the connection.
     ends: VecDeque<u64>,
-    /// A large message whose encrypted copy is being written, and its end offset. It is kept because
+    /// A large message whose CURVE box is being written, and its end offset. It is kept because
     /// the node counts its memory until it is dropped.
     encrypted: Option<(Bytes, u64)>,
     queued: u64,
@@ -127,13 +134,13 @@ impl Connection {
         stream: Stream,
         owner: Owner,
         role: Role,
-        curve: Option<Curve>,
+        encryption: Option<(Curve, Option<Offer>)>,
         options: &Options,
         waker: Waker,
         now: Instant,
     ) -> Self {
         let mut tail = BytesMut::new();
-        let mut codec = Codec::new(role, curve, options.message_bytes_max);
+        let mut codec = Codec::new(role, encryption, options.message_bytes_max);
         let broken = codec.zmtp.put_hello(&mut tail).err().map(Loss::Wire);
         Self {
             owner,
@@ -148,6 +155,7 @@ impl Connection {
             ip: stream.ip(),
             stream,
             codec,
+            tls: None,
             waker,
             input: BytesMut::new(),
             read_bytes: READ_BYTES_MIN,
@@ -188,7 +196,7 @@ impl Connection {
     }
 
     fn put(&mut self, message: &Bytes) {
-        if self.is_encrypted() {
+        if self.codec.zmtp.is_encrypted() {
             self.control(|codec, output| codec.zmtp.put_frame(message, false, output));
             if message.len() > QUEUED_BYTES_MAX {
                 self.output.push_back(std::mem::take(&mut self.tail).freeze());
@@ -211,7 +219,7 @@ impl Connection {
 
     /// Whether the connection is encrypted.
     pub(super) fn is_encrypted(&self) -> bool {
-        self.codec.zmtp.is_encrypted()
+        self.codec.zmtp.is_encrypted() || self.tls.is_some()
     }
 
     /// The peer's address, for log output.
@@ -241,7 +249,27 @@ impl Connection {
         }
         self.answer();
         self.key = Some(key);
-        Ok(())
+        self.start_tls().map(drop)
+    }
+
+    /// Continues in TLS if both ends have offered it, and returns whether they have.
+    fn start_tls(&mut self) -> Result<bool, Loss> {
+        let Some(mut tls) = self.codec.start_tls()? else { return Ok(false) };
+        // The end of the CURVE handshake precedes the records, and whatever follows it is a record.
+        self.seal();
+        for piece in self.output.drain(..) {
+            tls.outgoing().extend_from_slice(&piece);
+        }
+        self.written = self.queued;
+        *tls.incoming() = std::mem::take(&mut self.input);
+        tls.process(&[], &mut self.input)?;
+        self.tls = Some(Box::new(tls));
+        Ok(true)
+    }
+
+    /// Whether all output is written.
+    fn is_drained(&self) -> bool {
+        self.output.is_empty() && self.tls.as_ref().is_none_or(|tls| tls.is_drained())
     }
 
     fn has_capacity(&self, options: &Options) -> bool {
@@ -272,7 +300,8 @@ impl Connection {
     pub(super) fn is_arriving(&mut self) -> bool {
         let has_more =
             std::mem::replace(&mut self.reported, self.last_received) != self.last_received;
-        self.established && has_more && !self.input.is_empty()
+        let has_record = self.tls.as_mut().is_some_and(|tls| !tls.incoming().is_empty());
+        self.established && has_more && (has_record || !self.input.is_empty())
     }
 
     /// Whether the peer has sent any bytes.
@@ -326,15 +355,15 @@ impl Connection {
     /// connection when it has read everything.
     pub(super) fn linger(&mut self, is_complete: bool) -> Linger {
         self.flush_with(|stream, _, slices| stream.write_now(slices));
+        let has_keys = self.tls.as_ref().is_none_or(|tls| tls.is_ready());
         let has_input = match self.stream.discard_input() {
-            Some(has_input) if self.established && self.broken.is_none() => has_input,
+            Some(has_input) if self.established && self.broken.is_none() && has_keys => has_input,
             Some(_) | None => return Linger::Done,
         };
-        if is_complete && self.output.is_empty() && !std::mem::replace(&mut self.is_shut_down, true)
-        {
+        if is_complete && self.is_drained() && !std::mem::replace(&mut self.is_shut_down, true) {
             self.stream.shut_down();
         }
-        if has_input || !self.output.is_empty() { Linger::Busy } else { Linger::Quiet }
+        if has_input || !self.is_drained() { Linger::Busy } else { Linger::Quiet }
     }
 
     fn flush_with(
@@ -342,21 +371,50 @@ impl Connection {
         write: impl Fn(&mut Stream, &Waker, &[IoSlice<'_>]) -> Poll<io::Result<usize>>,
     ) {
         self.seal();
-        while self.broken.is_none() && !self.output.is_empty() {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let mut count = 0;
-            for (slice, piece) in slices.iter_mut().zip(&self.output) {
-                *slice = IoSlice::new(piece);
-                count += 1;
+        while self.broken.is_none() {
+            if let Err(failure) = self.encrypt() {
+                self.broken = Some(failure.into());
+                return;
             }
-            match write(&mut self.stream, &self.waker, &slices[..count]) {
+            let written = match self.tls.as_mut().map(|tls| tls.outgoing()) {
+                Some(records) if records.is_empty() => return,
+                Some(records) => write(&mut self.stream, &self.waker, &[IoSlice::new(records)])
+                    .map_ok(|bytes| records.advance(bytes)),
+                None if self.output.is_empty() => return,
+                None => {
+                    let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+                    for (slice, piece) in slices.iter_mut().zip(&self.output) {
+                        *slice = IoSlice::new(piece);
+                    }
+                    let slices = &slices[..self.output.len().min(SLICES_MAX)];
+                    write(&mut self.stream, &self.waker, slices).map_ok(|bytes| self.advance(bytes))
+                }
+            };
+            match written {
                 Poll::Pending => return,
-                Poll::Ready(Ok(bytes)) => self.advance(bytes),
+                Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
                 // Data that the peer sent before disconnecting can still be read.
                 Poll::Ready(Err(error)) => self.broken = Some(error.into()),
             }
         }
+    }
+
+    /// Turns the next output into TLS records, once the previous ones are written.
+    fn encrypt(&mut self) -> Result<(), tls::Failure> {
+        let tls = self.tls.as_mut().filter(|tls| tls.is_ready() && tls.is_drained());
+        let Some(tls) = tls else { return Ok(()) };
+        let mut bytes = 0;
+        for piece in &self.output {
+            let piece = &piece[..piece.len().min(ENCRYPTED_BYTES_MAX - bytes)];
+            tls.process(piece, &mut self.input)?;
+            bytes += piece.len();
+            if bytes == ENCRYPTED_BYTES_MAX {
+                break;
+            }
+        }
+        self.advance(bytes);
+        Ok(())
     }
 
     fn advance(&mut self, mut bytes: usize) {
@@ -378,16 +436,22 @@ impl Connection {
     /// The next item from the peer; `None` if there is none yet, with the waker registered.
     pub(super) fn receive(&mut self, now: Instant) -> Result<Option<Item>, Loss> {
         loop {
+            if !self.established && self.tls.as_ref().is_some_and(|tls| tls.is_ready()) {
+                return Ok(Some(Item::Established(None)));
+            }
             let buffered = self.input.len();
             if let Some(item) = self.codec.decode(&mut self.input)? {
+                // A dialer's link is ready after both handshakes, and each has its own timeout.
+                if item == Item::Established(None) && self.start_tls()? {
+                    (self.since, self.suspect) = (now, false);
+                    continue;
+                }
                 if buffered - self.input.len() > QUEUED_BYTES_MAX {
                     self.input = BytesMut::from(&self.input[..]);
                 }
                 return Ok(Some(item));
             }
-            self.reserve_input();
-            let mut cx = Context::from_waker(&self.waker);
-            match self.stream.poll_read(&mut cx, &mut self.input) {
+            match self.read() {
                 Poll::Ready(Ok(0)) => return Err(Loss::Closed),
                 Poll::Ready(Ok(bytes)) => {
                     self.read_bytes =
@@ -395,6 +459,10 @@ impl Connection {
                     (self.last_received, self.has_received) = (now, true);
                     // Incoming bytes do not extend the handshake timeout.
                     self.suspect &= !self.established;
+                    if let Some(tls) = &mut self.tls {
+                        self.input.reserve(tls.incoming().len());
+                        tls.process(&[], &mut self.input)?;
+                    }
                 }
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
                 Poll::Ready(Err(error)) => return Err(error.into()),
@@ -403,22 +471,29 @@ impl Connection {
         }
     }
 
-    /// Reserves buffer space for one read. For a large frame, it reserves the missing bytes but at
-    /// most doubles the buffer, so that a declared length alone cannot force a large allocation.
-    fn reserve_input(&mut self) {
+    /// Performs one read. For a large frame, it reserves the missing bytes but at most doubles the
+    /// buffer, so that a declared length alone cannot force a large allocation.
+    fn read(&mut self) -> Poll<io::Result<usize>> {
         let least = if self.established { self.read_bytes } else { READ_BYTES_EARLY };
         let missing = self.codec.zmtp.wanted().saturating_sub(self.input.len());
-        let wanted = missing.min(self.input.len()).max(least / 4);
-        if self.input.capacity() - self.input.len() < wanted {
-            self.input.reserve(wanted.max(least));
+        let (buffer, wanted) = match &mut self.tls {
+            Some(tls) => (tls.incoming(), least),
+            None => {
+                let wanted = missing.min(self.input.len()).max(least / 4);
+                (&mut self.input, wanted)
+            }
+        };
+        if buffer.capacity() - buffer.len() < wanted {
+            buffer.reserve(wanted.max(least));
         }
+        self.stream.poll_read(&mut Context::from_waker(&self.waker), buffer)
     }
 
     /// Replies to a ping, unless output is backlogged, in which case the queued messages serve as
     /// the heartbeat. `ttl` is the idle timeout that the peer requests; zero means unspecified.
     pub(super) fn pong(&mut self, ttl: Duration, context: &[u8]) {
         self.idle_timeout = if ttl.is_zero() { IDLE_TIMEOUT } else { ttl.min(IDLE_TIMEOUT) };
-        if self.output.is_empty() {
+        if self.is_drained() {
             self.control(|codec, output| codec.zmtp.put_pong(context, output));
         }
     }
@@ -450,7 +525,7 @@ impl Connection {
             && now.duration_since(silent_since) >= PING
             && now.duration_since(self.pinged) >= PING;
         // Do not pile up pings for a peer that is not reading.
-        if is_due && self.output.is_empty() {
+        if is_due && self.is_drained() {
             self.pinged = now;
             let tenths = u16::try_from(IDLE_TIMEOUT.as_millis() / 100).expect("a few seconds");
             self.control(|codec, output| codec.zmtp.put_ping(tenths, output));

@@ -11,10 +11,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use super::connection::Loss;
 use super::socket::{NO_INPROC, Stream};
 use crate::keys::{KeyPair, PublicKey};
+use crate::transport::zmtp::WireError;
 use crate::transport::zmtp::curve::{Broken, Curve};
-use crate::transport::{Address, RoutingId, resolving};
+use crate::transport::{Address, HANDSHAKE_CLOSES_MAX, RoutingId, resolving};
 
 /// The initial reconnect delay.
 const RECONNECT_MS: u64 = 100;
@@ -198,5 +200,27 @@ fn cause(error: &io::Error) -> String {
     match is_refused.contains(&error.kind()) {
         true => "nothing is listening (connection refused)".to_owned(),
         false => error.to_string(),
+    }
+}
+
+/// Why a dialed link has failed permanently, if it has. The wording matches the libzmq transport.
+pub(super) fn permanent_failure(
+    loss: &Loss,
+    encrypted: bool,
+    handshake_closes: u32,
+) -> Option<&'static str> {
+    let wrong_peer = match encrypted {
+        true => "the peer did not prove the key in the address",
+        false => "the peer uses another protocol, or requires a key: HOST:PORT#KEY",
+    };
+    match loss {
+        Loss::Wire(WireError::Refused) if encrypted => Some("the peer does not allow our key"),
+        Loss::Wire(_) => Some(wrong_peer),
+        // A peer that cannot read our first message sends its ZMTP greeting and disconnects. A
+        // single disconnect is not conclusive, because the peer may have crashed.
+        Loss::Closed | Loss::Io(_) => {
+            (handshake_closes >= HANDSHAKE_CLOSES_MAX).then_some(wrong_peer)
+        }
+        Loss::Key | Loss::Silence | Loss::Taken | Loss::Tls(_) => None,
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use super::tls::{self, Offer, Session};
 use crate::keys::PublicKey;
 use crate::transport::RoutingId;
 use crate::transport::zmtp::curve::Curve;
@@ -68,16 +69,29 @@ pub(super) struct Codec {
     pub(super) zmtp: zmtp::Codec,
     /// Whether a multi-frame message is being skipped.
     skipping: bool,
+    /// This end's offer of TLS, until the handshake is complete.
+    offer: Option<Offer>,
+    /// The key of the peer's offer; empty if it has made none.
+    peer_tls_key: Vec<u8>,
 }
 
 impl Codec {
-    /// Creates the codec for a new connection.
-    pub(super) fn new(role: Role, curve: Option<Curve>, message_bytes_max: usize) -> Self {
+    /// Creates the codec for a new connection. TLS is offered only inside CURVE, which
+    /// authenticates the offer.
+    pub(super) fn new(
+        role: Role,
+        encryption: Option<(Curve, Option<Offer>)>,
+        message_bytes_max: usize,
+    ) -> Self {
+        let (curve, offer) = encryption.map_or((None, None), |(curve, offer)| (Some(curve), offer));
         let client = match role {
-            Role::Dialer(id) => Some(zmtp::properties("DEALER", &id.0)),
+            Role::Dialer(id) => {
+                Some(zmtp::properties_with("DEALER", &id.0, offer.as_ref().map(Offer::key)))
+            }
             Role::Listener => None,
         };
-        Self { role, zmtp: zmtp::Codec::new(client, curve, message_bytes_max), skipping: false }
+        let zmtp = zmtp::Codec::new(client, curve, message_bytes_max);
+        Self { role, zmtp, skipping: false, offer, peer_tls_key: Vec::new() }
     }
 
     /// Decodes the next item from `input`; `None` if more bytes are needed.
@@ -97,7 +111,12 @@ impl Codec {
                 }
             }
             zmtp::Item::Handshake(step) => Item::Handshake(step),
-            zmtp::Item::Metadata(metadata) => self.check(&metadata)?,
+            zmtp::Item::Metadata(metadata) => {
+                let item = self.check(&metadata)?;
+                self.offer.take_if(|_| metadata.tls_key.is_empty());
+                self.peer_tls_key = metadata.tls_key;
+                item
+            }
             zmtp::Item::Ping(ttl, context) => Item::Ping(ttl, context),
         }))
     }
@@ -106,8 +125,18 @@ impl Codec {
     pub(super) fn put_ready(&mut self, output: &mut BytesMut) -> Result<(), WireError> {
         match self.role {
             Role::Dialer(_) => Ok(()),
-            Role::Listener => self.zmtp.admit(&zmtp::properties("ROUTER", b""), output),
+            Role::Listener => {
+                let tls_key = self.offer.as_ref().map(Offer::key);
+                self.zmtp.admit(&zmtp::properties_with("ROUTER", b"", tls_key), output)
+            }
         }
+    }
+
+    /// Switches from CURVE to TLS if both ends have offered it. Call it after the READY.
+    pub(super) fn start_tls(&mut self) -> Result<Option<Session>, tls::Failure> {
+        let Some(offer) = self.offer.take() else { return Ok(None) };
+        self.zmtp.end_curve();
+        offer.accept(self.role, &std::mem::take(&mut self.peer_tls_key)).map(Some)
     }
 
     /// Checks that the peer is the other end of a link.

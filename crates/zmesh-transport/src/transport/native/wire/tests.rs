@@ -50,7 +50,7 @@ fn keyed() -> [(Codec, BytesMut); 2] {
     let client = Curve::client(pair(1), pair(2).public()).unwrap();
     let server = Curve::server(pair(2)).unwrap();
     [(Role::Dialer(name()), client), (Role::Listener, server)].map(|(role, curve)| {
-        let (mut codec, mut output) = (Codec::new(role, Some(curve), MAX), BytesMut::new());
+        let (mut codec, mut output) = (Codec::new(role, Some((curve, None)), MAX), BytesMut::new());
         codec.zmtp.put_hello(&mut output).unwrap();
         (codec, output)
     })
