@@ -6,7 +6,9 @@
 mod map;
 mod queue;
 mod set;
+mod sort_key;
 
 pub use map::{Map, Range};
 pub use queue::Queue;
 pub use set::Set;
+pub use sort_key::SortKey;

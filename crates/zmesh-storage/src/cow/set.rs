@@ -5,13 +5,13 @@
 use std::fmt;
 use std::ops::RangeBounds;
 
-use super::Map;
+use super::{Map, SortKey};
 
 /// A sorted set that is cheap to clone.
 #[derive(Clone)]
 pub struct Set<T>(Map<T, ()>);
 
-impl<T: Ord> Set<T> {
+impl<T: SortKey> Set<T> {
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -29,7 +29,7 @@ impl<T: Ord> Set<T> {
     }
 }
 
-impl<T: Clone + Ord> Set<T> {
+impl<T: Clone + SortKey> Set<T> {
     pub fn insert(&mut self, item: T) {
         self.0.insert(item, ());
     }
@@ -39,7 +39,7 @@ impl<T: Clone + Ord> Set<T> {
     }
 }
 
-impl<T: fmt::Debug + Ord> fmt::Debug for Set<T> {
+impl<T: fmt::Debug + SortKey> fmt::Debug for Set<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.iter()).finish()
     }
@@ -51,9 +51,9 @@ impl<T> Default for Set<T> {
     }
 }
 
-impl<T: Ord> Eq for Set<T> {}
+impl<T: SortKey> Eq for Set<T> {}
 
-impl<T: Clone + Ord> FromIterator<T> for Set<T> {
+impl<T: Clone + SortKey> FromIterator<T> for Set<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let mut set = Self::default();
         items.into_iter().for_each(|item| set.insert(item));
@@ -61,7 +61,7 @@ impl<T: Clone + Ord> FromIterator<T> for Set<T> {
     }
 }
 
-impl<T: Ord> PartialEq for Set<T> {
+impl<T: SortKey> PartialEq for Set<T> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }

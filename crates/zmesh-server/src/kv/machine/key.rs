@@ -1,5 +1,5 @@
-//! The in-memory key representation. Short keys are stored inline in the map node, so comparisons
-//! need no pointer chasing. Long keys are reference-counted, so copying a node for a snapshot
+//! The in-memory key representation. Short keys are stored inline in the map node, so they need no
+//! allocation. Long keys are reference-counted, so copying a node for a snapshot
 //! copies no key.
 //!
 //! Pure. Invariant: keys are ordered by their bytes, and equal keys are stored the same way.
@@ -8,6 +8,8 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
+
+use crate::cow::SortKey;
 
 /// The longest inline key. With its length and the enum tag, it takes as much space as a
 /// reference-counted key.
@@ -34,6 +36,7 @@ impl Key {
         }
     }
 
+    #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         match self {
             Self::Long(bytes) => bytes,
@@ -57,23 +60,9 @@ impl fmt::Debug for Key {
 impl Eq for Key {}
 
 impl Ord for Key {
-    #[inline(always)]
     fn cmp(&self, other: &Self) -> Ordering {
-        match (self, other) {
-            (Self::Short { len, bytes }, Self::Short { len: other_len, bytes: other }) => {
-                (numbers(bytes), len).cmp(&(numbers(other), other_len))
-            }
-            _ => self.bytes().cmp(other.bytes()),
-        }
+        self.bytes().cmp(other.bytes())
     }
-}
-
-/// The leading and trailing bytes of a zero-padded short key as integers, which compare without a
-/// function call.
-#[inline]
-fn numbers(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
-    let first = bytes.first_chunk().copied().map_or(0, u128::from_be_bytes);
-    (first, bytes.last_chunk().copied().map_or(0, u64::from_be_bytes))
 }
 
 impl PartialEq for Key {
@@ -83,31 +72,13 @@ impl PartialEq for Key {
 }
 
 impl PartialOrd for Key {
-    #[inline(always)]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        /// Maps are sorted by `Key` but searched by byte slice, so the two orders must agree.
-        #[test]
-        fn keys_are_ordered_as_their_bytes(
-            start in prop::collection::vec(0_u8..3, 0..25),
-            left in prop::collection::vec(0_u8..3, 0..6),
-            right in prop::collection::vec(0_u8..3, 0..6),
-        ) {
-            let (left, right) = ([&start[..], &left].concat(), [start, right].concat());
-            let keys = (Key::new(&left), Key::new(&right));
-            prop_assert_eq!(keys.0.cmp(&keys.1), left.cmp(&right));
-            prop_assert_eq!(keys.0 == keys.1, left == right);
-            prop_assert_eq!(keys.0.bytes(), &left[..]);
-        }
+impl SortKey for Key {
+    fn sort_bytes(&self) -> impl AsRef<[u8]> {
+        self.bytes()
     }
 }

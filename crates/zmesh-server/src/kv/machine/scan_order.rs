@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::key::Key;
 use super::store::Store;
 use super::version::Version;
-use crate::cow::Map;
+use crate::cow::{Map, SortKey};
 use crate::kv::command::KeyRange;
 use crate::kv::layout::{ELEMENTS, Row, around, is_inner, mixed, split_key};
 
@@ -114,6 +114,13 @@ impl Place {
         let (database, key) = split_key(Row::of(row).key()?)?;
         let hash = (mixed(crc32c::crc32c(key).into()) >> 32) as u32;
         Some((Self { database, cursor: hash.max(1) }, key))
+    }
+}
+
+impl SortKey for Place {
+    fn sort_bytes(&self) -> impl AsRef<[u8]> {
+        let [a, b, c, d] = self.cursor.to_be_bytes();
+        [self.database, a, b, c, d]
     }
 }
 

@@ -76,18 +76,18 @@ impl Store {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Version> {
-        self.live.get(&Key::new(key)).map(|latest| &latest.version)
+        self.live.get(key).map(|latest| &latest.version)
     }
 
     /// Prefetches the current versions of these keys into the CPU cache, unless the store is small.
-    pub(super) fn prefetch(&self, keys: impl Iterator<Item = Bytes>) {
+    pub(super) fn prefetch(&self, keys: impl Iterator<Item: AsRef<[u8]>>) {
         // Prefetching helps by overlapping the cache misses of several keys, so skip it for a
         // single key.
         if self.live.len() < PREFETCH_FROM || keys.size_hint().1.is_some_and(|most| most < 2) {
             return;
         }
-        let keys: Vec<Key> = keys.map(|key| Key::new(&key)).collect();
-        let found = self.live.get_many(&keys, |key| key.bytes().first().copied());
+        let keys = Vec::from_iter(keys);
+        let found = self.live.get_many::<[u8]>(keys.iter().map(|key| key.as_ref()));
         found.into_iter().flatten().for_each(|latest| latest.version.prefetch());
     }
 
@@ -111,8 +111,7 @@ impl Store {
     }
 
     fn latest(&self, key: &[u8]) -> Option<&Latest> {
-        let key = Key::new(key);
-        self.live.get(&key).or_else(|| self.cleared.get(&key))
+        self.live.get(key).or_else(|| self.cleared.get(key))
     }
 
     /// A key's retained versions after a revision, oldest first.
@@ -153,6 +152,16 @@ impl Store {
         range: &KeyRange,
     ) -> impl DoubleEndedIterator<Item = &Version> + use<'_> {
         self.live.range::<[u8]>(bounds(range)).map(|(_, latest)| &latest.version)
+    }
+
+    /// The position of a key among the current ones. The error is where a missing key would be.
+    pub(super) fn position(&self, key: &[u8]) -> Result<usize, usize> {
+        self.live.position(key)
+    }
+
+    /// The current key at a [position](Self::position).
+    pub(super) fn nth(&self, position: usize) -> Option<&[u8]> {
+        self.live.nth(position).map(|(key, _)| key.bytes())
     }
 
     /// The keys in a range with their versions at a [readable](Self::readable) revision. Keys that
@@ -206,7 +215,7 @@ impl Store {
     /// Stores a new version of a key, built by `make` from the current one.
     fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) -> Event {
         let number = self.events.next();
-        if let Some(latest) = self.live.get_mut(&Key::new(key)) {
+        if let Some(latest) = self.live.get_mut(key) {
             let now = make(Some(&latest.version));
             return latest.change(now, number);
         }

@@ -1,0 +1,172 @@
+//! The sorted entries of one tree node, and the search among them.
+//!
+//! In a large map, reading a key is a cache miss, and two if the key is on the heap. A node
+//! therefore stores the prefix that its keys share, and the next four bytes of each key: its head.
+//! A search compares the heads, which are adjacent in memory, and reads only the keys that tie.
+//!
+//! Pure. Invariant: the [sort bytes](SortKey) of every key start with the prefix.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::hint::black_box;
+use std::ops::{Deref, Range};
+
+use super::SortKey;
+
+/// A node that reaches this many entries is split.
+pub(super) const FULL: usize = 32;
+/// The longest prefix that is stored. Keys that share more than this and their head all tie.
+const PREFIX_BYTES_MAX: usize = 48;
+
+/// Entries in the order of their keys. The owner splits them when there are [`FULL`].
+#[derive(Clone)]
+pub(super) struct Entries<K, T> {
+    list: Vec<(K, T)>,
+    prefix: [u8; PREFIX_BYTES_MAX],
+    prefix_len: usize,
+    /// The head of each key, followed by `u32::MAX`.
+    heads: [u32; FULL],
+}
+
+impl<K: SortKey, T> Entries<K, T> {
+    pub(super) fn new(list: Vec<(K, T)>) -> Self {
+        let mut entries = Self { list, ..Self::default() };
+        entries.reindex();
+        entries
+    }
+
+    pub(super) fn insert(&mut self, at: usize, key: K, value: T) {
+        let head = self.head(key.sort_bytes().as_ref());
+        self.list.insert(at, (key, value));
+        let Ok(head) = head else { return self.reindex() };
+        self.heads.copy_within(at..FULL - 1, at + 1);
+        self.heads[at] = head;
+    }
+
+    pub(super) fn remove(&mut self, at: usize) -> (K, T) {
+        self.heads.copy_within(at + 1.., at);
+        self.heads[FULL - 1] = u32::MAX;
+        self.list.remove(at)
+    }
+
+    /// Moves all entries of the right neighbour here.
+    pub(super) fn append(&mut self, right: &mut Self) {
+        self.list.append(&mut right.list);
+        self.reindex();
+    }
+
+    /// Removes and returns the upper half.
+    pub(super) fn split(&mut self) -> Self {
+        let right = self.list.split_off(self.list.len() / 2);
+        // Free the spare capacity: if keys are inserted in ascending order, the left half never
+        // grows again.
+        self.list.shrink_to_fit();
+        self.reindex();
+        Self::new(right)
+    }
+
+    pub(super) fn value_mut(&mut self, at: usize) -> &mut T {
+        &mut self.list[at].1
+    }
+
+    /// The position of a key, or the position at which to insert it.
+    pub(super) fn search<Q: SortKey + ?Sized>(&self, key: &Q) -> Result<usize, usize>
+    where
+        K: Borrow<Q>,
+    {
+        self.search_among(self.ties(key), key)
+    }
+
+    /// The positions of the keys that only a comparison can tell from `key`. Those before them are
+    /// less, and those after them greater.
+    pub(super) fn ties<Q: SortKey + ?Sized>(&self, key: &Q) -> Range<usize> {
+        match self.head(key.sort_bytes().as_ref()) {
+            Ok(head) => {
+                // Sums of a fixed length compile to vector instructions.
+                let less: u32 = self.heads.iter().map(|it| u32::from(*it < head)).sum();
+                let not_greater: u32 = self.heads.iter().map(|it| u32::from(*it <= head)).sum();
+                less as usize..self.list.len().min(not_greater as usize)
+            }
+            Err(Ordering::Less) => 0..0,
+            Err(Ordering::Equal | Ordering::Greater) => self.list.len()..self.list.len(),
+        }
+    }
+
+    /// Completes a [search](Self::search), given the [ties](Self::ties) of the key.
+    ///
+    /// The standard library's binary search is branchless, so it waits for each key before fetching
+    /// the next. Branches let the CPU fetch speculatively.
+    pub(super) fn search_among<Q: Ord + ?Sized>(
+        &self,
+        Range { mut start, mut end }: Range<usize>,
+        key: &Q,
+    ) -> Result<usize, usize>
+    where
+        K: Borrow<Q>,
+    {
+        while start < end {
+            let middle = start.midpoint(end);
+            match key.cmp(self.list[middle].0.borrow()) {
+                Ordering::Less => end = middle,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => start = middle + 1,
+            }
+        }
+        Err(start)
+    }
+
+    /// Prefetches what [`ties`](Self::ties) reads into the CPU cache.
+    pub(super) fn prefetch(&self) {
+        let heads = [self.heads[0], self.heads[FULL / 2], self.heads[FULL - 1]];
+        black_box((self.list.len(), self.prefix_len, self.prefix[0], heads));
+    }
+
+    /// The head of a key or, if the key lacks the prefix, how it compares to all keys here.
+    fn head(&self, bytes: &[u8]) -> Result<u32, Ordering> {
+        let (start, rest) = bytes.split_at(self.prefix_len.min(bytes.len()));
+        match start.cmp(&self.prefix[..self.prefix_len]) {
+            Ordering::Equal => Ok(padded(rest)),
+            order @ (Ordering::Greater | Ordering::Less) => Err(order),
+        }
+    }
+
+    fn reindex(&mut self) {
+        let Some((first, last)) = self.list.first().zip(self.list.last()) else { return };
+        let (first, last) = (first.0.sort_bytes(), last.0.sort_bytes());
+        let (first, last) = (first.as_ref(), last.as_ref());
+        let shared = first.iter().zip(last).take(PREFIX_BYTES_MAX).take_while(|(a, b)| a == b);
+        self.prefix_len = shared.count();
+        self.prefix[..self.prefix_len].copy_from_slice(&first[..self.prefix_len]);
+        self.heads = [u32::MAX; FULL];
+        for (head, (key, _)) in self.heads.iter_mut().zip(&self.list) {
+            *head = padded(&key.sort_bytes().as_ref()[self.prefix_len..]);
+        }
+    }
+}
+
+/// The first four bytes as a number. Missing ones count as zero.
+#[inline]
+fn padded(bytes: &[u8]) -> u32 {
+    u32::from_be_bytes(match *bytes {
+        [a, b, c, d, ..] => [a, b, c, d],
+        [a, b, c] => [a, b, c, 0],
+        [a, b] => [a, b, 0, 0],
+        [a] => [a, 0, 0, 0],
+        [] => [0; 4],
+    })
+}
+
+impl<K, T> Default for Entries<K, T> {
+    fn default() -> Self {
+        let (prefix, heads) = ([0; PREFIX_BYTES_MAX], [u32::MAX; FULL]);
+        Self { list: Vec::new(), prefix, prefix_len: 0, heads }
+    }
+}
+
+impl<K, T> Deref for Entries<K, T> {
+    type Target = [(K, T)];
+
+    fn deref(&self) -> &[(K, T)] {
+        &self.list
+    }
+}
