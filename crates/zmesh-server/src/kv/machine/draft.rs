@@ -30,6 +30,7 @@ use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row, header_row, stored_key};
 use crate::restriction::Restriction;
 
 mod notices;
+mod positions;
 mod trims;
 
 pub(super) use notices::KeyChange;

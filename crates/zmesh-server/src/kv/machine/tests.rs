@@ -24,6 +24,7 @@ mod keys;
 mod model;
 mod notifications;
 mod outbox;
+mod ranks;
 mod restricted;
 mod revision_jump;
 mod scan;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::Draft;
 use crate::kv::command::KeyRange;
-use crate::kv::layout::{ELEMENTS, Row, TRIMS, element_row, score_part, trim_row};
+use crate::kv::layout::{ELEMENTS, Row, TRIMS, around, element_row, score_part, trim_row};
 
 /// The parts from `start` up to `end`, exclusive, of the collection `id`.
 #[derive(Clone, Debug)]
@@ -56,6 +56,27 @@ impl<'a> Draft<'a> {
                 }
                 rows = self.stored_range(rest, is_reverse);
             }
+        })
+    }
+
+    /// The parts of a range within one collection that no trim covers. Some may be empty.
+    pub(super) fn untrimmed(
+        &self,
+        rows: &KeyRange,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = KeyRange> + use<'_, 'a> {
+        let id = if let Row::Element { id, .. } = Row::of(&rows.start) { Some(id) } else { None };
+        let trims = id.filter(|_| self.has_trims).map(|id| KeyRange::prefix(trim_row(id, &[])));
+        let trims = trims.map(|trims| self.stored_range(&trims, is_reverse));
+        let mut trims = trims.into_iter().flatten().filter_map(Trim::of).map(|trim| trim.rows());
+        let mut rest = Some(rows.clone());
+        std::iter::from_fn(move || {
+            let rows = rest.take().filter(|rows| !rows.is_empty())?;
+            let Some(trim) = trims.next() else { return Some(rows) };
+            let [before, after] = around(&rows, trim);
+            let (next, later) = if is_reverse { (after, before) } else { (before, after) };
+            rest = Some(later);
+            Some(next)
         })
     }
 

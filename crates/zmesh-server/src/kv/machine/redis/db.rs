@@ -162,12 +162,7 @@ impl<'a> Db<'a> {
         range: &KeyRange,
         is_reverse: bool,
     ) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_, 'a> {
-        let end = match range.end.is_empty() {
-            true => KeyRange::prefix(prefix.clone()).end,
-            false => [&prefix[..], &range.end].concat().into(),
-        };
-        let rows = KeyRange::between([&prefix[..], &range.start].concat(), end);
-        let found = self.draft.range(&rows, is_reverse);
+        let found = self.draft.range(&prefixed(&prefix, range), is_reverse);
         found.map(move |(row, value)| (row.get(prefix.len()..).unwrap_or_default(), value))
     }
 
@@ -279,6 +274,15 @@ impl<'a> Db<'a> {
         self.reclaim_collection(SWEPT_MAX);
         self.draft.mark() > mark
     }
+}
+
+/// The rows that are `prefix` followed by a suffix in `range`.
+pub(super) fn prefixed(prefix: &Bytes, range: &KeyRange) -> KeyRange {
+    let end = match range.end.is_empty() {
+        true => KeyRange::prefix(prefix.clone()).end,
+        false => [&prefix[..], &range.end].concat().into(),
+    };
+    KeyRange::between([&prefix[..], &range.start].concat(), end)
 }
 
 impl<'a> Deref for Db<'a> {

@@ -1,20 +1,24 @@
 //! The score index of a sorted set, and range queries over it.
 //!
 //! Each [member](super::members) stores its score as its value, and has a second element,
-//! `s | score (8) | member`, that orders it by score. A rank is found by counting from the nearer
-//! end of the set.
+//! `s | score (8) | member`, that orders it by score. A rank is the position of that row, which
+//! takes logarithmic time. Without a clock, the rows are walked from the nearer end instead, because
+//! replicas of feature level 3 end a batch by that work.
 //!
 //! Pure.
 
 use bytes::Bytes;
 
 use super::super::args::{float, integer, positions};
-use super::super::db::{Db, Object};
+use super::super::db::{Db, Object, prefixed};
 use super::super::reply::Answer;
 use super::members;
 use crate::kv::command::KeyRange;
+use crate::kv::layout::{ELEMENTS, around};
 
 const SIGN: u64 = 1 << 63;
+/// Where the part starts in the row of an element.
+const PART_START: usize = ELEMENTS.len() + size_of::<u64>();
 
 /// Maps a score to an integer with the same ordering.
 pub(super) fn sortable(score: f64) -> u64 {
@@ -34,6 +38,16 @@ fn sort_key(score: f64, member: &[u8]) -> Vec<u8> {
     [&sortable(score).to_be_bytes(), member].concat()
 }
 
+/// The row of a member in the index.
+fn entry(set: &Object, score: f64, member: &[u8]) -> Bytes {
+    set.element(&[b"s", &sortable(score).to_be_bytes(), member])
+}
+
+/// The rows of the index that have a range of sort keys.
+fn entries(set: &Object, range: &KeyRange) -> KeyRange {
+    prefixed(&set.element(&[b"s"]), range)
+}
+
 pub(super) fn get(db: &Db<'_>, set: &Object, member: &[u8]) -> Option<f64> {
     members::get(db, set, member).map(decode)
 }
@@ -41,13 +55,13 @@ pub(super) fn get(db: &Db<'_>, set: &Object, member: &[u8]) -> Option<f64> {
 pub(super) fn put(db: &mut Db<'_>, set: &mut Object, member: &[u8], score: f64) {
     remove(db, set, member);
     members::put(db, set, member, sort_key(score, &[]).into());
-    db.draft.put(set.element(&[b"s", &sort_key(score, member)]), Bytes::new());
+    db.draft.put(entry(set, score, member), Bytes::new());
 }
 
 /// Removes a member. Returns whether it existed.
 pub(super) fn remove(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
     let Some(score) = get(db, set, member) else { return false };
-    db.draft.remove(set.element(&[b"s", &sort_key(score, member)]));
+    db.draft.remove(entry(set, score, member));
     members::remove(db, set, member)
 }
 
@@ -61,7 +75,18 @@ fn ordered<'a, 'd>(
         .filter_map(|(key, _)| Some((key.get(8..)?, decode(key))))
 }
 
-pub(super) fn rank(db: &Db<'_>, set: &Object, member: &[u8], is_reverse: bool) -> Option<usize> {
+pub(super) fn rank(
+    db: &Db<'_>,
+    set: &Object,
+    (member, score): (&[u8], f64),
+    is_reverse: bool,
+) -> Option<usize> {
+    if db.draft.has_clock {
+        let own = KeyRange::key(entry(set, score, member));
+        let [low, high] = around(&entries(set, &KeyRange::all()), own);
+        let ranks = db.draft.count_both([&low, &high], set.length.saturating_sub(1));
+        return Some(ranks[usize::from(is_reverse)]);
+    }
     let from =
         |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse).map(|(it, _)| it == member);
     from(is_reverse).zip(from(!is_reverse)).enumerate().find_map(|(at, found)| match found {
@@ -123,12 +148,31 @@ impl Selection {
     }
 
     pub(super) fn of(&self, db: &Db<'_>, set: &Object) -> Vec<(Bytes, f64)> {
-        let found = ordered(db, set, &self.range, self.is_reverse).skip(self.skip).take(self.count);
+        let (mut range, mut skip) = (self.range.clone(), self.skip);
+        if db.draft.has_clock && skip > 0 {
+            let Some([b's', first @ ..]) = self.part(db, set, 0) else { return Vec::new() };
+            let first = KeyRange::key(Bytes::copy_from_slice(first));
+            match self.is_reverse {
+                true => range.end = first.end,
+                false => range.start = first.start,
+            }
+            skip = 0;
+        }
+        let found = ordered(db, set, &range, self.is_reverse).skip(skip).take(self.count);
         let mut found: Vec<_> = found.map(|(member, score)| (db.copy(member), score)).collect();
         if self.is_turned {
             found.reverse();
         }
         found
+    }
+
+    /// The number of selected members.
+    pub(super) fn len(&self, db: &Db<'_>, set: &Object) -> usize {
+        if !db.draft.has_clock {
+            return self.of(db, set).len();
+        }
+        let (rows, max) = (entries(set, &self.range), self.skip.saturating_add(self.count));
+        db.draft.count(&rows, self.is_reverse, max).saturating_sub(self.skip)
     }
 
     /// Deletes the selected members with a trim, if there are enough of them for one. Returns their
@@ -137,12 +181,17 @@ impl Selection {
         if !db.trims(set.length) {
             return None;
         }
-        let all = db.elements(set.element(&[b"s"]), &self.range, self.is_reverse);
-        let mut found = all.skip(self.skip).take(self.count).map(|(entry, _)| entry);
-        let first = found.next()?;
-        let (count, last) = (2..).zip(found).last()?;
-        let [low, high] = [first.min(last), first.max(last)].map(|it| [b"s", it].concat());
-        db.trims(count).then(|| db.trim(set, [&low, &high], count)).map(|()| count)
+        let count = Some(self.len(db, set)).filter(|count| db.trims(*count))?;
+        let (first, last) = (self.part(db, set, 0)?, self.part(db, set, count - 1)?);
+        let [low, high] = [first.min(last), first.max(last)].map(<[u8]>::to_vec);
+        db.trim(set, [&low, &high], count);
+        Some(count)
+    }
+
+    /// The part in the index of the selected member that is read after `at` others.
+    fn part<'a>(&self, db: &'a Db<'_>, set: &Object, at: usize) -> Option<&'a [u8]> {
+        let (rows, skip) = (entries(set, &self.range), self.skip.saturating_add(at));
+        db.draft.nth(&rows, self.is_reverse, skip)?.get(PART_START..)
     }
 }
 

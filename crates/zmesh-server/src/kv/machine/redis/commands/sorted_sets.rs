@@ -36,8 +36,8 @@ pub(super) const COMMANDS: &[Command] = &[
     read("zmscore", -3, |db, args| score_each(db, args).map(Reply::array)),
     read("zrank", -3, |db, args| rank(db, args, false)),
     read("zrevrank", -3, |db, args| rank(db, args, true)),
-    read("zcount", 4, |db, args| Ok(range(db, args, Some((By::Score, false)))?.0.len().into())),
-    read("zlexcount", 4, |db, args| Ok(range(db, args, Some((By::Member, false)))?.0.len().into())),
+    read("zcount", 4, |db, args| count(db, args, By::Score)),
+    read("zlexcount", 4, |db, args| count(db, args, By::Member)),
     read("zrange", -4, |db, args| range(db, args, None).map(reply)),
     read("zrevrange", -4, |db, args| range(db, args, Some((By::Rank, true))).map(reply)),
     read("zrangebyscore", -4, |db, args| range(db, args, Some((By::Score, false))).map(reply)),
@@ -135,8 +135,13 @@ fn rank(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
     let Some(score) = scores::get(db, &set, member) else {
         return Ok(with_score.then_some(Reply::NullArray).into());
     };
-    let rank = scores::rank(db, &set, member, is_reverse);
+    let rank = scores::rank(db, &set, (member, score), is_reverse);
     Ok(if with_score { Reply::pair(rank, score) } else { rank.into() })
+}
+
+fn count(db: &mut Db<'_>, args: &mut Args<'_>, by: By) -> Answer {
+    let (set, ends) = (open(db, args)?, [args.word()?, args.word()?]);
+    Ok(Selection::between(db, &set, by, ends, false)?.len(db, &set).into())
 }
 
 /// Selects a range. `fixed` is its kind and direction, for commands whose name implies them.
