@@ -179,6 +179,24 @@ async fn notifications_of_all_members_arrive_once_and_in_order_through_a_failove
     }
 }
 
+/// Only the leader runs the last reads, so after a failover the port may have to send them again.
+#[tokio::test]
+async fn mixed_pipelines_are_answered_in_order_through_a_failover() {
+    let mut mesh = Mesh::start().await;
+    let leader = mesh.cluster.leader().await.unwrap();
+    let mut client = mesh.client(leader + 1).await;
+    client.call("SET n 0").await;
+    for before in 0..6 {
+        client.send("GET n\r\nINCR n\r\nGET n\r\nMGET n").await;
+        if before == 3 {
+            mesh.cluster.kill(leader);
+        }
+        for expected in [before, before + 1, before + 1, before + 1] {
+            assert_eq!(client.read().await, expected.to_string());
+        }
+    }
+}
+
 #[tokio::test]
 async fn move_notifies_its_push_first_and_an_unchanged_bit_notifies_nothing() {
     let mesh = Mesh::start().await;

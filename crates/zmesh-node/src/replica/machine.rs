@@ -239,6 +239,9 @@ pub struct Effects {
     pub(super) alarms: Vec<(u64, Option<Alarm>)>,
     pub(super) marked: bool,
     pub(super) is_stale: bool,
+    pub(super) is_awaited: bool,
+    /// What a session caches, if that is not the response.
+    pub(super) cached_response: Option<Bytes>,
     pub(super) level: u32,
     /// The offset added to a log index to get the command's [number](Self::number).
     pub(super) lift: u64,
@@ -255,7 +258,15 @@ impl Effects {
     /// Creates effects for a cluster that has agreed on `level`, for callers that apply commands
     /// themselves.
     pub fn at_level(level: u32) -> Self {
-        Self { alarms: Vec::new(), marked: false, is_stale: false, level, lift: 0 }
+        Self {
+            alarms: Vec::new(),
+            marked: false,
+            is_stale: false,
+            is_awaited: true,
+            cached_response: None,
+            level,
+            lift: 0,
+        }
     }
 
     /// The feature level that the cluster has agreed on; see [`FEATURE_LEVEL`].
@@ -289,6 +300,25 @@ impl Effects {
     #[doc(hidden)]
     pub fn reject_as_stale(&mut self) {
         self.is_stale = true;
+    }
+
+    /// Whether a caller waits for the response on this replica. The state must not depend on it.
+    #[doc(hidden)]
+    pub fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// Sets [`is_awaited`](Self::is_awaited), for callers that apply commands themselves.
+    #[doc(hidden)]
+    pub fn set_awaited(&mut self, is_awaited: bool) {
+        self.is_awaited = is_awaited;
+    }
+
+    /// Makes a retry get this response instead of the returned one. A response that depends on
+    /// [`is_awaited`](Self::is_awaited) needs this, because all replicas must cache the same.
+    #[doc(hidden)]
+    pub fn cache_response(&mut self, response: Bytes) {
+        self.cached_response = Some(response);
     }
 
     /// Cancels a timer, if it is set.

@@ -273,7 +273,7 @@ impl<M: Machine> Sessions<M> {
             .sessions
             .get_mut(&id.session)
             .expect("the inner state machine cannot end a session");
-        let kept = Kept { index, body, response: response.clone() };
+        let kept = Kept { index, body, response: cached(&response, effects) };
         Arc::make_mut(session).keep(id.serial, kept);
         Ok((index, response))
     }
@@ -291,7 +291,7 @@ impl<M: Machine> Sessions<M> {
         }
         let response = self.apply_inner(index, command, effects);
         if !effects.is_stale {
-            let named = Named { id, owner, index, began, response: response.clone() };
+            let named = Named { id, owner, index, began, response: cached(&response, effects) };
             self.names.keep(named, &self.limits);
         }
         Ok((index, response))
@@ -343,8 +343,9 @@ impl<M: Machine> Sessions<M> {
         change: impl FnOnce(&mut M, &mut Effects) -> T,
     ) -> T {
         let mut inner = Effects { lift: self.lift, ..Effects::at_level(effects.level()) };
+        inner.is_awaited = effects.is_awaited;
         let response = change(&mut self.inner, &mut inner);
-        effects.is_stale = inner.is_stale;
+        (effects.is_stale, effects.cached_response) = (inner.is_stale, inner.cached_response);
         if inner.marked {
             effects.mark();
         }
@@ -575,6 +576,11 @@ impl AppliedLog for InnerLog<'_> {
     fn depends_on_now(&self) {
         self.0.depends_on_now();
     }
+}
+
+/// The response that a retry of the command just applied gets.
+fn cached(response: &Bytes, effects: &mut Effects) -> Bytes {
+    effects.cached_response.take().unwrap_or_else(|| response.clone())
 }
 
 /// Session timers have odd ids; the inner state machine's timers have even ids.

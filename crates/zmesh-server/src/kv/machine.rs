@@ -444,14 +444,7 @@ impl Machine for KvMachine {
         }
         self.restriction = restriction;
         let response = if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {
-            let (drafted, response) = self.run_batch(
-                (command, self.restriction.as_ref()),
-                &Moment::new(self.time, None),
-                true,
-                &mut Scripting::default(),
-            );
-            self.commit_draft(revision, drafted);
-            response
+            self.apply_batch(revision, command, Scripting::default(), effects)
         } else if matches!(command.first(), Some(&(PREPARED | SCRIPTED))) && self.has_clock() {
             self.apply_scripted(revision, command, effects)
         } else if ExtendedCommand::is_one(command) && self.has_clock() {

@@ -125,6 +125,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             wal::EntryKind::Normal if entry.data.is_empty() => Bytes::new(),
             wal::EntryKind::Normal => {
                 self.effects.level = self.consensus.membership().level();
+                self.effects.is_awaited = self.proposed.contains_key(&(entry.index, entry.term));
                 self.machine.apply(entry.index, &entry.data, &mut self.effects)
             }
         };

@@ -1,5 +1,12 @@
 //! Runs an encoded batch of Redis commands on a draft of the store.
 //!
+//! From feature level 4, the reads after the last write of a pipeline are not replicated work. Only
+//! the replica that answers the port runs them, as a query right after the commit. For all other
+//! replicas and for a retry, the batch ends before them, so the port sends them again.
+//!
+//! An earlier read runs on every replica. After a failover it could not be repeated, because it
+//! would see the writes behind it. And the size of its reply decides whether those writes run.
+//!
 //! Pure.
 
 use bytes::Bytes;
@@ -7,29 +14,79 @@ use bytes::Bytes;
 use super::draft::{Access, Draft, Drafted};
 use super::keyspace::Keyspace;
 use super::moment::Moment;
-use super::redis::batch::Batch;
+use super::redis::batch::{Batch, End, Outcome};
 use super::redis::restricted::exceed_quota;
 use super::redis::scripts::{Mode, Scripting};
+use super::redis::{REPLIES_BYTES, REPLIES_BYTES_MAX, commands};
 use super::{KvMachine, redis};
 use crate::codec::Malformed;
 use crate::kv::command::{LogTime, Response};
+use crate::kv::layout::mixed;
+use crate::replica::Effects;
 use crate::restriction::Restriction;
 
 impl KvMachine {
-    /// Runs a batch, and returns the changes and the response.
+    /// Applies a batch from the log, and returns the response.
+    pub(super) fn apply_batch(
+        &mut self,
+        revision: u64,
+        bytes: &Bytes,
+        mut scripting: Scripting,
+        effects: &mut Effects,
+    ) -> Bytes {
+        let moment = Moment::new(self.time, None);
+        let Some(mut batch) = decode(bytes, &moment) else {
+            // An empty commit still drops old history, as it does in earlier releases.
+            self.commit_draft(revision, Drafted::default());
+            return Response::Refused(Malformed.into()).encode();
+        };
+        let count = if moment.has_clock() { replicated(&batch) } else { batch.commands.len() };
+        let reads = batch.commands.split_off(count);
+        let (drafted, outcome) =
+            self.run_batch((&mut batch, self.restriction.as_ref()), &moment, true, &mut scripting);
+        let response = outcome.encode();
+        if scripting.is_stale {
+            effects.reject_as_stale();
+            return response;
+        }
+        self.commit_draft(revision, drafted);
+        let is_complete = outcome.end == End::Done && outcome.replies.len() == count;
+        let is_wanted = effects.is_awaited() && !reads.is_empty();
+        if !(is_wanted && is_complete) || response.len() > REPLIES_BYTES {
+            return response;
+        }
+        // With the same seed, a missing collection would get the id of one that was just created.
+        let reads = Batch { seed: mixed(!batch.seed), commands: reads, ..batch };
+        let longer = self.with_reads(outcome, reads, &moment).encode();
+        if longer.len() > REPLIES_BYTES_MAX {
+            return response;
+        }
+        effects.cache_response(response);
+        longer
+    }
+
+    /// Runs a batch as a query, and returns the response.
+    pub(super) fn answer_batch(
+        &self,
+        bytes: &Bytes,
+        restriction: Option<&Restriction>,
+        moment: &Moment,
+    ) -> Bytes {
+        let Some(mut batch) = decode(bytes, moment) else {
+            return Response::Refused(Malformed.into()).encode();
+        };
+        let batch = (&mut batch, restriction);
+        self.run_batch(batch, moment, false, &mut Scripting::default()).1.encode()
+    }
+
+    /// Runs a batch, and returns the changes and the outcome. A quota may shorten the batch.
     pub(super) fn run_batch(
         &self,
-        (batch, restriction): (&Bytes, Option<&Restriction>),
+        (batch, restriction): (&mut Batch, Option<&Restriction>),
         moment: &Moment,
         may_write: bool,
         scripting: &mut Scripting,
-    ) -> (Drafted, Bytes) {
-        let mut batch = match Batch::decode(batch.clone()) {
-            Ok(batch) if batch.database.is_none() || moment.has_clock() => batch,
-            Ok(_) | Err(Malformed) => {
-                return (Drafted::default(), Response::Refused(Malformed.into()).encode());
-            }
-        };
+    ) -> (Drafted, Outcome) {
         let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
         loop {
             let mut draft = Draft::new(&self.store, &self.index, moment.has_clock(), Access::Redis);
@@ -40,13 +97,40 @@ impl KvMachine {
                 // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
                 keyspace.now = keyspace.now.min(batch.now);
             }
-            let (drafted, outcome) = redis::run(keyspace, &batch, may_write, scripting);
+            let (drafted, outcome) = redis::run(keyspace, batch, may_write, scripting);
             if scripting.is_stale || self.check_quotas(&drafted.changes).is_ok() {
-                return (drafted, outcome.encode());
+                return (drafted, outcome);
             }
-            if let Some(outcome) = exceed_quota(&mut batch, outcome.replies.len()) {
-                return (Drafted::default(), outcome.encode());
+            if let Some(outcome) = exceed_quota(batch, outcome.replies.len()) {
+                return (Drafted::default(), outcome);
             }
         }
     }
+
+    /// Extends the outcome of a pipeline's writes by that of the reads that follow them.
+    fn with_reads(&self, mut outcome: Outcome, mut reads: Batch, moment: &Moment) -> Outcome {
+        let reads = (&mut reads, self.restriction.as_ref());
+        let (_, read) = self.run_batch(reads, moment, false, &mut Scripting::default());
+        outcome.replies.extend(read.replies);
+        outcome.numbered.extend(read.numbered);
+        outcome.lookups = [0, 1].map(|at| outcome.lookups[at].saturating_add(read.lookups[at]));
+        Outcome { end: if read.end == End::Writes { End::Done } else { read.end }, ..outcome }
+    }
+}
+
+fn decode(bytes: &Bytes, moment: &Moment) -> Option<Batch> {
+    Batch::decode(bytes.clone()).ok().filter(|it| it.database.is_none() || moment.has_clock())
+}
+
+/// How many commands every replica runs. That includes the first, because a port sends a read as a
+/// command if the read has to write.
+fn replicated(batch: &Batch) -> usize {
+    let command = |words: &[Bytes]| commands::named(words.first()?);
+    let all = batch.commands.iter().map(|words| command(words));
+    let reads =
+        all.clone().skip(1).rev().take_while(|it| it.is_some_and(|it| !it.is_write)).count();
+    // A query would not know the selected database.
+    let is_whole =
+        reads == 0 || batch.watched.is_some() || all.flatten().any(|it| it.name == "select");
+    batch.commands.len() - if is_whole { 0 } else { reads }
 }

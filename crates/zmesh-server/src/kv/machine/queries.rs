@@ -14,7 +14,6 @@ use super::super::command::{
 use super::events::Lens;
 use super::moment::Moment;
 use super::redis::batch::BATCH;
-use super::redis::scripts::Scripting;
 use super::restricted::{filter_outbox, listed, notified};
 use super::view::View;
 use super::{KvMachine, capacity, failed};
@@ -69,8 +68,7 @@ impl KvMachine {
         let restriction = restriction.as_ref();
         match request {
             Ok(Request::Batch) => {
-                let batch = (&bytes.slice_ref(Restriction::skip(bytes)), restriction);
-                self.run_batch(batch, moment, false, &mut Scripting::default()).1
+                self.answer_batch(&bytes.slice_ref(Restriction::skip(bytes)), restriction, moment)
             }
             Ok(Request::Native { query, lens, as_of }) => {
                 let mut annotations = Vec::new();

@@ -34,9 +34,9 @@ use scripts::Scripting;
 /// The first [feature level](crate::replica::FEATURE_LEVEL) that supports Redis batches.
 pub(crate) const LEVEL: u32 = 3;
 /// The reply size after which the rest of a pipeline is deferred to another batch.
-const REPLIES_BYTES: usize = 128 << 10;
+pub(super) const REPLIES_BYTES: usize = 128 << 10;
 /// Maximum reply bytes per batch: one maximum-size value plus overhead.
-const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
+pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
 const FLUSH_TOO_LARGE: Error =
     Error::new("ERR too many keys to flush in a transaction: send the command outside MULTI");

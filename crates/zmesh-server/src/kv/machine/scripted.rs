@@ -10,7 +10,6 @@
 use bytes::Bytes;
 
 use super::KvMachine;
-use super::moment::Moment;
 use super::redis::batch::{End, Outcome, PREPARED, SCRIPTED};
 use super::redis::commands::NO_LUA;
 use super::redis::scripts::{Mode, Scripting};
@@ -40,18 +39,7 @@ impl KvMachine {
         if stage(command) == Stage::Unprepared {
             return Outcome { end: End::Failed(NO_LUA), ..Outcome::default() }.encode();
         }
-        let (moment, mut scripting) = (Moment::new(self.time, None), Scripting::new(Mode::Replay));
-        let (drafted, response) = self.run_batch(
-            (&command.slice(1..), self.restriction.as_ref()),
-            &moment,
-            true,
-            &mut scripting,
-        );
-        match scripting.is_stale {
-            true => effects.reject_as_stale(),
-            false => self.commit_draft(revision, drafted),
-        }
-        response
+        self.apply_batch(revision, &command.slice(1..), Scripting::new(Mode::Replay), effects)
     }
 
     /// Stops the script that this replica is running. The response is 1 if there was one.

@@ -25,6 +25,7 @@ mod model;
 mod notifications;
 mod outbox;
 mod ranks;
+mod reads;
 mod restricted;
 mod revision_jump;
 mod scan;
