@@ -161,7 +161,17 @@ pub fn header_row(key: &[u8]) -> Bytes {
 
 /// The name of an element's row or, with a partial `part`, the prefix of several.
 pub fn element_row(id: u64, part: &[u8]) -> Bytes {
-    [ELEMENTS, &id.to_be_bytes(), part].concat().into()
+    element_row_of(id, &[part])
+}
+
+/// Like [`element_row`], for a part in several pieces.
+pub(crate) fn element_row_of(id: u64, pieces: &[&[u8]]) -> Bytes {
+    let bytes: usize = pieces.iter().map(|piece| piece.len()).sum();
+    let mut row = Vec::with_capacity(ELEMENTS.len() + size_of::<u64>() + bytes);
+    row.extend_from_slice(ELEMENTS);
+    row.extend_from_slice(&id.to_be_bytes());
+    pieces.iter().for_each(|piece| row.extend_from_slice(piece));
+    row.into()
 }
 
 /// The name of a trim's row or, with an empty `start`, the prefix of a collection's trims.

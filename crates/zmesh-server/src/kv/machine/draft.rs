@@ -238,7 +238,7 @@ impl<'a> Draft<'a> {
         self.renamed(&row).unwrap_or(row)
     }
 
-    fn scoped_slice<'r>(&self, row: &'r [u8]) -> Cow<'r, [u8]> {
+    pub(super) fn scoped_slice<'r>(&self, row: &'r [u8]) -> Cow<'r, [u8]> {
         self.renamed(row).map_or(Cow::Borrowed(row), |row| Cow::Owned(row.into()))
     }
 

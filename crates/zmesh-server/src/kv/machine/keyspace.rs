@@ -13,7 +13,7 @@ use super::draft::{Access, Draft, Limit};
 use super::moment::Moment;
 use super::notifications::{EXPIRED, Flags};
 use crate::kv::command::{KeyRange, Kind, RESERVED};
-use crate::kv::layout::{ELEMENTS, EXPIRIES, GARBAGE, Header, element_row, header_row};
+use crate::kv::layout::{ELEMENTS, EXPIRIES, GARBAGE, Header, element_row_of, header_row};
 use crate::kv::mirror;
 
 /// Maximum elements deleted in the command itself. Ticks reclaim larger numbers.
@@ -41,7 +41,7 @@ impl Object {
 
     /// The row of an element.
     pub(super) fn element(&self, parts: &[&[u8]]) -> Bytes {
-        element_row(self.id, &parts.concat())
+        element_row_of(self.id, parts)
     }
 
     /// Whether the header has anything to say.

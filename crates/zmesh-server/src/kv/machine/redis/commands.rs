@@ -31,7 +31,6 @@ mod streams;
 mod strings;
 mod subsequence;
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -74,13 +73,17 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
 
 /// Looks up a command by name, ignoring case.
 pub fn named(name: &[u8]) -> Option<&'static Command> {
-    static BY_NAME: LazyLock<HashMap<&[u8], &Command>> =
-        LazyLock::new(|| all().map(|it| (it.name.as_bytes(), it)).collect());
-    let mut lower = [0; 24];
-    let lower = lower.get_mut(..name.len())?;
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    BY_NAME.get(&*lower).copied()
+    // Few names have the same length and first letter, so this is faster than hashing all of it.
+    const BUCKETS: usize = 512;
+    fn bucket(name: &[u8]) -> usize {
+        (name.len() * 32 + usize::from(name.first().map_or(0, |letter| letter % 32))) % BUCKETS
+    }
+    static BY_BUCKET: LazyLock<Vec<Vec<&Command>>> = LazyLock::new(|| {
+        let mut buckets = vec![Vec::new(); BUCKETS];
+        all().for_each(|command| buckets[bucket(command.name.as_bytes())].push(command));
+        buckets
+    });
+    BY_BUCKET[bucket(name)].iter().find(|it| name.eq_ignore_ascii_case(it.name.as_bytes())).copied()
 }
 
 /// Looks up the command that `words` invoke, and checks its arity.

@@ -3,7 +3,6 @@
 //! Errors use Redis's wording, because client libraries match on it. Pure.
 
 use std::borrow::Cow;
-use std::fmt::{Display, Write};
 
 use bytes::{Bytes, BytesMut};
 
@@ -87,11 +86,11 @@ impl Reply {
     pub fn emit<S: Sink + ?Sized>(&self, is_resp3: bool, out: &mut S) {
         let either = |resp2: u8, resp3: u8| if is_resp3 { resp3 } else { resp2 };
         let all = |out: &mut S, kind: u8, items: &[Self]| {
-            line(out, kind, items.len());
+            number_line(out, &[kind], items.len() as u64);
             items.iter().for_each(|item| item.emit(is_resp3, out));
         };
         let pairs = |out: &mut S, kind: u8, count: usize, before: &[u8], pairs: &[(Self, Self)]| {
-            line(out, kind, count);
+            number_line(out, &[kind], count as u64);
             for (first, second) in pairs {
                 out.copy(before);
                 first.emit(is_resp3, out);
@@ -101,12 +100,13 @@ impl Reply {
         match (self, is_resp3) {
             (Self::Status(text), _) => line(out, b'+', text),
             // Prevent client input from injecting another reply.
-            (Self::Error(error), _) => line(out, b'-', error.0.replace(['\r', '\n'], " ")),
-            (Self::Integer(number), _) => line(out, b':', number),
-            (Self::Double(number), true) => line(out, b',', double(*number)),
+            (Self::Error(error), _) => line(out, b'-', &error.0.replace(['\r', '\n'], " ")),
+            (Self::Integer(number @ 0..), _) => number_line(out, b":", number.unsigned_abs()),
+            (Self::Integer(number), _) => number_line(out, b":-", number.unsigned_abs()),
+            (Self::Double(number), true) => line(out, b',', &double(*number)),
             (Self::Double(number), false) => Self::from(double(*number)).emit(false, out),
             (Self::Bulk(bytes), _) => {
-                line(out, b'$', bytes.len());
+                number_line(out, b"$", bytes.len() as u64);
                 out.share(bytes);
                 out.copy(b"\r\n");
             }
@@ -123,25 +123,32 @@ impl Reply {
             }
             (Self::Encoded(bytes), _) => out.share(bytes),
             (Self::Runs(count, runs), _) => {
-                line(out, b'*', count);
+                number_line(out, b"*", *count as u64);
                 runs.iter().for_each(|run| run.emit(is_resp3, out));
             }
         }
     }
 }
 
-fn line<S: Sink + ?Sized>(out: &mut S, kind: u8, text: impl Display) {
-    struct Text<'a, S: ?Sized>(&'a mut S);
+fn line<S: Sink + ?Sized>(out: &mut S, kind: u8, text: &str) {
+    out.copy(&[kind]);
+    out.copy(text.as_bytes());
+    out.copy(b"\r\n");
+}
 
-    impl<S: Sink + ?Sized> Write for Text<'_, S> {
-        fn write_str(&mut self, text: &str) -> std::fmt::Result {
-            self.0.copy(text.as_bytes());
-            Ok(())
+/// Writes a line with a number behind its `kind`. It is in almost every reply, so it avoids `fmt`.
+fn number_line<S: Sink + ?Sized>(out: &mut S, kind: &[u8], mut number: u64) {
+    let mut line = *b"..01234567890123456789\r\n";
+    let mut start = line.len() - 2;
+    loop {
+        start -= 1;
+        (line[start], number) = (b'0' + (number % 10) as u8, number / 10);
+        if number == 0 {
+            break;
         }
     }
-
-    out.copy(&[kind]);
-    let _never_full = write!(Text(out), "{text}\r\n");
+    line[start - kind.len()..start].copy_from_slice(kind);
+    out.copy(&line[start - kind.len()..]);
 }
 
 /// Formats a double as the shortest text that round-trips.

@@ -68,6 +68,24 @@ fn expired_key_does_not_come_back_for_a_slower_clock() {
 }
 
 #[test]
+fn integers_of_any_size_are_encoded_in_decimal() {
+    for number in [i64::MIN, -10, -1, 0, 9, 10, i64::MAX] {
+        let mut out = BytesMut::new();
+        Reply::Integer(number).write(false, &mut out);
+        assert_eq!(out, format!(":{number}\r\n"));
+    }
+}
+
+#[test]
+fn every_command_is_found_in_any_case() {
+    for command in commands::all() {
+        let found = commands::named(command.name.to_ascii_uppercase().as_bytes());
+        assert!(found.is_some_and(|found| found.name == command.name), "{}", command.name);
+    }
+    assert!(commands::named(b"").is_none() && commands::named(b"gex").is_none());
+}
+
+#[test]
 fn alphabetic_sort_keeps_the_order_of_equal_weights() {
     let mut world = World { now: 1, ..World::default() };
     world.tick();
