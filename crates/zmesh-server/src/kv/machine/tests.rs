@@ -24,6 +24,8 @@ mod keys;
 mod model;
 mod notifications;
 mod outbox;
+mod ranks;
+mod reads;
 mod restricted;
 mod revision_jump;
 mod scan;
