@@ -22,6 +22,8 @@
 //! - [`Kv::add`]: exact with any number of concurrent clients. Returns like `set`. Based on Redis.
 //! - [`Kv::get`], [`Kv::list`], [`Kv::count`]: see every previously acknowledged write. Return once
 //!   a quorum has confirmed the leader (ReadIndex).
+//! - [`Kv::get_many`], [`Kv::set_many`], [`Kv::clear_many`]: read or write several keys at one
+//!   revision. Return like `get` and `set`. Based on Redis's `MGET`, `MSET` and `DEL`.
 //! - [`Get::at_least`]: sees every write up to a revision (a session guarantee). Returns once one
 //!   replica has applied it.
 //! - [`Kv::get_stale`]: reads a possibly stale state, with its revision. Returns immediately.
@@ -45,8 +47,8 @@ pub use zmesh_node::kv::Error;
 #[doc(hidden)]
 pub use zmesh_node::kv::KeptLease;
 pub use zmesh_node::kv::{
-    Add, Clear, Fence, Get, Guard, InvalidRevision, Kv, List, Pages, Revision, SERVICE, Set, Stale,
-    Txn, Watch, WatchFrom, Written,
+    Add, Clear, ClearMany, Fence, Get, GetMany, Guard, InvalidRevision, Kv, List, Pages, Revision,
+    SERVICE, Set, SetMany, Stale, Txn, Watch, WatchFrom, Written,
 };
 pub use zmesh_node::kv::{
     Attributes, Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction,

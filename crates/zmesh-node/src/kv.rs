@@ -5,9 +5,9 @@ pub mod command;
 mod error;
 
 pub use client::{
-    Add, Clear, Committed, CreateFeed, Fence, Get, Guard, InvalidRevision, KeptLease, Kv, List,
-    OutboxTxn, Pages, PendingRecord, Revision, SERVICE, Set, Snapshot, Stale, Txn, Watch,
-    WatchFrom, Written,
+    Add, Clear, ClearMany, Committed, CreateFeed, Fence, Get, GetMany, Guard, InvalidRevision,
+    KeptLease, Kv, List, OutboxTxn, Pages, PendingRecord, Revision, SERVICE, Set, SetMany,
+    Snapshot, Stale, Txn, Watch, WatchFrom, Written,
 };
 pub use command::outbox::{Backlog, Feed};
 pub use command::{

@@ -10,6 +10,7 @@ use zmesh::kv::{
 };
 use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_node::kv::command::edit::{Edit, Expiry, Shape, Step};
+use zmesh_node::kv::command::entries::EntriesQuery;
 use zmesh_node::kv::command::extension::{ExtendedCommand, ExtendedQuery, Pinned};
 use zmesh_node::kv::command::{Annotated, Annotation, LogTime};
 
@@ -195,6 +196,7 @@ fn kv_logical() -> Vec<Bytes> {
     let query = Query::Entry { key: key.clone(), revision: 0 }.encode().unwrap();
     let (range, from) = (KeyRange::all(), Position { revision: 7, ordinal: 1 });
     let events = EventQuery { range, from, limit: 10, bytes_max: 256, wants_previous: true };
+    let entries = EntriesQuery { as_of: 1_000, at_least: 6, revision: 7, keys: vec![key.clone()] };
     let time = LogTime { now: 1_000, ahead: 0 };
     let entry = Entry { key, value, revision: 7, created: 6, version: 2, lease: None };
     let annotation = Annotation { position: 0, kind: Kind::String, expiry: Some(3_000), length: 0 };
@@ -207,6 +209,7 @@ fn kv_logical() -> Vec<Bytes> {
         Annotated::query(0, &query),
         ExtendedQuery::RowEvents(events).encode().unwrap(),
         ExtendedQuery::Usage.encode().unwrap(),
+        ExtendedQuery::Entries(entries).encode().unwrap(),
         Annotated { time, annotations: vec![annotation], response }.encode(),
         Pinned { revision: 7, time }.encode(),
         usage.encode(),

@@ -10,7 +10,7 @@ use zmesh_protocol::access::Identity;
 use super::command::edit::Expiry;
 use super::command::extension::LEVEL;
 use super::command::{
-    Command, Entry, Events, Failure, KeyRange, Lease, Limits, Query, Response, State,
+    Command, Entry, Events, Failure, KeyRange, Lease, Limits, Query, Response, Settled, State,
 };
 use super::error::Error;
 use crate::id::NodeId;
@@ -21,6 +21,7 @@ use crate::replica::session::{IdempotencyKey, Inquiry};
 use crate::replica::{AckLevel, Acknowledged, Acks, Applied, Client, ClientError, CommandId};
 
 mod capacity;
+mod get_many;
 mod lock;
 mod outbox;
 mod policy;
@@ -31,9 +32,11 @@ mod snapshot;
 mod typed;
 mod watch;
 mod write;
+mod write_many;
 
 use query::Reader;
 
+pub use get_many::GetMany;
 pub use lock::{Fence, Guard, KeptLease};
 pub use outbox::{Committed, CreateFeed, OutboxTxn, PendingRecord};
 pub use read::{Get, List, Pages, Stale};
@@ -41,6 +44,7 @@ pub use revision::{InvalidRevision, Revision};
 pub use snapshot::Snapshot;
 pub use watch::{Watch, WatchFrom};
 pub use write::{Add, Clear, Set, Txn};
+pub use write_many::{ClearMany, SetMany};
 
 /// The service name shared by all replicas of the store.
 pub const SERVICE: &str = "kv";
@@ -509,7 +513,7 @@ impl Kv {
         Ok((node, applied, response.accepted()?))
     }
 
-    /// Submits a command whose only successful response is `Done`.
+    /// Submits a command whose only result is its revision, at the handle's acknowledgement level.
     async fn write(&self, command: &Command) -> Result<Written, Error> {
         let (node, acknowledged) = self.client.command_with(command.encode()?, self.acks).await?;
         let level = acknowledged.level();
@@ -522,7 +526,9 @@ impl Kv {
         let Ok(response) = Response::decode(&applied.response) else {
             return Err(unexpected_answer(node));
         };
-        let Response::Done { revision } = response.accepted()? else {
+        let (Response::Done { revision } | Response::Transaction(Settled { revision, .. })) =
+            response.accepted()?
+        else {
             return Err(unexpected_answer(node));
         };
         Ok(Written::of(revision, &applied))

@@ -28,6 +28,8 @@ mod attributes;
 pub mod ceiling;
 #[doc(hidden)]
 pub mod edit;
+#[doc(hidden)]
+pub mod entries;
 mod entry;
 #[doc(hidden)]
 pub mod extension;

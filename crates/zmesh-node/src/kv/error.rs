@@ -1,12 +1,14 @@
 //! Errors of operations on the key-value store.
 
+use bytes::Bytes;
+
 use crate::error::{Effect, ErrorCode};
 use crate::log::{self, groups::GroupError};
 use crate::node::HandlerError;
 use crate::protocol::payload::PayloadError;
 use crate::replica::ClientError;
 
-use super::command::{Failure, InvalidCommand, Response};
+use super::command::{Failure, InvalidCommand, Kind, Response};
 
 /// Why a store operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -67,6 +69,23 @@ pub enum Error {
     /// A value cannot be encoded, or is not of the expected type. Nothing was changed.
     #[error(transparent)]
     Payload(#[from] PayloadError),
+    /// A batch has too many keys. Nothing was sent.
+    #[error("this batch is limited to {keys_max} keys, but has {keys}: split it")]
+    BatchTooLarge {
+        /// The number of keys, including repeated ones.
+        keys: usize,
+        /// The limit for this operation with its options.
+        keys_max: usize,
+    },
+    /// One of the keys of [`Kv::get_many`](super::Kv::get_many) holds a collection, which has no
+    /// single value. The code is that of [`Failure::WrongType`].
+    #[error("the key {} holds a {kind}: read it through the Redis port", key.escape_ascii())]
+    Collection {
+        /// The first such key.
+        key: Bytes,
+        /// Its type.
+        kind: Kind,
+    },
 }
 
 impl Error {
@@ -74,9 +93,12 @@ impl Error {
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::Client(error) => error.code(),
+            Self::Collection { .. } => ErrorCode::WrongType,
             Self::Conflict { .. } => ErrorCode::CasFailed,
             Self::Failed(failure) => failure.code(),
-            Self::Invalid(_) | Self::Payload(_) => ErrorCode::InvalidPayload,
+            Self::BatchTooLarge { .. } | Self::Invalid(_) | Self::Payload(_) => {
+                ErrorCode::InvalidPayload
+            }
             Self::LockLost { .. } => ErrorCode::LockLost,
             Self::Log(error) => error.code(),
             Self::Group(error) => error.code(),
@@ -88,7 +110,9 @@ impl Error {
     pub const fn effect(&self) -> Effect {
         match self {
             Self::Client(error) => error.effect(),
-            Self::Conflict { .. }
+            Self::BatchTooLarge { .. }
+            | Self::Collection { .. }
+            | Self::Conflict { .. }
             | Self::Failed(_)
             | Self::Invalid(_)
             | Self::LockLost { .. }
@@ -102,7 +126,9 @@ impl Error {
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Client(error) => error.is_retryable(),
-            Self::Conflict { .. }
+            Self::BatchTooLarge { .. }
+            | Self::Collection { .. }
+            | Self::Conflict { .. }
             | Self::Failed(_)
             | Self::Invalid(_)
             | Self::LockLost { .. }

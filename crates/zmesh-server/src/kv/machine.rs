@@ -491,6 +491,7 @@ impl Machine for KvMachine {
             {
                 None
             }
+            Ok(Request::Entries(query)) if self.revision() < query.at_least => None,
             Ok(Request::Native { query: Query::Events(query), lens, .. }) => {
                 match self.events(&query, lens, restriction.as_ref()) {
                     Ok(found) if !self.store.is_answered(&query, &found) => None,

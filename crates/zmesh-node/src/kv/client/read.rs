@@ -273,7 +273,7 @@ impl Kv {
         Ok(Some((entry, attributes)))
     }
 
-    fn page(&self, answer: Answer) -> Result<(Page, Vec<Attributes>), Error> {
+    pub(super) fn page(&self, answer: Answer) -> Result<(Page, Vec<Attributes>), Error> {
         let count =
             if let Response::Page(it) = &answer.found.response { it.entries.len() } else { 0 };
         let attributes = self.attributes(&answer, count);

@@ -331,7 +331,10 @@ fn first(settled: Settled) -> Result<StepResult, Error> {
     }
 }
 
-async fn transact(kv: &Kv, edit: Edit) -> Result<(crate::id::NodeId, Written, Settled), Error> {
+pub(super) async fn transact(
+    kv: &Kv,
+    edit: Edit,
+) -> Result<(crate::id::NodeId, Written, Settled), Error> {
     if !kv.sees_rows && edit.names_reserved_row() {
         return Err(InvalidCommand::Reserved.into());
     }

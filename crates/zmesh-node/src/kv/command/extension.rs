@@ -9,6 +9,7 @@
 //!           16 | ceiling                                 CEILING
 //! query     13 | events query without its number         ROW EVENTS of the keys in its range
 //!           14                                           USAGE
+//!           15 | entries query without its number        ENTRIES
 //! response  13 | revision u64 | clock                    pinned
 //!           14 | clock | expiring u64 | leases u64 | evicted u64 | expired u64 | reserve u64
 //!              | is full u8 | eviction u8 | response to STATE        usage
@@ -23,6 +24,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::attributes::LogTime;
 use super::ceiling::Ceiling;
 use super::edit::Edit;
+use super::entries::EntriesQuery;
 use super::{EventQuery, InvalidCommand, InvalidResponse, Limits, Response, State};
 use crate::codec::{Malformed, Reader};
 
@@ -38,6 +40,7 @@ const CEILING: u8 = 16;
 
 const ROW_EVENTS: u8 = 13;
 const USAGE: u8 = 14;
+const ENTRIES: u8 = 15;
 
 const PINNED: u8 = 13;
 const CAPPED_USAGE: u8 = 15;
@@ -58,6 +61,7 @@ pub enum ExtendedQuery {
     /// The changes of the rows that store the keys in the query's range.
     RowEvents(EventQuery),
     Usage,
+    Entries(EntriesQuery),
 }
 
 /// What a full store does with a write that needs space.
@@ -164,6 +168,11 @@ impl ExtendedQuery {
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
         let mut out = BytesMut::new();
         match self {
+            Self::Entries(entries) => {
+                entries.check()?;
+                out.put_u8(ENTRIES);
+                entries.write(&mut out);
+            }
             Self::RowEvents(events) => {
                 events.range.check()?;
                 out.put_u8(ROW_EVENTS);
@@ -177,6 +186,7 @@ impl ExtendedQuery {
     /// Decodes a query, or returns `None` if it is not one of these.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         match &bytes[..] {
+            [ENTRIES, ..] => EntriesQuery::read(bytes.slice(1..)).ok().map(Self::Entries),
             [ROW_EVENTS, ..] => EventQuery::read(bytes.slice(1..)).ok().map(Self::RowEvents),
             [USAGE] => Some(Self::Usage),
             _ => None,

@@ -2,8 +2,11 @@
 //!
 //! Pure.
 
+mod entries;
+
 use bytes::Bytes;
 
+use super::super::command::entries::EntriesQuery;
 use super::super::command::extension::ExtendedQuery;
 use super::super::command::outbox::OutboxQuery;
 use super::super::command::policy::POLICY_QUERY;
@@ -25,6 +28,7 @@ use crate::restriction::Restriction;
 pub(super) enum Request {
     /// Redis commands, which are decoded later.
     Batch,
+    Entries(EntriesQuery),
     /// For `as_of`, see [`Annotated::query`].
     Native {
         query: Query,
@@ -53,6 +57,7 @@ impl Request {
             return Ok(Self::Outbox(query));
         }
         let (query, lens) = match ExtendedQuery::decode(bytes) {
+            Some(ExtendedQuery::Entries(query)) => return Ok(Self::Entries(query)),
             Some(ExtendedQuery::RowEvents(events)) => (Query::Events(events), Lens::RowsOfKeys),
             Some(ExtendedQuery::Usage) => return Ok(Self::Usage),
             None if bytes.first() == Some(&BATCH) => return Ok(Self::Batch),
@@ -72,6 +77,7 @@ impl KvMachine {
                 let batch = (&bytes.slice_ref(Restriction::skip(bytes)), restriction);
                 self.run_batch(batch, moment, false, &mut Scripting::default()).1
             }
+            Ok(Request::Entries(query)) => self.answer_entries(&query, moment),
             Ok(Request::Native { query, lens, as_of }) => {
                 let mut annotations = Vec::new();
                 let reader = Reader { machine: self, lens, moment, as_of, restriction };

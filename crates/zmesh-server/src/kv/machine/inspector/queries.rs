@@ -24,6 +24,7 @@ impl Check<'_, '_> {
     pub(super) fn query(&mut self, bytes: &Bytes) -> Checked {
         let checked = match Request::decode(bytes) {
             Ok(Request::Batch) => return self.batch(bytes, false),
+            Ok(Request::Entries(query)) => query.keys.iter().try_for_each(|key| self.read(key)),
             Ok(Request::Native { query, lens, .. }) => self.native_query(&query, lens),
             Ok(Request::Outbox(query)) => self.outbox_query(&query),
             // Every node follows the policy.
