@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
 mod acks;
+mod batches;
 mod call;
 mod compaction;
 mod consumers;

@@ -7,7 +7,7 @@ mod mirrors;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use zmesh::dump::Export;
-use zmesh::kv::{KeyRange, Kv};
+use zmesh::kv::{Error, KeyRange, Kind, Kv};
 use zmesh::replica::FEATURE_LEVEL;
 use zmesh::tcp::Server;
 use zmesh::testing::TestCluster;
@@ -85,4 +85,21 @@ async fn dumped(export: Export) -> Vec<u8> {
     let mut dump = Vec::new();
     export.write(&mut dump, &mut |_, _, _| {}).await.unwrap();
     dump
+}
+
+#[tokio::test]
+async fn batches_treat_a_collection_as_one_key() {
+    let store = Store::start().await;
+    store.redis(EVERY_TYPE).await;
+    let (kv, keys) = (&store.kv, ["app:plain", "app:user", "app:jobs"]);
+    let error = Error::Collection { key: "app:user".into(), kind: Kind::Hash };
+    assert_eq!(kv.get_many(keys).await, Err(error));
+    let found = kv.get_many(keys).with_attributes().await.unwrap();
+    let shapes = Vec::from_iter(found.iter().flatten().map(|(_, it)| (it.kind, it.length)));
+    assert_eq!(shapes, [(Kind::String, 0), (Kind::Hash, 2), (Kind::List, 3)]);
+
+    kv.set_many([("app:user", "ann")]).await.unwrap();
+    assert_eq!(store.redis("GET app:user; TTL app:user").await, "$3\r\nann\r\n:-1\r\n+OK\r\n");
+    assert_eq!(kv.clear_many(keys).await, Ok(3));
+    assert_eq!(kv.get_many(keys).await, Ok(vec![None; 3]));
 }

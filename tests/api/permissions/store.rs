@@ -60,6 +60,21 @@ async fn every_way_to_the_leader_is_checked() {
     assert_eq!(site.kv.get("secret").await.unwrap().unwrap().value, "1");
 }
 
+#[tokio::test]
+async fn one_denied_key_fails_a_whole_batch() {
+    let site = Site::start(APP).await;
+    let kv = site.kv("app");
+    kv.set_many([("app/a", "1"), ("app/b", "1")]).await.unwrap();
+    denied(kv.set_many([("app/a", "2"), ("secret", "2")]).await);
+    denied(kv.set_many([("app/a", "2"), ("secret", "2")]).ttl(TTL).await);
+    denied(kv.clear_many(["app/a", "secret"]).await);
+    let read = || kv.get_many(["app/a", "secret"]);
+    denied(read().await);
+    denied(read().at_least(1).await);
+    denied(read().stale(site.cluster.id(0)).await);
+    assert_eq!(kv.get_many(["app/a", "app/b"]).decode().await, Ok(vec![Some(1_u8); 2]));
+}
+
 /// The follower's policy is out of date, so only the leader can deny.
 #[tokio::test]
 async fn the_leader_checks_a_forwarded_operation_again() {

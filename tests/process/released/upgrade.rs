@@ -54,6 +54,7 @@ async fn released_members_are_replaced_one_by_one_under_load() {
         let refused = client.number_above(HIGH_REVISION).await.unwrap_err();
         assert_eq!(refused.code(), ErrorCode::InvalidPayload, "{refused}");
         added = adds_by_both_builds(&cluster, &released, added);
+        batch_is_read_back(&kv, added).await;
         cluster.stop(number).await;
         wait_for_writes(&kv).await;
         cluster.set_build(number, None);
@@ -90,6 +91,12 @@ fn adds_by_both_builds(cluster: &Processes, released: &Path, before: i64) -> i64
         assert_eq!(added[0]["number"], before + 1);
         before + 1
     })
+}
+
+async fn batch_is_read_back(kv: &Kv, number: i64) {
+    kv.set_many(["batch/a", "batch/b"].map(|key| (key, number.to_string()))).await.unwrap();
+    let found = kv.get_many(["batch/b", "batch/none", "batch/a"]).decode().await;
+    assert_eq!(found, Ok(vec![Some(number), None, Some(number)]));
 }
 
 /// Starts a cluster of the released build and fills it with the released client. That client fails
