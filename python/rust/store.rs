@@ -77,6 +77,66 @@ impl Store {
         })
     }
 
+    fn get_many(
+        &self,
+        keys: Vec<Data>,
+        at: Option<At>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move {
+            let found = read_many(&kv, keys, at).await?;
+            Ok(Vec::from_iter(found.into_iter().map(|entry| entry.map(|it| Data(it.value)))))
+        })
+    }
+
+    fn describe_many(
+        &self,
+        keys: Vec<Data>,
+        at: Option<At>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move {
+            let found = read_many(&kv, keys, at).with_attributes().await?;
+            let cluster = cluster_of(&kv);
+            let entry = |(entry, attributes)| Entry::new(entry, attributes, cluster.clone());
+            Ok(Vec::from_iter(found.into_iter().map(|found| found.map(entry))))
+        })
+    }
+
+    /// Returns the revision and its cluster. For `bound`, see [`transact`](Self::transact).
+    fn set_many(
+        &self,
+        pairs: Vec<(Data, Data)>,
+        ttl: Option<Seconds>,
+        lease: Option<Unsigned>,
+        held: Option<transaction::Condition>,
+        bound: Option<At>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move {
+            let kv = bound_to(kv, bound);
+            let write = kv.set_many(pairs.into_iter().map(|(key, value)| (key.0, value.0)));
+            let write = ttl.into_iter().fold(write, |write, ttl| write.ttl(ttl.0));
+            let write = lease.into_iter().fold(write, |write, lease| write.lease(lease.0));
+            let write = held.into_iter().fold(write, |write, held| write.when(held.0));
+            Ok((write.await?.revision, cluster_of(&kv)))
+        })
+    }
+
+    fn clear_many(
+        &self,
+        keys: Vec<Data>,
+        held: Option<transaction::Condition>,
+        bound: Option<At>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move {
+            let write = bound_to(kv, bound).clear_many(keys.into_iter().map(|key| key.0));
+            let write = held.into_iter().fold(write, |write, held| write.when(held.0));
+            Ok(write.await?)
+        })
+    }
+
     /// `bound` is a revision of the cluster that the conditions and operations refer to.
     fn transact(
         &self,
@@ -89,8 +149,7 @@ impl Store {
     ) -> PyResult<Operation> {
         let (engine, log) = (self.kv.engine(), crate::log::within(log.log.get()?, timeout));
         self.run(timeout, |kv| {
-            let kv = bound.map_or_else(|| kv.clone(), |bound| kv.of_revision(bound.0));
-            transaction::run(engine, (kv, log), when, then, otherwise)
+            transaction::run(engine, (bound_to(kv, bound), log), when, then, otherwise)
         })
     }
 
@@ -213,6 +272,15 @@ impl From<kv::Error> for Failure {
 
 fn within(kv: &Kv, timeout: Option<Seconds>) -> Kv {
     timeout.map_or_else(|| kv.clone(), |timeout| kv.clone().with_timeout(timeout.0))
+}
+
+/// Pins the handle to the cluster of a revision.
+fn bound_to(kv: Kv, bound: Option<At>) -> Kv {
+    bound.map(|bound| kv.of_revision(bound.0)).unwrap_or(kv)
+}
+
+fn read_many(kv: &Kv, keys: Vec<Data>, at: Option<At>) -> kv::GetMany {
+    kv.get_many(keys.into_iter().map(|key| key.0)).at(at.map_or(CURRENT, |at| at.0))
 }
 
 /// Adds the classes of the store to the module.

@@ -84,9 +84,13 @@ def test_collection_is_one_key_and_never_mistaken_for_a_string(served: dict[str,
             with pytest.raises(zmesh.Error, match="holds a hash") as caught:
                 read("h")
             assert caught.value.code == "WRONG_TYPE"
+        with pytest.raises(zmesh.Error, match="key h holds a hash") as caught:
+            store.get_many(["s", "h"])
+        assert caught.value.code == "WRONG_TYPE"
         changes = store.watch(after=first - 1, timeout=20)
         for entries in (
             [store.describe("h"), store.describe("s")],
+            store.describe_many(["h", "s"]),
             list(store.list()),
             store.transact([txn.get("h"), txn.get("s")]).results,
             [next(changes).entry, next(changes).entry][::-1],

@@ -17,7 +17,7 @@ use crate::error::Failure;
 use crate::log::{Delivery, Job, NewRecord};
 
 /// A `zmesh.txn.Condition`.
-pub(super) struct Condition(kv::Condition);
+pub(super) struct Condition(pub(super) kv::Condition);
 
 impl<'py> FromPyObject<'_, 'py> for Condition {
     type Error = PyErr;

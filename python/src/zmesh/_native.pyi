@@ -134,6 +134,24 @@ class Store:
     def get(self, key: Text, timeout: float | None) -> Operation[bytes | None]: ...
     def describe(self, key: Text, at: int | None, timeout: float | None) -> Operation[_EntryRow | None]: ...
     def set(self, key: Text, value: Text, timeout: float | None) -> Operation[_Revision]: ...
+    def get_many(
+        self, keys: Sequence[Text], at: int | None, timeout: float | None
+    ) -> Operation[list[bytes | None]]: ...
+    def describe_many(
+        self, keys: Sequence[Text], at: int | None, timeout: float | None
+    ) -> Operation[list[_EntryRow | None]]: ...
+    def set_many(
+        self,
+        pairs: Sequence[tuple[Text, Text]],
+        ttl: float | None,
+        lease: int | None,
+        held: txn.Condition | None,
+        bound: int | None,
+        timeout: float | None,
+    ) -> Operation[_Revision]: ...
+    def clear_many(
+        self, keys: Sequence[Text], held: txn.Condition | None, bound: int | None, timeout: float | None
+    ) -> Operation[int]: ...
     def transact(
         self,
         log: Log,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _native, txn
 from ._entries import Change, Entry, Outcome, Revision, Text, entry_of
@@ -16,6 +16,8 @@ from .errors import error_of
 if TYPE_CHECKING:
     from ._node import Node
     from ._runtime import Runtime
+
+_Key = TypeVar("_Key", bound=Text)
 
 
 class Store:
@@ -113,6 +115,64 @@ class Store:
         outcome = await self._if(txn.clear(key), key, if_revision, lock, timeout)
         return bool(outcome.results[0])
 
+    async def get_many(
+        self, keys: Iterable[Text], *, revision: int | None = None, timeout: float | None = None
+    ) -> list[bytes | None]:
+        """Returns the values of up to 10,000 keys in the same order, with None for a missing key.
+
+        All keys are read at one revision: the latest, or ``revision``. A collection is ``WRONG_TYPE``.
+
+        >>> await store.get_many(["colour", "missing"])
+        [b'green', None]
+        """
+        return await self._runtime.wait(self._native.get_many(_listed(keys), revision, timeout))
+
+    async def describe_many(
+        self, keys: Iterable[Text], *, revision: int | None = None, timeout: float | None = None
+    ) -> list[Entry | None]:
+        """Like :meth:`get_many`, but returns entries of any type, as :meth:`describe` does.
+
+        >>> [entry and entry.revision for entry in await store.describe_many(["colour", "missing"])]
+        [5, None]
+        """
+        rows = await self._runtime.wait(self._native.describe_many(_listed(keys), revision, timeout))
+        return [row and entry_of(row) for row in rows]
+
+    async def set_many(
+        self,
+        items: Mapping[_Key, Text] | Iterable[tuple[Text, Text]],
+        *,
+        ttl: float | None = None,
+        lease: txn.HeldLease | None = None,
+        lock: txn.HeldLock | None = None,
+        timeout: float | None = None,
+    ) -> Revision:
+        """Sets up to 128 keys atomically, and returns the revision of the change.
+
+        ``items`` is a mapping, or pairs of which the last one for a key wins. The options work as in
+        :meth:`set`, and apply to all keys. ``ttl`` and ``lock`` each lower the limit by one key.
+
+        >>> await store.set_many({"colour": "blue", "size": "large"})
+        6
+        """
+        pairs: list[tuple[Text, Text]] = [*(items.items() if isinstance(items, Mapping) else items)]
+        ttl = None if ttl is None else txn._checked(ttl)
+        lease_id, held = None if lease is None else lease.id, txn.held(lock) if lock else None
+        bound = _bound(item.cluster for item in (lease_id, held) if item is not None)
+        operation = self._native.set_many(pairs, ttl, lease_id, held, bound, timeout)
+        return Revision(*await self._runtime.wait(operation))
+
+    async def clear_many(
+        self, keys: Iterable[Text], *, lock: txn.HeldLock | None = None, timeout: float | None = None
+    ) -> int:
+        """Deletes up to 128 keys atomically, or 127 with a ``lock``, and returns how many of them existed.
+
+        >>> await store.clear_many(["colour", "missing"])
+        1
+        """
+        held, bound = (txn.held(lock), lock.token) if lock else (None, None)
+        return await self._runtime.wait(self._native.clear_many(_listed(keys), held, bound, timeout))
+
     async def add(self, key: Text, amount: int = 1, *, timeout: float | None = None) -> int:
         """Adds to a counter and returns the new value. A missing key counts as 0.
 
@@ -190,12 +250,9 @@ class Store:
         (True, [None, 1])
         """
         when, do, otherwise = tuple(when), tuple(do), tuple(otherwise)
-        clusters = {item.cluster for item in when} | {item.cluster for item in do + otherwise}
-        bound = [Revision(0, cluster) for cluster in clusters if cluster]
-        if len(bound) > 1:
-            raise error_of("OTHER_CLUSTER", "the revisions, leases or locks belong to different clusters")
+        bound = _bound([item.cluster for item in when] + [item.cluster for item in do + otherwise])
         log = self._node.log._native
-        operation = self._native.transact(log, when, do, otherwise, bound[0] if bound else None, timeout)
+        operation = self._native.transact(log, when, do, otherwise, bound, timeout)
         revision, failed, rows, committed = await self._runtime.wait(operation)
         results = [entry_of(row) if isinstance(row, tuple) else row for row in rows]
         was_processed = committed is not None and committed.was_processed
@@ -301,6 +358,20 @@ class Store:
         """
         row = await self._runtime.wait(self._native.elected(election, timeout))
         return row and entry_of(row)
+
+
+def _listed(keys: Iterable[Text]) -> list[Text]:
+    if isinstance(keys, (str, bytes, bytearray, memoryview)):
+        raise TypeError("expected a list of keys, not a single key")
+    return list(keys)
+
+
+def _bound(clusters: Iterable[str | None]) -> Revision | None:
+    """Returns a revision of the one cluster that the arguments of a write belong to, if any."""
+    bound = [Revision(0, cluster) for cluster in set(clusters) if cluster]
+    if len(bound) > 1:
+        raise error_of("OTHER_CLUSTER", "the revisions, leases or locks belong to different clusters")
+    return bound[0] if bound else None
 
 
 class Watch(Stream[Change]):
