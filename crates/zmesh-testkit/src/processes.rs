@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use zmesh::keys::{Allowed, KeyPair, PublicKey, Role, put_in_allow_list, write_key_pair};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::route::Filter;
-use zmesh::{Address, Node};
+use zmesh::{Address, Builder, Node};
 
 /// A timeout that expires only if something is broken.
 pub const DEADLINE: Duration = Duration::from_secs(30);
@@ -52,6 +52,8 @@ pub struct Processes {
     /// The open file limit of each member. Setting it also limits the address space to 1 GiB.
     /// `None` keeps the system's limits.
     pub files_max: Option<u32>,
+    /// Whether members and clients use the default heartbeat settings instead of [`HEARTBEAT`].
+    pub has_default_heartbeat: bool,
 }
 
 struct Process {
@@ -95,23 +97,28 @@ impl Processes {
         processes
     }
 
-    /// Starts `count` members with keys and encrypted links. They learn each other's keys from
-    /// their addresses, and the key of [`client`](Self::client) from their allow-lists.
+    /// Starts `count` members with [keys](Self::generate_keys) and encrypted links.
     pub async fn start_with_keys(count: usize) -> Self {
         let mut processes = Self::describe(count, &[]);
-        let client = KeyPair::generate().unwrap();
-        for number in 0..count {
-            let pair = KeyPair::generate().unwrap();
-            write_key_pair(&processes.key_file(number), &pair).unwrap();
-            let node = &mut processes.nodes[number];
-            node.address = node.address.clone().with_key(Some(pair.public()));
-            processes.allow(number, "client", Role::Client, client.public());
-        }
-        processes.client_key = Some(client);
+        processes.generate_keys();
         for number in 0..count {
             processes.spawn(number).await;
         }
         processes
+    }
+
+    /// Gives keys to members that have not started yet. They learn each other's keys from their
+    /// addresses, and the key of [`client`](Self::client) from their allow-lists.
+    pub fn generate_keys(&mut self) {
+        let client = KeyPair::generate().unwrap();
+        for number in 0..self.count() {
+            let pair = KeyPair::generate().unwrap();
+            write_key_pair(&self.key_file(number), &pair).unwrap();
+            let node = &mut self.nodes[number];
+            node.address = node.address.clone().with_key(Some(pair.public()));
+            self.allow(number, "client", Role::Client, client.public());
+        }
+        self.client_key = Some(client);
     }
 
     /// Grants a role to a key in one member's allow-list.
@@ -201,6 +208,7 @@ impl Processes {
             builds: BTreeMap::new(),
             namespaces: Vec::new(),
             files_max: None,
+            has_default_heartbeat: false,
         }
     }
 
@@ -296,8 +304,10 @@ impl Processes {
             true => command.arg("--join"),
             false => command.args(["--members", &members.join(",")]),
         };
-        command.args(["--ping-interval", "200ms", "--health-check-interval", "200ms"]);
-        command.args(["--ghost-timeout", "1500ms", "--handshake-timeout", "2s"]);
+        if !self.has_default_heartbeat {
+            command.args(["--ping-interval", "200ms", "--health-check-interval", "200ms"]);
+            command.args(["--ghost-timeout", "1500ms", "--handshake-timeout", "2s"]);
+        }
         command.args(&self.flags);
         command.envs(self.environment.get(&number).into_iter().flatten().cloned());
         let log = File::options().create(true).append(true).open(self.log(number)).unwrap();
@@ -349,20 +359,25 @@ impl Processes {
 
     /// Starts an in-process client node that connects to member `seed` and discovers the others.
     pub async fn client(&self, name: &str, seed: usize) -> Node {
-        let mut builder = Node::builder(name).heartbeat(HEARTBEAT).connect(self.address(seed));
+        let client = self.client_builder(name, seed).start().unwrap();
+        client.wait_for_peers(&Filter::any(), self.count(), DEADLINE).await.unwrap();
+        client
+    }
+
+    /// The settings of a [`client`](Self::client).
+    pub fn client_builder(&self, name: &str, seed: usize) -> Builder {
+        let heartbeat = if self.has_default_heartbeat { Heartbeat::default() } else { HEARTBEAT };
+        let mut builder = Node::builder(name).heartbeat(heartbeat).connect(self.address(seed));
         builder = builder.insecure(!self.namespaces.is_empty());
         if !self.proxies.is_empty() {
             for node in &self.nodes {
                 builder = builder.connect(&node.address);
             }
         }
-        let builder = match &self.client_key {
+        match &self.client_key {
             Some(pair) => builder.keys(pair.clone()),
             None => builder,
-        };
-        let client = builder.start().unwrap();
-        client.wait_for_peers(&Filter::any(), self.count(), DEADLINE).await.unwrap();
-        client
+        }
     }
 
     /// Waits until `client` sees a store leader other than `except`, and returns it.
