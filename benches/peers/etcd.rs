@@ -4,26 +4,24 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::Request;
-use tokio::net::TcpStream;
 
-use super::{Operation, VALUE};
+use super::cases::{Operation, VALUE, key_name};
+use super::connection::Endpoint;
 
 #[derive(Clone)]
 pub(crate) struct Slot(SendRequest<Bytes>);
 
 impl Slot {
-    pub(crate) async fn connect(port: u16) -> Option<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
-        stream.set_nodelay(true).ok()?;
+    pub(crate) async fn connect(server: &Endpoint) -> Option<Self> {
+        let stream = server.secure(server.dial().await?, Some(b"h2")).await?;
         let (sender, connection) = h2::client::handshake(stream).await.ok()?;
         tokio::spawn(connection);
         Some(Self(sender))
     }
 
     pub(crate) async fn run(&self, operation: Operation, key: u64) {
-        let key = format!("key-{key:012}");
         let mut message = BytesMut::new();
-        put_field(1, key.as_bytes(), &mut message);
+        put_field(1, key_name(key).as_bytes(), &mut message);
         let path = if operation == Operation::Get { "Range" } else { "Put" };
         if operation != Operation::Get {
             put_field(2, &VALUE, &mut message);
@@ -32,6 +30,8 @@ impl Slot {
         let header = Fields(&reply).find(|(number, _)| *number == 1);
         let Some((_, Value::Bytes(header))) = header else { panic!("a reply without a header") };
         assert!(Fields(header).any(|(number, _)| number == 3), "a header without a revision");
+        let has_value = Fields(&reply).any(|(number, _)| number == 2);
+        assert!(has_value || operation != Operation::Get, "key {key} is missing");
     }
 
     /// Whether this member is the leader. `None` if there is no leader.

@@ -11,14 +11,13 @@ use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::{Operation, VALUE};
+use super::cases::{Operation, VALUE};
 
 const POLL_FOR: Duration = Duration::from_micros(200);
 const FILE_BYTES: u64 = 1 << 20;
-/// The first byte of a message selects the work. Each level includes the lower ones.
+/// The first byte of a message selects the work.
 const ECHO: u8 = 0;
 const WRITE: u8 = 1;
-const SYNC: u8 = 2;
 
 type Message = [u8; VALUE.len()];
 
@@ -26,7 +25,6 @@ pub(crate) struct Slot {
     leader: Member,
     /// The second process that a read queries.
     other: Member,
-    is_synced: bool,
 }
 
 /// A child process, which exits when its connection closes.
@@ -36,29 +34,20 @@ struct Member {
 }
 
 impl Slot {
-    pub(crate) fn start(is_synced: bool) -> Self {
-        Self { leader: Member::start(true), other: Member::start(false), is_synced }
+    pub(crate) fn start() -> Self {
+        Self { leader: Member::start(true), other: Member::start(false) }
     }
 
     pub(crate) async fn run(&mut self, operation: Operation) {
         let mut message = VALUE;
-        message[0] = match operation {
-            Operation::Get | Operation::Request => ECHO,
-            Operation::Append | Operation::Job | Operation::Pipeline { .. } | Operation::Set => {
-                if self.is_synced {
-                    SYNC
-                } else {
-                    WRITE
-                }
-            }
-        };
+        message[0] = if operation == Operation::Set { WRITE } else { ECHO };
         self.leader.stream.write_all(&message).unwrap();
         if operation == Operation::Get {
             self.other.stream.write_all(&message).unwrap();
             receive(&mut self.other.stream).unwrap();
         }
         receive(&mut self.leader.stream).unwrap();
-        // Let the other systems' clients send their heartbeats.
+        // Let the clients of zmesh send their heartbeats.
         tokio::task::consume_budget().await;
     }
 }
@@ -86,14 +75,12 @@ pub(crate) fn serve(leads: bool) {
     let mut client = prepared(listener.accept().unwrap().0);
     for offset in (0..FILE_BYTES).step_by(VALUE.len()).cycle() {
         let Some(message) = receive(&mut client) else { return };
-        let mut replica = follower.as_mut().filter(|_| message[0] >= WRITE);
+        let mut replica = follower.as_mut().filter(|_| message[0] == WRITE);
         if let Some(follower) = &mut replica {
             follower.stream.write_all(&message).unwrap();
         }
-        if message[0] >= WRITE {
+        if message[0] == WRITE {
             file.write_all_at(&message, offset).unwrap();
-        }
-        if message[0] >= SYNC {
             file.sync_data().unwrap();
         }
         if let Some(follower) = replica {

@@ -14,7 +14,9 @@ use zmesh::log::groups::{GroupOptions, GroupPolicy, Worker};
 use zmesh::log::{Log, Record, Start, Topic};
 use zmesh_testkit::processes::DEADLINE;
 
-use super::{VALUE, nats};
+use super::cases::{VALUE, key_name};
+use super::connection::Endpoint;
+use super::nats;
 
 const WORKERS: usize = 16;
 const BATCH: usize = 512;
@@ -40,8 +42,8 @@ struct Pending(Mutex<(u64, HashMap<u64, oneshot::Sender<()>>)>);
 
 impl Slot {
     pub(crate) async fn zmesh(node: &Node, is_ordered: bool) -> Self {
-        let name = if is_ordered { "ordered-jobs" } else { "jobs" };
-        let [topic, consumed] = [(); 2].map(|()| Log::new(node).with_timeout(DEADLINE).topic(name));
+        let [topic, consumed] =
+            [(); 2].map(|()| Log::new(node).with_timeout(DEADLINE).topic("jobs"));
         let (group, pending) = (consumed.group("workers"), Arc::<Pending>::default());
         let policy = GroupPolicy::default().ordered_by_key(is_ordered);
         let options = GroupOptions { member_pending_max: PENDING, ..GroupOptions::default() };
@@ -62,12 +64,13 @@ impl Slot {
         Self { queue: Queue::Zmesh { topic, _worker }, pending }
     }
 
-    pub(crate) async fn jetstream(port: u16) -> Self {
+    pub(crate) async fn jetstream(server: &Endpoint) -> Self {
         let (out, messages) = mpsc::unbounded_channel();
         let messages = Arc::new(tokio::sync::Mutex::new(messages));
-        let (acks, pending) = (nats::Slot::connect(port).await.unwrap(), Arc::<Pending>::default());
+        let (acks, pending) =
+            (nats::Slot::connect(server).await.unwrap(), Arc::<Pending>::default());
         acks.create_consumer(PENDING).await;
-        tokio::spawn(nats::pull(port, BATCH, out));
+        tokio::spawn(nats::pull(server.clone(), BATCH, out));
         for _ in 0..WORKERS {
             let (messages, acks, pending) = (messages.clone(), acks.clone(), pending.clone());
             tokio::spawn(async move {
@@ -81,15 +84,15 @@ impl Slot {
                 }
             });
         }
-        Self { queue: Queue::Jetstream(nats::Slot::connect(port).await.unwrap()), pending }
+        Self { queue: Queue::Jetstream(nats::Slot::connect(server).await.unwrap()), pending }
     }
 
     pub(crate) async fn run(&self, key: u64) {
         let (value, acknowledged) = self.pending.add();
         match &self.queue {
-            Queue::Jetstream(slot) => slot.append(&value).await,
+            Queue::Jetstream(slot) => slot.append(nats::STREAM, &value).await,
             Queue::Zmesh { topic, .. } => {
-                topic.append(Record::with_key(format!("key-{key:012}"), value)).await.unwrap();
+                topic.append(Record::with_key(key_name(key), value)).await.unwrap();
             }
         }
         acknowledged.await.unwrap();

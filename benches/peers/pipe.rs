@@ -1,122 +1,143 @@
-//! A pipelined connection that several slots share. Requests are batched into writes, and replies
-//! arrive in request order.
+//! The NATS text protocol: a connection, and a pipelined one that several slots share.
 
 use std::collections::VecDeque;
+use std::io::Write as _;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
+
+use super::connection::{BUFFER_BYTES, Connection, Endpoint, SECRET, send};
 
 /// The maximum number of requests per write.
 const BATCH: usize = 256;
+pub(crate) const PONG: &[u8] = b"PONG\r\n";
 
-/// A parsed server message: a reply, a demand for a protocol response, or something to ignore.
-pub(crate) enum Incoming {
-    Reply(Vec<u8>),
-    Respond(&'static [u8]),
-    Ignore,
-}
+pub(crate) type Reader = BufReader<ReadHalf<Connection>>;
+pub(crate) type Writer = WriteHalf<Connection>;
 
-/// Parses the next server message. Returns `None` when the connection is closed.
-pub(crate) trait Protocol: Send + 'static {
-    fn read_message(
-        reader: &mut (impl AsyncBufRead + Send + Unpin),
-    ) -> impl Future<Output = Option<Incoming>> + Send;
-}
-
-/// A handle to a shared, pipelined connection.
+/// A handle to a shared connection. Requests are batched into writes, and each gets the next reply.
 #[derive(Clone)]
-pub(crate) struct Pipe(mpsc::UnboundedSender<Request>);
+pub(crate) struct Pipe {
+    requests: mpsc::UnboundedSender<Request>,
+    inbox: String,
+}
 
-/// An encoded request, and the channel for its reply if it expects one.
+/// An encoded message, and the channel for its reply if it expects one.
 type Request = (Vec<u8>, Option<oneshot::Sender<Vec<u8>>>);
 type Waiting = Arc<Mutex<VecDeque<oneshot::Sender<Vec<u8>>>>>;
 
+/// What a server sends to a subscriber.
+pub(crate) enum Incoming {
+    /// The reply subject may be empty.
+    Message {
+        reply_to: String,
+        payload: Vec<u8>,
+    },
+    Ping,
+}
+
 impl Pipe {
-    /// Connects to a local server. Returns `None` if nothing is listening.
-    pub(crate) async fn connect<P: Protocol>(port: u16) -> Option<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
-        stream.set_nodelay(true).ok()?;
-        let (reader, writer) = stream.into_split();
-        let (sender, requests) = mpsc::unbounded_channel();
-        let waiting = Waiting::default();
-        tokio::spawn(write(writer, requests, Arc::clone(&waiting)));
-        tokio::spawn(read::<P>(BufReader::new(reader), sender.downgrade(), waiting));
-        Some(Self(sender))
+    /// Returns `None` if the server is not ready.
+    pub(crate) async fn connect(server: &Endpoint) -> Option<Self> {
+        let inbox = format!("_INBOX.{}", uuid::Uuid::new_v4().simple());
+        let (reader, writer) = subscribe(server, &inbox).await?;
+        let ((requests, queue), waiting) = (mpsc::unbounded_channel(), Waiting::default());
+        tokio::spawn(write(writer, queue, Arc::clone(&waiting)));
+        tokio::spawn(read(reader, requests.downgrade(), waiting));
+        Some(Self { requests, inbox })
     }
 
-    /// Queues a request. The receiver fails if the connection closes before the reply.
-    pub(crate) fn request(&self, request: Vec<u8>) -> oneshot::Receiver<Vec<u8>> {
-        let (sender, reply) = oneshot::channel();
-        // If the connection is closed, the receiver fails.
-        drop(self.0.send((request, Some(sender))));
-        reply
-    }
-
-    /// Queues a message that expects no reply.
-    pub(crate) fn send(&self, message: Vec<u8>) {
-        drop(self.0.send((message, None)));
+    /// Returns the reply, or `None` if the connection is closed.
+    pub(crate) async fn request(&self, subject: &str, payload: &[u8]) -> Option<Vec<u8>> {
+        let ((sender, reply), mut message) = (oneshot::channel(), Vec::new());
+        publish(&[subject, &self.inbox], payload, &mut message);
+        self.requests.send((message, Some(sender))).ok()?;
+        reply.await.ok()
     }
 }
 
-async fn write(
-    mut writer: OwnedWriteHalf,
-    mut requests: mpsc::UnboundedReceiver<Request>,
-    waiting: Waiting,
-) {
+async fn write(mut writer: Writer, mut queue: mpsc::UnboundedReceiver<Request>, waiting: Waiting) {
     let (mut batch, mut bytes) = (Vec::new(), Vec::new());
-    while requests.recv_many(&mut batch, BATCH).await > 0 {
+    while queue.recv_many(&mut batch, BATCH).await > 0 {
         bytes.clear();
         for (request, sender) in batch.drain(..) {
             bytes.extend_from_slice(&request);
             waiting.lock().extend(sender);
         }
-        if writer.write_all(&bytes).await.is_err() {
+        if send(&mut writer, &bytes).await.is_none() {
             return;
         }
     }
 }
 
-async fn read<P: Protocol>(
-    mut reader: BufReader<OwnedReadHalf>,
-    outgoing: mpsc::WeakUnboundedSender<Request>,
-    waiting: Waiting,
-) {
-    while let Some(incoming) = P::read_message(&mut reader).await {
+async fn read(mut reader: Reader, requests: mpsc::WeakUnboundedSender<Request>, waiting: Waiting) {
+    while let Some(incoming) = receive(&mut reader).await {
         match incoming {
-            Incoming::Reply(reply) => {
+            Incoming::Message { payload, .. } => {
                 let sender = waiting.lock().pop_front().expect("every reply has a pending request");
                 // The caller may have dropped the receiver.
-                drop(sender.send(reply));
+                drop(sender.send(payload));
             }
-            Incoming::Respond(bytes) => {
-                let Some(sender) = outgoing.upgrade() else { return };
-                drop(sender.send((bytes.to_vec(), None)));
+            Incoming::Ping => {
+                let Some(requests) = requests.upgrade() else { return };
+                drop(requests.send((PONG.to_vec(), None)));
             }
-            Incoming::Ignore => {}
         }
     }
     // Fail all pending requests.
     waiting.lock().clear();
 }
 
-/// Reads a line without its terminator. Returns `None` when the connection is closed.
-pub(crate) async fn line(reader: &mut (impl AsyncBufRead + Unpin)) -> Option<String> {
-    let mut line = String::new();
-    reader.read_line(&mut line).await.ok().filter(|bytes| *bytes > 0)?;
-    Some(line.trim_end().to_owned())
+/// Connects, and waits until the server has the subscription. Returns `None` if it is not ready.
+pub(crate) async fn subscribe(server: &Endpoint, subject: &str) -> Option<(Reader, Writer)> {
+    let mut connection = server.dial().await?;
+    let _info = line(&mut connection).await?;
+    let mut connection = server.secure(connection, None).await?;
+    let options = serde_json::json!({ "verbose": false, "pedantic": false, "auth_token": SECRET });
+    let hello = format!("CONNECT {options}\r\nSUB {subject} 1\r\nPING\r\n");
+    send(&mut connection, hello.as_bytes()).await?;
+    while line(&mut connection).await? != "PONG" {}
+    let (reader, writer) = tokio::io::split(connection);
+    Some((BufReader::with_capacity(BUFFER_BYTES, reader), writer))
 }
 
-/// Reads `bytes` bytes and the line terminator after them.
-pub(crate) async fn block(
-    reader: &mut (impl AsyncBufRead + Unpin),
-    bytes: usize,
-) -> Option<Vec<u8>> {
-    let mut block = vec![0; bytes + 2];
-    reader.read_exact(&mut block).await.ok()?;
-    block.truncate(bytes);
-    Some(block)
+/// Appends a `PUB` to `out`. `subjects` has the subject and, optionally, the reply subject.
+pub(crate) fn publish(subjects: &[&str], payload: &[u8], out: &mut Vec<u8>) {
+    out.reserve(payload.len() + 128);
+    out.extend_from_slice(b"PUB");
+    for subject in subjects {
+        write!(out, " {subject}").unwrap();
+    }
+    write!(out, " {}\r\n", payload.len()).unwrap();
+    out.extend_from_slice(payload);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Reads the next message or ping. Returns `None` when the connection is closed.
+pub(crate) async fn receive(reader: &mut Reader) -> Option<Incoming> {
+    loop {
+        let line = line(reader).await?;
+        let (reply_to, bytes) = match line.split(' ').collect::<Vec<_>>()[..] {
+            ["INFO", ..] => continue,
+            ["MSG", _, _, bytes] => ("", bytes),
+            ["MSG", _, _, reply_to, bytes] => (reply_to, bytes),
+            ["PING"] => return Some(Incoming::Ping),
+            _ => panic!("unexpected from the NATS server: {line}"),
+        };
+        let bytes: usize = bytes.parse().unwrap();
+        let mut payload = vec![0; bytes + 2];
+        reader.read_exact(&mut payload).await.ok()?;
+        payload.truncate(bytes);
+        return Some(Incoming::Message { reply_to: reply_to.to_owned(), payload });
+    }
+}
+
+/// Reads a line without its terminator. Returns `None` when the connection is closed.
+async fn line(reader: &mut (impl AsyncBufRead + Unpin)) -> Option<String> {
+    let mut line = String::new();
+    reader.read_line(&mut line).await.ok().filter(|bytes| *bytes > 0)?;
+    line.truncate(line.trim_end().len());
+    Some(line)
 }

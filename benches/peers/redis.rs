@@ -1,81 +1,108 @@
-//! The Redis client, which speaks RESP.
+//! The Redis client. It sends the commands of `valkey-benchmark -r`, and allocates nothing for
+//! them: a slow client would hide the difference between two servers.
 
-use tokio::io::AsyncBufRead;
+use std::io::Write as _;
 
-use super::pipe::{Incoming, Pipe, Protocol, block, line};
-use super::{KEYS, Operation, PIPELINE, VALUE};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
-/// The subset of RESP with line and bulk string replies.
-pub(crate) struct Resp;
+use super::cases::{Command, Operation, PIPELINE, VALUE};
+use super::connection::{Connection, Endpoint, SECRET, send};
 
-impl Protocol for Resp {
-    async fn read_message(reader: &mut (impl AsyncBufRead + Send + Unpin)) -> Option<Incoming> {
-        let line = line(reader).await?;
-        let reply = match line.strip_prefix('$').map(str::parse::<i64>) {
-            Some(length) => match usize::try_from(length.ok()?) {
-                Ok(bytes) => block(reader, bytes).await?,
-                // A null bulk string.
-                Err(_) => Vec::new(),
-            },
-            None => line.into_bytes(),
-        };
-        Some(Incoming::Reply(reply))
-    }
-}
-
-#[derive(Clone)]
 pub(crate) struct Slot {
-    pipe: Pipe,
-    /// Whether writes are followed by `WAIT 1`. zmesh always waits for its replicas.
+    connection: Connection,
+    /// Whether writes are followed by `WAIT 1`.
     waits: bool,
+    /// The commands to send, and then the latest reply.
+    buffer: Vec<u8>,
 }
 
 impl Slot {
-    pub(crate) async fn connect(port: u16, waits: bool) -> Option<Self> {
-        Pipe::connect::<Resp>(port).await.map(|pipe| Self { pipe, waits })
+    /// Connects and authenticates. Returns `None` if the server is not ready.
+    pub(crate) async fn connect(server: &Endpoint, waits: bool) -> Option<Self> {
+        let connection = server.secure(server.dial().await?, None).await?;
+        let mut slot = Self { connection, waits, buffer: Vec::new() };
+        (slot.call(&[b"AUTH", SECRET.as_bytes()]).await? == b"+OK").then_some(slot)
     }
 
-    pub(crate) async fn run(&self, operation: Operation, key: u64) {
-        let (commands, sets) = match operation {
-            Operation::Get => (1, 0),
-            Operation::Set | Operation::Append | Operation::Job | Operation::Request => (1, 1),
-            Operation::Pipeline { sets } => (PIPELINE, PIPELINE * sets / 100),
+    /// Sends the operation in one write, with a new `number` for each key, member and score.
+    pub(crate) async fn run(&mut self, operation: Operation, mut number: impl FnMut() -> u64) {
+        let (pattern, count): (&[Command], _) = match operation {
+            Operation::Get => (&[Command::Get], 1),
+            Operation::Pipeline(pattern) => (pattern, PIPELINE),
+            Operation::Set => (&[Command::Set], 1),
+            Operation::Append | Operation::Job | Operation::Request(_) => panic!("no Redis case"),
         };
-        let send = |number: u64| {
-            let key = format!("key-{:012}", (key + number * 157) % KEYS);
-            self.pipe.request(match number < sets {
-                true => command(&[b"SET", key.as_bytes(), &VALUE]),
-                false => command(&[b"GET", key.as_bytes()]),
-            })
-        };
-        let replies: Vec<_> = (0..commands).map(send).collect();
-        let wait =
-            (self.waits && sets > 0).then(|| self.pipe.request(command(&[b"WAIT", b"1", b"0"])));
-        for (number, reply) in (0..).zip(replies) {
-            let reply = reply.await.unwrap();
-            // The key may not have been set yet.
-            let is_right =
-                if number < sets { reply == b"+OK" } else { reply.is_empty() || reply == VALUE };
-            assert!(is_right, "{}", String::from_utf8_lossy(&reply));
+        let commands = pattern.iter().cycle().take(count);
+        self.buffer.clear();
+        for command in commands.clone() {
+            self.push_command(*command, &mut number);
         }
-        if let Some(wait) = wait {
-            let replicas = wait.await.unwrap();
+        if self.waits {
+            self.push(&[b"WAIT", b"1", b"0"]);
+        }
+        send(&mut self.connection, &self.buffer).await.unwrap();
+        for command in commands {
+            let reply = self.reply().await.unwrap();
+            let is_right = match command {
+                Command::Get => reply == VALUE,
+                Command::Hset | Command::Lpush | Command::Zadd => reply.starts_with(b":"),
+                Command::Set => reply == b"+OK",
+            };
+            assert!(is_right, "{command:?}: {}", String::from_utf8_lossy(reply));
+        }
+        if self.waits {
+            let replicas = self.reply().await.unwrap();
             assert!(replicas == b":1" || replicas == b":2", "{replicas:?}");
         }
     }
 
     /// Sends a command and returns its reply, or `None` if the connection is closed.
-    pub(crate) async fn call(&self, words: &[&[u8]]) -> Option<Vec<u8>> {
-        self.pipe.request(command(words)).await.ok()
+    pub(crate) async fn call(&mut self, words: &[&[u8]]) -> Option<&[u8]> {
+        self.buffer.clear();
+        self.push(words);
+        send(&mut self.connection, &self.buffer).await?;
+        self.reply().await
+    }
+
+    fn push_command(&mut self, command: Command, mut number: impl FnMut() -> u64) {
+        let (key, element) = (*b"key:000000000000", *b"element:000000000000");
+        match command {
+            Command::Get => self.push(&[b"GET", &numbered(key, number())]),
+            Command::Hset => self.push(&[b"HSET", b"myhash", &numbered(element, number()), &VALUE]),
+            Command::Lpush => self.push(&[b"LPUSH", b"mylist", &VALUE]),
+            Command::Set => self.push(&[b"SET", &numbered(key, number()), &VALUE]),
+            Command::Zadd => {
+                let score = numbered([b'0'; 12], number());
+                self.push(&[b"ZADD", b"myzset", &score, &numbered(element, number())]);
+            }
+        }
+    }
+
+    fn push(&mut self, words: &[&[u8]]) {
+        write!(self.buffer, "*{}\r\n", words.len()).unwrap();
+        for word in words {
+            write!(self.buffer, "${}\r\n", word.len()).unwrap();
+            self.buffer.extend_from_slice(word);
+            self.buffer.extend_from_slice(b"\r\n");
+        }
+    }
+
+    /// Reads the contents of a bulk string, or the line of any other reply.
+    async fn reply(&mut self) -> Option<&[u8]> {
+        self.buffer.clear();
+        self.connection.read_until(b'\n', &mut self.buffer).await.ok()?;
+        let length = |digits| str::from_utf8(digits).ok()?.trim_end().parse::<usize>().ok();
+        if let Some(bytes) = self.buffer.strip_prefix(b"$").and_then(length) {
+            self.buffer.resize(bytes + 2, 0);
+            self.connection.read_exact(&mut self.buffer).await.ok()?;
+        }
+        self.buffer.strip_suffix(b"\r\n")
     }
 }
 
-fn command(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend(format!("${}\r\n", word.len()).bytes());
-        bytes.extend_from_slice(word);
-        bytes.extend(b"\r\n");
-    }
-    bytes
+/// Replaces the trailing zeros of `word` with `number`.
+fn numbered<const N: usize>(mut word: [u8; N], number: u64) -> [u8; N] {
+    let digits = number.checked_ilog10().map_or(1, |power| power as usize + 1);
+    write!(&mut word[N - digits..], "{number}").unwrap();
+    word
 }

@@ -1,344 +1,207 @@
-//! Starts the server processes of all systems, and keeps them running during the benchmark.
+//! Three-process clusters of etcd, NATS and Valkey, with default settings unless stated here. With
+//! a certificate, they use TLS for clients and between the servers.
 
-use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::fs::File;
+use std::net::TcpListener;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use zmesh_testkit::processes::Processes;
+use tempfile::TempDir;
+use zmesh_testkit::processes::DEADLINE;
 
-use super::{Options, Peer, Slot, etcd, floor, jobs, libzmq, nats, redis, tcp, zmesh_peer};
+use super::cases::Peer;
+use super::connection::{Certificate, Endpoint, HOST, SECRET};
+use super::{etcd, nats, redis};
 
-/// A startup timeout that expires only if something is broken.
-const START_MAX: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of log lines per server that a failing run prints.
+const LOG_LINES: usize = 10;
 
-/// The running systems. One that is not installed or not needed is `None`.
+/// Server processes and their data. They are killed on drop.
 pub(crate) struct Servers {
-    zmesh: Option<zmesh_peer::Cluster>,
-    zmesh_unsynced: Option<zmesh_peer::Cluster>,
-    zmesh_many_keys: Option<zmesh_peer::Cluster>,
-    zmesh_few_keys: Option<zmesh_peer::Cluster>,
-    zmesh_nats: Option<(u16, Processes)>,
-    tcp: SocketAddr,
-    libzmq: String,
-    etcd: Option<Cluster>,
-    nats: Option<Cluster>,
-    nats_synced: Option<Cluster>,
-    redis: Option<Cluster>,
-    redis_unsynced: Option<Cluster>,
-    _dir: tempfile::TempDir,
-}
-
-struct Cluster {
-    /// The leader's port.
-    port: u16,
-    /// For NATS, the port of the bucket's leader.
-    keys_port: u16,
-    version: String,
+    program: &'static str,
     processes: Vec<Child>,
+    dir: TempDir,
 }
 
-impl Drop for Cluster {
+impl Servers {
+    /// Starts etcd. Returns the leader's endpoint.
+    pub(crate) async fn etcd(program: &'static str, tls: Option<&Certificate>) -> (Self, Endpoint) {
+        let (mut servers, ports) = (Self::new(program), free_ports::<9>());
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let urls = ports.map(|port| format!("{scheme}://{HOST}:{port}"));
+        let members = [0, 1, 2].map(|at| format!("e{at}={}", urls[3 + at])).join(",");
+        for at in 0..3 {
+            let (client, peer, http) = (&urls[at], &urls[3 + at], &urls[6 + at]);
+            let mut command = servers.command();
+            command.args(["--name", &format!("e{at}"), "--initial-cluster", &members]);
+            command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
+            command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+            // If gRPC with TLS shares its port with HTTP, it takes a slower path. Old versions
+            // ignore the variable, but would refuse the flag.
+            command.env("ETCD_LISTEN_CLIENT_HTTP_URLS", http);
+            if let Some([cert, key]) = &tls.map(Certificate::files) {
+                command.args(["--cert-file", cert, "--key-file", key]);
+                command.args(["--peer-cert-file", cert, "--peer-key-file", key]);
+                command.args(["--peer-trusted-ca-file", cert, "--peer-client-cert-auth"]);
+            }
+            servers.processes.push(command.spawn().unwrap());
+        }
+        let leader = servers.until(async || {
+            for port in &ports[..3] {
+                let server = Endpoint::new(*port, tls);
+                if etcd::Slot::connect(&server).await?.leads().await? {
+                    return Some(server);
+                }
+            }
+            None
+        });
+        let leader = leader.await;
+        (servers, leader)
+    }
+
+    /// Starts NATS 2.10 or later. Returns the endpoint of the stream's leader, or, without
+    /// JetStream, that of the responder's server.
+    pub(crate) async fn nats(
+        program: &'static str,
+        tls: Option<&Certificate>,
+        peer: Peer,
+    ) -> (Self, Endpoint) {
+        let (mut servers, ports) = (Self::new(program), free_ports::<6>());
+        let routes = [3, 4, 5].map(|at| format!("nats://{HOST}:{}", ports[at])).join(", ");
+        let secure = tls.map(Certificate::files).map_or_else(String::new, |[cert, key]| {
+            format!("tls {{ cert_file: {cert:?}, key_file: {key:?}, ca_file: {cert:?} }}")
+        });
+        let sync = if peer == Peer::JetstreamSynced { ", sync_interval: always" } else { "" };
+        let jetstream = match peer == Peer::Nats {
+            true => String::new(),
+            false => format!("jetstream {{ store_dir: js{sync} }}"),
+        };
+        for at in 0..3 {
+            let (client, route) = (ports[at], ports[3 + at]);
+            let config = format!(
+                "server_name: n{at}\nlisten: \"{HOST}:{client}\"\n{secure}\n{jetstream}\n\
+                 authorization {{ token: {SECRET:?} }}\n\
+                 cluster {{ name: peers, listen: \"{HOST}:{route}\", routes: [{routes}]\n\
+                 {secure}\n}}\n"
+            );
+            let mut command = servers.command();
+            std::fs::write(servers.folder(at).join("config"), config).unwrap();
+            servers.processes.push(command.args(["-c", "config"]).spawn().unwrap());
+        }
+        let leader = servers.until(async || {
+            let slot = nats::Slot::connect(&Endpoint::new(ports[0], tls)).await?;
+            if peer == Peer::Nats {
+                return Some(0);
+            }
+            let leader = slot.create_stream(peer == Peer::JetstreamKv).await?;
+            leader.strip_prefix('n')?.parse().ok()
+        });
+        let leader: usize = leader.await;
+        (servers, Endpoint::new(ports[leader], tls))
+    }
+
+    /// Starts a primary and two replicas, which sync every write. Returns the primary's endpoint.
+    pub(crate) async fn valkey(
+        program: &'static str,
+        tls: Option<&Certificate>,
+    ) -> (Self, Endpoint) {
+        let (mut servers, ports) = (Self::new(program), free_ports::<3>());
+        for port in ports {
+            let mut command = servers.command();
+            command.args(["--bind", HOST, "--requirepass", SECRET, "--masterauth", SECRET]);
+            command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
+            command.args(["--repl-diskless-sync-delay", "0"]);
+            if let Some([cert, key]) = &tls.map(Certificate::files) {
+                command.args(["--port", "0", "--tls-port", &port.to_string()]);
+                command.args(["--tls-cert-file", cert, "--tls-key-file", key]);
+                command.args(["--tls-ca-cert-file", cert, "--tls-auth-clients", "no"]);
+                command.args(["--tls-replication", "yes"]);
+            } else {
+                command.args(["--port", &port.to_string()]);
+            }
+            if port != ports[0] {
+                command.args(["--replicaof", HOST, &ports[0].to_string()]);
+            }
+            servers.processes.push(command.spawn().unwrap());
+        }
+        let primary = Endpoint::new(ports[0], tls);
+        let replicating = servers.until(async || {
+            let mut slot = redis::Slot::connect(&primary, false).await?;
+            // A replica is listed as online before it is sent any writes.
+            slot.call(&[b"SET", b"probe", b"1"]).await?;
+            (slot.call(&[b"WAIT", b"2", b"100"]).await? == b":2").then_some(())
+        });
+        replicating.await;
+        (servers, primary)
+    }
+
+    fn new(program: &'static str) -> Self {
+        Self { program, processes: Vec::new(), dir: tempfile::tempdir().unwrap() }
+    }
+
+    fn folder(&self, number: usize) -> PathBuf {
+        self.dir.path().join(number.to_string())
+    }
+
+    /// The command of the next server, in a folder of its own. If `setpriv` is available, the
+    /// server is killed whenever this process exits.
+    fn command(&self) -> Command {
+        let mut command = Command::new(self.program);
+        if version("setpriv").is_some() {
+            command = Command::new("setpriv");
+            command.args(["--pdeathsig", "KILL", self.program]);
+        }
+        let folder = self.folder(self.processes.len());
+        std::fs::create_dir(&folder).unwrap();
+        let log = File::create(folder.join("log")).unwrap();
+        command.current_dir(folder).stdin(Stdio::null());
+        command.stdout(log.try_clone().unwrap()).stderr(log);
+        command
+    }
+
+    /// Repeats `probe` until it succeeds. A probe that hangs counts as failed.
+    async fn until<T>(&self, probe: impl AsyncFn() -> Option<T>) -> T {
+        let end = Instant::now() + DEADLINE;
+        loop {
+            if let Ok(Some(found)) = tokio::time::timeout(PROBE_TIMEOUT, probe()).await {
+                return found;
+            }
+            assert!(Instant::now() < end, "{} is not ready within {DEADLINE:?}", self.program);
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+}
+
+/// Prints the servers' log output if the run is failing.
+impl Drop for Servers {
     fn drop(&mut self) {
         for process in &mut self.processes {
             // It may have exited already.
             drop(process.kill());
             drop(process.wait());
         }
-    }
-}
-
-impl Servers {
-    /// Starts the systems for which `is_needed` returns true.
-    pub(crate) async fn start(options: &Options, is_needed: impl Fn(Peer) -> bool) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path();
-        let zmesh = async |is_needed: bool, flags: &[&str]| match is_needed {
-            true => Some(zmesh_peer::Cluster::start(options.transport, flags, ports()).await),
-            false => None,
-        };
-        let filled = async |peer: Peer, keys: u64| {
-            Some(zmesh(is_needed(peer), &[]).await?.filled(keys).await)
-        };
-        let many = if options.test { 5_000 } else { 1_000_000 };
-        let nats = [Peer::Nats, Peer::Jetstream, Peer::JetstreamKv].into_iter().any(&is_needed);
-        Self {
-            zmesh: zmesh(is_needed(Peer::Zmesh) || is_needed(Peer::ZmeshRedis), &[]).await,
-            zmesh_unsynced: zmesh(is_needed(Peer::ZmeshUnsynced), &["--sync", "interval"]).await,
-            zmesh_many_keys: filled(Peer::ZmeshManyKeys, many).await,
-            zmesh_few_keys: filled(Peer::ZmeshFewKeys, 1_000).await,
-            zmesh_nats: if is_needed(Peer::ZmeshNats) {
-                Some(start_zmesh_nats().await)
-            } else {
-                None
-            },
-            tcp: tcp::serve(),
-            libzmq: libzmq::serve(),
-            etcd: if is_needed(Peer::Etcd) { start_etcd(path).await } else { None },
-            nats: if nats { start_nats(path, "2m").await } else { None },
-            nats_synced: match is_needed(Peer::JetstreamSynced) {
-                true => start_nats(path, "always").await,
-                false => None,
-            },
-            redis: if is_needed(Peer::Redis) { start_redis(path, "always").await } else { None },
-            redis_unsynced: match is_needed(Peer::RedisEverysec) {
-                true => start_redis(path, "everysec").await,
-                false => None,
-            },
-            _dir: dir,
-        }
-    }
-
-    fn cluster(&self, peer: Peer) -> Option<&Cluster> {
-        match peer {
-            Peer::Etcd => self.etcd.as_ref(),
-            Peer::Nats | Peer::Jetstream | Peer::JetstreamKv => self.nats.as_ref(),
-            Peer::JetstreamSynced => self.nats_synced.as_ref(),
-            Peer::Redis => self.redis.as_ref(),
-            Peer::RedisEverysec => self.redis_unsynced.as_ref(),
-            Peer::Floor
-            | Peer::FloorUnsynced
-            | Peer::Libzmq
-            | Peer::Tcp
-            | Peer::Zmesh
-            | Peer::ZmeshUnsynced
-            | Peer::ZmeshManyKeys
-            | Peer::ZmeshFewKeys
-            | Peer::ZmeshOrdered
-            | Peer::ZmeshNats
-            | Peer::ZmeshRedis => None,
-        }
-    }
-
-    pub(crate) fn has(&self, peer: Peer) -> bool {
-        let is_ours = matches!(
-            peer,
-            Peer::Floor
-                | Peer::FloorUnsynced
-                | Peer::Libzmq
-                | Peer::Tcp
-                | Peer::Zmesh
-                | Peer::ZmeshUnsynced
-                | Peer::ZmeshManyKeys
-                | Peer::ZmeshFewKeys
-                | Peer::ZmeshOrdered
-                | Peer::ZmeshNats
-                | Peer::ZmeshRedis
-        );
-        is_ours || self.cluster(peer).is_some()
-    }
-
-    pub(crate) fn versions(&self) -> String {
-        let all = [&self.etcd, &self.nats, &self.redis];
-        let all = all.into_iter().flatten().map(|cluster| cluster.version.as_str());
-        all.collect::<Vec<_>>().join(", ")
-    }
-
-    /// Creates `count` slots for a running system, spread over `connections` connections.
-    pub(crate) async fn slots(&self, peer: Peer, count: usize, connections: usize) -> Vec<Slot> {
-        let mut slots: Vec<Slot> = Vec::with_capacity(count);
-        for number in 0..count {
-            slots.push(match slots.get(number % connections) {
-                Some(slot) if number >= connections => slot.share(),
-                _ => self.slot(peer).await,
-            });
-        }
-        slots
-    }
-
-    /// Starts the workers of a job queue, and returns its producer.
-    pub(crate) async fn queue(&self, peer: Peer) -> jobs::Slot {
-        match self.cluster(peer) {
-            Some(cluster) => jobs::Slot::jetstream(cluster.port).await,
-            None => {
-                let node = self.zmesh.as_ref().unwrap().slot().node;
-                jobs::Slot::zmesh(&node, peer == Peer::ZmeshOrdered).await
-            }
-        }
-    }
-
-    async fn slot(&self, peer: Peer) -> Slot {
-        let port = || self.cluster(peer).unwrap().port;
-        match peer {
-            Peer::Zmesh | Peer::ZmeshOrdered => Slot::Zmesh(self.zmesh.as_ref().unwrap().slot()),
-            Peer::ZmeshUnsynced => Slot::Zmesh(self.zmesh_unsynced.as_ref().unwrap().slot()),
-            Peer::ZmeshManyKeys => Slot::Zmesh(self.zmesh_many_keys.as_ref().unwrap().slot()),
-            Peer::ZmeshFewKeys => Slot::Zmesh(self.zmesh_few_keys.as_ref().unwrap().slot()),
-            Peer::ZmeshRedis => {
-                let port = self.zmesh.as_ref().unwrap().redis_port;
-                Slot::Redis(redis::Slot::connect(port, false).await.unwrap())
-            }
-            Peer::ZmeshNats => {
-                Slot::Nats(nats::Slot::connect(self.zmesh_nats.as_ref().unwrap().0).await.unwrap())
-            }
-            Peer::Tcp => Slot::Tcp(tcp::Slot::connect(self.tcp).await),
-            Peer::Floor | Peer::FloorUnsynced => {
-                Slot::Floor(floor::Slot::start(peer == Peer::Floor))
-            }
-            Peer::Libzmq => Slot::Libzmq(libzmq::Slot::connect(&self.libzmq)),
-            Peer::Etcd => Slot::Etcd(etcd::Slot::connect(port()).await.unwrap()),
-            Peer::Nats | Peer::Jetstream | Peer::JetstreamSynced => {
-                Slot::Nats(nats::Slot::connect(port()).await.unwrap())
-            }
-            Peer::JetstreamKv => {
-                let port = self.cluster(peer).unwrap().keys_port;
-                Slot::NatsKeys(nats::Slot::connect(port).await.unwrap())
-            }
-            Peer::Redis | Peer::RedisEverysec => {
-                Slot::Redis(redis::Slot::connect(port(), true).await.unwrap())
-            }
+        for number in (0..self.processes.len()).filter(|_| std::thread::panicking()) {
+            let log = std::fs::read_to_string(self.folder(number).join("log")).unwrap_or_default();
+            let lines: Vec<_> = log.lines().rev().take(LOG_LINES).collect();
+            eprintln!("last log lines of {} {number}:", self.program);
+            lines.iter().rev().for_each(|line| eprintln!("  {line}"));
         }
     }
 }
 
-/// Ports that are currently free.
-fn ports<const N: usize>() -> [u16; N] {
-    let held = [(); N].map(|()| TcpListener::bind(("127.0.0.1", 0)).unwrap());
-    held.map(|listener| listener.local_addr().unwrap().port())
-}
-
-/// A program's version string. Prints a notice and returns `None` if it is not installed.
-fn version(program: &str) -> Option<String> {
-    let Ok(output) = Command::new(program).arg("--version").output() else {
-        eprintln!("{program} is not installed; skipping it");
-        return None;
-    };
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+/// The first line of a program's version, or `None` if it is not installed.
+pub(crate) fn version(program: &str) -> Option<String> {
+    let output = Command::new(program).arg("--version").output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout);
     let first = text.lines().next().unwrap_or_default();
     Some(first.split(" sha=").next().unwrap_or_default().to_owned())
 }
 
-/// Spawns a program. If `setpriv` is available, the program is killed whenever this process exits.
-fn spawn(program: &str, args: &[String], dir: &Path) -> Child {
-    let mut command = match Command::new("setpriv").arg("--version").output() {
-        Ok(_) => {
-            let mut command = Command::new("setpriv");
-            command.args(["--pdeathsig", "KILL", program]);
-            command
-        }
-        Err(_) => Command::new(program),
-    };
-    std::fs::create_dir_all(dir).unwrap();
-    let command = command.args(args).current_dir(dir).stdin(Stdio::null());
-    command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
-}
-
-async fn until(what: &str, mut probe: impl AsyncFnMut() -> bool) {
-    let end = Instant::now() + START_MAX;
-    // A probe that hangs counts as failed.
-    while tokio::time::timeout(Duration::from_secs(3), probe()).await != Ok(true) {
-        assert!(Instant::now() < end, "{what} is not ready within {START_MAX:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
-async fn start_etcd(dir: &Path) -> Option<Cluster> {
-    let version = version("etcd")?;
-    let (client, peer) = (ports::<3>(), ports::<3>());
-    let members = [0, 1, 2].map(|at: usize| format!("e{at}=http://127.0.0.1:{}", peer[at]));
-    let start = |at: usize| {
-        let (client, peer) =
-            (format!("http://127.0.0.1:{}", client[at]), format!("http://127.0.0.1:{}", peer[at]));
-        let name = format!("e{at}");
-        let args = [
-            ("--name", &name),
-            ("--data-dir", &"data".to_owned()),
-            ("--listen-client-urls", &client),
-            ("--advertise-client-urls", &client),
-            ("--listen-peer-urls", &peer),
-            ("--initial-advertise-peer-urls", &peer),
-            ("--initial-cluster", &members.join(",")),
-        ];
-        let args = args.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value.clone()]);
-        spawn("etcd", &args.collect::<Vec<_>>(), &dir.join(name.as_str()))
-    };
-    let processes = (0..3).map(start).collect();
-    let mut cluster = Cluster { port: 0, keys_port: 0, version, processes };
-    until("etcd", async || {
-        for port in client {
-            if let Some(slot) = etcd::Slot::connect(port).await
-                && slot.leads().await == Some(true)
-            {
-                cluster.port = port;
-            }
-        }
-        cluster.port != 0
-    })
-    .await;
-    Some(cluster)
-}
-
-/// Starts three members with NATS ports. As with NATS, the responder and the clients use one port.
-async fn start_zmesh_nats() -> (u16, Processes) {
-    let (mut processes, ports) = (Processes::describe(3, &[]), ports::<3>());
-    for (number, port) in ports.into_iter().enumerate() {
-        processes.set_environment(number, [("ZMESH_NATS", format!("127.0.0.1:{port}").into())]);
-        processes.spawn(number).await;
-    }
-    nats::respond(ports[0]);
-    (ports[0], processes)
-}
-
-/// Needs NATS 2.10 or later.
-async fn start_nats(dir: &Path, sync: &str) -> Option<Cluster> {
-    let version = version("nats-server")?;
-    let (client, route) = (ports::<3>(), ports::<3>());
-    let routes = route.map(|port| format!("nats://127.0.0.1:{port}")).join(", ");
-    let start = |at: usize| {
-        let own = dir.join(format!("nats-{sync}{at}"));
-        std::fs::create_dir_all(&own).unwrap();
-        let config = format!(
-            "host: 127.0.0.1\nport: {}\nserver_name: n{at}\n\
-             jetstream {{ store_dir: \"js\", sync_interval: \"{sync}\" }}\n\
-             cluster {{ name: peers, host: 127.0.0.1, port: {}, routes: [{routes}] }}\n",
-            client[at], route[at]
-        );
-        std::fs::write(own.join("config"), config).unwrap();
-        spawn("nats-server", &["-c".to_owned(), "config".to_owned()], &own)
-    };
-    let processes = (0..3).map(start).collect();
-    let mut cluster = Cluster { port: 0, keys_port: 0, version, processes };
-    until("nats-server", async || {
-        let Some(slot) = nats::Slot::connect(client[0]).await else { return false };
-        if !slot.create_streams().await {
-            return false;
-        }
-        let port = async |stream| {
-            let leader = slot.leader(stream).await?;
-            (0..3).find(|at| leader == format!("n{at}")).map(|at| client[at])
-        };
-        let ports = (port(nats::STREAM).await, port(nats::BUCKET).await);
-        let (Some(stream), Some(bucket)) = ports else { return false };
-        (cluster.port, cluster.keys_port) = (stream, bucket);
-        true
-    })
-    .await;
-    nats::respond(cluster.port);
-    Some(cluster)
-}
-
-async fn start_redis(dir: &Path, sync: &str) -> Option<Cluster> {
-    let (program, version) =
-        ["valkey-server", "redis-server"].into_iter().find_map(|it| Some((it, version(it)?)))?;
-    let ports = ports::<3>();
-    let start = |at: usize| {
-        let port = ports[at].to_string();
-        let mut args = vec!["--port", &port, "--appendonly", "yes", "--appendfsync", sync];
-        args.extend(["--save", "", "--bind", "127.0.0.1"]);
-        let primary = format!("127.0.0.1 {}", ports[0]);
-        if at > 0 {
-            args.extend(["--replicaof", &primary]);
-        }
-        let args: Vec<_> = args.into_iter().map(str::to_owned).collect();
-        spawn(program, &args, &dir.join(format!("redis-{sync}{at}")))
-    };
-    let processes = (0..3).map(start).collect();
-    let cluster = Cluster { port: ports[0], keys_port: 0, version, processes };
-    until(program, async || {
-        let Some(slot) = redis::Slot::connect(cluster.port, true).await else { return false };
-        let info = slot.call(&[b"INFO", b"replication"]).await.unwrap_or_default();
-        String::from_utf8_lossy(&info).matches("state=online").count() == 2
-    })
-    .await;
-    Some(cluster)
+/// Ports that are currently free.
+fn free_ports<const N: usize>() -> [u16; N] {
+    let held = [(); N].map(|()| TcpListener::bind((HOST, 0)).unwrap());
+    held.map(|listener| listener.local_addr().unwrap().port())
 }

@@ -1,24 +1,30 @@
-//! zmesh: three member processes, and one client node that all slots share.
+//! zmesh: three member processes with default settings, and client nodes in this process.
+
+use std::io::Write as _;
+use std::path::PathBuf;
 
 use bytes::Bytes;
+use tempfile::NamedTempFile;
 use zmesh::Node;
 use zmesh::kv::Kv;
 use zmesh::log::{Log, Record, Topic};
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
-use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
+use zmesh_testkit::processes::{DEADLINE, Processes};
 
-use super::{KEYS, Operation, VALUE};
+use super::cases::{Operation, Peer, VALUE, key_name};
+use super::connection::{Certificate, Endpoint, HOST, SECRET};
 
 /// The subject of the echo handler of `zmesh serve`.
 const ECHO: &str = "zmesh.echo";
 
 pub(crate) struct Cluster {
-    slot: Slot,
-    /// The leader's Redis port.
-    pub(crate) redis_port: u16,
-    /// Killed on drop.
-    _processes: Processes,
+    processes: Processes,
+    transport: Kind,
+    /// The member that leads the store.
+    leader: usize,
+    /// Members reload the file while they run.
+    _secret: NamedTempFile,
 }
 
 #[derive(Clone)]
@@ -27,67 +33,90 @@ pub(crate) struct Slot {
     kv: Kv,
     topic: Topic,
     leader: String,
-    /// The number of keys that this slot uses.
-    pub(crate) keys: u64,
+}
+
+/// The members' binary: `$ZMESH`, or else this build.
+pub(crate) fn binary() -> PathBuf {
+    let Some(path) = std::env::var_os("ZMESH") else { return zmesh_testkit::binary() };
+    std::fs::canonicalize(&path).unwrap_or_else(|error| panic!("ZMESH={path:?}: {error}"))
 }
 
 impl Cluster {
-    /// Starts three members and a client with the given transport.
-    pub(crate) async fn start(kind: Kind, flags: &[&str], redis_ports: [u16; 3]) -> Self {
-        let kind_name = kind.to_string();
-        let transport = ["--transport", &kind_name];
-        let mut processes = Processes::describe(3, &[&transport[..], flags].concat());
-        for (number, port) in redis_ports.into_iter().enumerate() {
-            processes
-                .set_environment(number, [("ZMESH_REDIS", format!("127.0.0.1:{port}").into())]);
+    /// Starts the members, with the port that `peer` uses. With a certificate, they have keys and
+    /// the port has TLS.
+    pub(crate) async fn start(peer: Peer, transport: Kind, tls: Option<&Certificate>) -> Self {
+        let mut secret = NamedTempFile::new().unwrap();
+        writeln!(secret, "{SECRET}").unwrap();
+        let mut flags = vec![format!("--transport={transport}")];
+        if let Some((port, credential)) = port_of(peer) {
+            flags.push(format!("--{port}={HOST}:0"));
+            flags.push(format!("--{port}-{credential}-file={}", secret.path().display()));
+            if let Some([cert, key]) = tls.map(Certificate::files) {
+                flags.extend([format!("--{port}-cert={cert}"), format!("--{port}-key={key}")]);
+            }
+        }
+        let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+        let mut processes = Processes::describe(3, &flags);
+        processes.has_default_heartbeat = true;
+        if tls.is_some() {
+            processes.generate_keys();
+        }
+        for number in 0..processes.count() {
+            processes.set_build(number, Some(binary()));
             processes.spawn(number).await;
         }
-        let builder = Node::builder("client").heartbeat(HEARTBEAT).transport_kind(kind);
-        let node = builder.connect(processes.address(0)).start().unwrap();
-        node.wait_for_peers(&Filter::any(), 3, DEADLINE).await.unwrap();
-        let leader = processes.leader(&node, None).await;
-        let (redis_port, leader) = (redis_ports[leader], processes.id(leader).to_owned());
+        let observer = processes.client("observer", 0).await;
+        let leader = processes.leader(&observer, None).await;
+        // The members of an older release may never reach the level.
+        drop(Kv::new(&observer).require_level().await);
+        Self { processes, transport, leader, _secret: secret }
+    }
+
+    /// The leader's port that `peer` uses, if it uses one.
+    pub(crate) fn endpoint(&self, peer: Peer, tls: Option<&Certificate>) -> Option<Endpoint> {
+        let prefix = format!("{}={HOST}:", port_of(peer)?.0);
+        let mut fields = self.processes.ready_line(self.leader).split_whitespace();
+        let port = fields.find_map(|field| field.strip_prefix(&prefix)).unwrap();
+        Some(Endpoint::new(port.parse().unwrap(), tls))
+    }
+
+    /// Starts a client node.
+    pub(crate) async fn connect(&self) -> Slot {
+        let name = format!("client-{:08x}", fastrand::Rng::new().u32(..));
+        let builder = self.processes.client_builder(&name, self.leader);
+        let node = builder.transport_kind(self.transport).start().unwrap();
+        node.wait_for_peers(&Filter::any(), self.processes.count(), DEADLINE).await.unwrap();
         let kv = Kv::new(&node).with_timeout(DEADLINE);
-        let log = Log::new(&node).with_timeout(DEADLINE);
-        let topic = log.topic("peers");
-        Self {
-            slot: Slot { node, kv, topic, leader, keys: KEYS },
-            redis_port,
-            _processes: processes,
+        let topic = Log::new(&node).with_timeout(DEADLINE).topic("peers");
+        Slot { node, kv, topic, leader: self.processes.id(self.leader).to_owned() }
+    }
+
+    /// Kills the members, and then deletes their data.
+    pub(crate) async fn stop(mut self) {
+        for number in 0..self.processes.count() {
+            self.processes.kill(number).await;
         }
     }
+}
 
-    /// Writes `keys` keys, which the slots then use.
-    pub(crate) async fn filled(mut self, keys: u64) -> Self {
-        const CONCURRENCY: usize = 256;
-        self.slot.keys = keys;
-        let fill = |(first, slot): (u64, Slot)| async move {
-            for key in (first..keys).step_by(CONCURRENCY) {
-                slot.run(Operation::Set, key).await;
-            }
-        };
-        let slots = (0..).zip(std::iter::repeat_n(self.slot(), CONCURRENCY));
-        slots.map(fill).collect::<tokio::task::JoinSet<()>>().join_all().await;
-        self
-    }
-
-    pub(crate) fn slot(&self) -> Slot {
-        self.slot.clone()
-    }
+/// The name of the port that `peer` uses, and what its flags call a client's secret.
+fn port_of(peer: Peer) -> Option<(&'static str, &'static str)> {
+    let ports = [(Peer::NatsPort, ("nats", "token")), (Peer::RedisPort, ("redis", "password"))];
+    ports.into_iter().find_map(|(user, port)| (user == peer).then_some(port))
 }
 
 impl Slot {
     pub(crate) async fn run(&self, operation: Operation, key: u64) {
-        let (key, value) = (format!("key-{key:012}"), Bytes::from_static(&VALUE));
+        let value = Bytes::from_static(&VALUE);
         match operation {
-            Operation::Request => {
-                drop(self.node.request_raw(&self.leader, ECHO, value).await.unwrap());
-            }
-            Operation::Job => panic!("jobs have their own slots"),
-            Operation::Pipeline { .. } => panic!("only Redis clients have pipelines"),
-            Operation::Set => drop(self.kv.set(key, value).await.unwrap()),
-            Operation::Get => drop(self.kv.get(key).await.unwrap()),
             Operation::Append => drop(self.topic.append(Record::new(value)).await.unwrap()),
+            Operation::Get => assert!(self.kv.get(key_name(key)).await.unwrap().is_some()),
+            Operation::Request(payload) => {
+                let reply = self.node.request_raw(&self.leader, ECHO, payload).await.unwrap();
+                assert_eq!(reply.len(), payload.len());
+            }
+            Operation::Set => drop(self.kv.set(key_name(key), value).await.unwrap()),
+            Operation::Job | Operation::Pipeline(_) => panic!("no case for a node"),
         }
     }
 }

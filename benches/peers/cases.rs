@@ -1,0 +1,169 @@
+//! The cases: which operation is measured, at which concurrency, and on which systems.
+
+use Operation::{Append, Get, Job, Pipeline, Request, Set};
+use Peer::{
+    Etcd, Floor, Jetstream, JetstreamKv, JetstreamSynced, Nats, NatsPort, Ordered, RedisPort,
+    Unencrypted, Valkey, ValkeyWaiting, Zmesh,
+};
+
+pub(crate) const CASES: [Case; 21] = [
+    case("request", SMALL, (1, 1), &[Zmesh, Nats, Unencrypted, Floor]),
+    case("request, 64 clients", SMALL, (64, 64), &[Zmesh, Nats]),
+    case("request, 64 in flight", SMALL, (64, 1), &[Zmesh, Nats]),
+    case("request, 64 kB", Request(&LARGE), (1, 1), &[Zmesh, Nats, Unencrypted]),
+    case("set", Set, (1, 1), &[Zmesh, Etcd, ValkeyWaiting, JetstreamKv, Floor]),
+    case(
+        "set, 64 in flight",
+        Set,
+        (64, 8),
+        &[Zmesh, Etcd, ValkeyWaiting, JetstreamKv, Unencrypted],
+    ),
+    case("get", Get, (1, 1), &[Zmesh, Etcd, Valkey, Floor]),
+    case("get, 64 in flight", Get, (64, 8), &[Zmesh, Etcd]),
+    case("append", Append, (1, 1), &[Zmesh, JetstreamSynced, Jetstream]),
+    case("append, 256 in flight", Append, (256, 8), &[Zmesh, JetstreamSynced, Jetstream]),
+    case("jobs, 256 in flight", Job, (256, 1), &[Zmesh, JetstreamSynced, Ordered]),
+    case("redis set, 50 x 1", Set, (50, 50), REDIS),
+    case("redis get, 50 x 1", Get, (50, 50), REDIS),
+    case("redis set, 50 x 16", Pipeline(&[Command::Set]), (50, 50), REDIS),
+    case("redis get, 50 x 16", Pipeline(&[Command::Get]), (50, 50), REDIS),
+    case("redis mixed, 50 x 16", Pipeline(&[Command::Set, Command::Get]), (50, 50), REDIS),
+    case("redis lpush, 50 x 16", Pipeline(&[Command::Lpush]), (50, 50), REDIS),
+    case("redis hset, 50 x 16", Pipeline(&[Command::Hset]), (50, 50), REDIS),
+    case("redis zadd, 50 x 16", Pipeline(&[Command::Zadd]), (50, 50), REDIS),
+    case("nats request", SMALL, (1, 1), &[NatsPort, Nats]),
+    case("nats request, 64 clients", SMALL, (64, 64), &[NatsPort, Nats]),
+];
+
+const REDIS: &[Peer] = &[RedisPort, Valkey];
+const SMALL: Operation = Request(&VALUE);
+static LARGE: [u8; 64_000] = [0xA5; 64_000];
+/// The value, record or payload of every other case.
+pub(crate) const VALUE: [u8; 128] = [0xA5; 128];
+/// Commands per pipeline.
+pub(crate) const PIPELINE: usize = 16;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Case {
+    pub(crate) name: &'static str,
+    pub(crate) operation: Operation,
+    /// The number of concurrent operations.
+    pub(crate) in_flight: usize,
+    /// The number of connections, or zmesh nodes, that the operations share. A Redis connection is
+    /// never shared, because `WAIT` blocks it.
+    pub(crate) connections: usize,
+    /// The first is compared with each of the others.
+    pub(crate) peers: &'static [Peer],
+}
+
+const fn case(
+    name: &'static str,
+    operation: Operation,
+    (in_flight, connections): (usize, usize),
+    peers: &'static [Peer],
+) -> Case {
+    Case { name, operation, in_flight, connections, peers }
+}
+
+/// The measured operation.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Operation {
+    Append,
+    Get,
+    /// An append, its delivery to a worker, and its acknowledgement.
+    Job,
+    /// A Redis pipeline that repeats these commands.
+    Pipeline(&'static [Command]),
+    /// A request whose reply echoes this payload.
+    Request(&'static [u8]),
+    Set,
+}
+
+impl Operation {
+    /// Whether the keys must exist beforehand.
+    pub(crate) fn reads(self) -> bool {
+        self == Get || matches!(self, Pipeline(commands) if commands.contains(&Command::Get))
+    }
+}
+
+/// A Redis command.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Command {
+    Get,
+    Hset,
+    Lpush,
+    Set,
+    Zadd,
+}
+
+/// A system under test.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Peer {
+    Etcd,
+    /// The lower bound; see [`floor`](super::floor).
+    Floor,
+    /// Syncs every two minutes, which is its default.
+    Jetstream,
+    JetstreamKv,
+    JetstreamSynced,
+    Nats,
+    NatsPort,
+    /// zmesh with a consumer group that is ordered by key.
+    Ordered,
+    RedisPort,
+    /// zmesh without keys, but with the client's runtime of the deployed setup.
+    Unencrypted,
+    /// Syncs every write, and does not wait for its replicas.
+    Valkey,
+    /// Syncs every write, and gets `WAIT 1` after each.
+    ValkeyWaiting,
+    Zmesh,
+}
+
+impl Peer {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Etcd => "etcd",
+            Floor => "floor",
+            Jetstream => "jetstream",
+            JetstreamKv => "jetstream kv",
+            JetstreamSynced => "jetstream synced",
+            Nats => "nats",
+            NatsPort => "zmesh --nats",
+            Ordered => "zmesh, ordered",
+            RedisPort => "zmesh --redis",
+            Unencrypted => "zmesh, unencrypted",
+            Valkey => "valkey",
+            ValkeyWaiting => "valkey, WAIT 1",
+            Zmesh => "zmesh",
+        }
+    }
+
+    /// Whether the comparison means something in this setup.
+    pub(crate) fn belongs_to(self, setup: Setup) -> bool {
+        !matches!((self, setup), (Floor, Setup::Deployed) | (Unencrypted, Setup::Loopback))
+    }
+}
+
+/// The configuration of all systems: a column of the results.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
+pub(crate) enum Setup {
+    /// Encrypted links, and the client on tokio's multi-thread runtime.
+    Deployed,
+    /// The best case: no encryption, and the client on a current-thread runtime.
+    Loopback,
+}
+
+impl Setup {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Deployed => "deployed",
+            Self::Loopback => "loopback",
+        }
+    }
+}
+
+/// A key of 16 bytes.
+pub(crate) fn key_name(number: u64) -> String {
+    format!("key-{number:012}")
+}
