@@ -17,7 +17,9 @@ const VALUE: Bytes = Bytes::from_static(&[0xA5; 1_024]);
 /// Records per batch.
 const BATCH: u64 = 256;
 /// How long baseline appends are measured, while no member is catching up.
-const BASELINE_PERIOD: Duration = Duration::from_secs(1);
+const BASELINE_PERIOD: Duration = Duration::from_secs(3);
+/// How long a catch-up may take before the benchmark fails.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(sizes: &[u64]) {
     println!("\nmember restart by topic size; records of 1 KiB");
@@ -60,7 +62,8 @@ async fn measure(size: u64) {
     let began = Instant::now();
     cluster.spawn(other).await;
     let while_lagging =
-        append(&topic, DEADLINE, || caught_up(&cluster, &node, leader, other)).await;
+        append(&topic, CATCH_UP_TIMEOUT, || caught_up(&cluster, &node, leader, other)).await;
+    assert!(began.elapsed() < CATCH_UP_TIMEOUT, "the member has not caught up");
     let speed = size as f64 / MIB as f64 / began.elapsed().as_secs_f64();
     let to_baseline = |quantile| {
         while_lagging.value_at_quantile(quantile) as f64

@@ -12,6 +12,7 @@
 //!
 //! Pure: time and randomness are passed in; the only I/O is reading the [`Log`].
 
+mod catch_up;
 mod commit;
 mod install;
 mod lease;
@@ -48,6 +49,7 @@ use crate::id::Incarnation;
 pub use crate::member::{FollowerState, Role};
 use crate::time::Time;
 use crate::wal;
+use catch_up::CatchUp;
 use commit::CommitBroadcast;
 use lease::{Lease, LeaseEpoch, Promise};
 use membership::{Bootstrap, Change, Membership};
@@ -75,6 +77,7 @@ pub struct Consensus<L: Log> {
     /// The time passed to the last `tick`.
     now: Time,
     commit_broadcast: CommitBroadcast,
+    catch_up: CatchUp,
     /// Ticks since startup.
     ticks: usize,
     /// The tick at which each replica last sent a message, by raft id.
@@ -162,6 +165,7 @@ impl<L: Log> Consensus<L> {
             ticked: setup.now,
             now: setup.now,
             commit_broadcast: CommitBroadcast::default(),
+            catch_up: CatchUp::default(),
             ticks: 0,
             last_heard: BTreeMap::new(),
             timeout_key: (0, StateRole::Follower, 0),
@@ -510,21 +514,6 @@ impl<L: Log> Consensus<L> {
         if matched == Some(self.last_index()) {
             self.node.raft.send_timeout_now(to);
         }
-    }
-
-    /// Renews the catch-up budget (the bytes of entries that may be read for lagging followers) and
-    /// resumes sending to them. Their responses trigger further appends.
-    fn resume_catch_up(&mut self) {
-        if !self.node.store().renew_budget() || self.role() != Role::Leader {
-            return;
-        }
-        let last = self.last_index();
-        let (raft_id, progress) = (self.raft_id, self.node.raft.prs().iter());
-        let behind = progress.filter(|(id, of)| **id != raft_id && of.next_idx <= last);
-        for follower in behind.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.node.raft.send_append(follower);
-        }
-        self.after_call();
     }
 
     /// Proposes leaving joint consensus. The `raft` crate does this automatically, but may lose

@@ -24,8 +24,7 @@ pub struct Options {
     /// follower. Smaller: less throughput over a slow connection.
     pub inflight_messages_max: usize,
     /// Bytes of entries in one append message [default: 1 MiB]; a larger entry is sent in a
-    /// separate message. Larger: catch-up delays other traffic. Smaller: catch-up takes more round
-    /// trips.
+    /// separate message. Larger: a message delays other traffic longer. Smaller: more messages.
     pub message_bytes_max: u64,
     /// Bytes of uncommitted proposals [default: 64 MiB]; further proposals are rejected. Larger:
     /// more memory use while there is no quorum. Smaller: bursts are rejected.

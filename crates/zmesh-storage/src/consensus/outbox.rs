@@ -58,7 +58,8 @@ struct Queue {
 impl Queue {
     fn may_wait(&self, messages_max: usize) -> bool {
         let may_wait = |message: &Message| match message.get_msg_type() == MessageType::MsgAppend {
-            true => self.missed_commit,
+            // Delaying committed entries would slow down a catch-up.
+            true => self.missed_commit && message.index >= message.commit,
             false => self.missed_round && is_read_round(message),
         };
         self.bytes < BYTES_MAX

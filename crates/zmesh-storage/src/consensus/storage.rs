@@ -58,14 +58,21 @@ pub(super) struct Window<L> {
     /// Whether a follower needs a snapshot and there is none to offer.
     snapshot_wanted: Cell<bool>,
     failure: RefCell<Option<LogError>>,
-    /// The remaining catch-up budget: bytes of entries that may still be read for followers.
+    /// The total cost of all entries that were appended.
+    appended_bytes: u64,
+    /// Bytes of entries that may still be read for followers in this turn.
     budget: Cell<u64>,
-    /// Whether a follower is waiting for the budget to be renewed.
+    /// Entries up to this index are read for a follower only with an `allowance`.
+    old: Cell<u64>,
+    /// The bytes of the next read that flow control allows, and the cost of what was then read.
+    allowance: Cell<Option<u64>>,
+    allowance_used: Cell<u64>,
+    /// Whether a follower is waiting for the next turn.
     postponed: Cell<bool>,
 }
 
 /// Bytes of entries read for lagging followers before yielding to other work.
-const CATCH_UP_BUDGET_BYTES: u64 = 8 * 1024 * 1024;
+pub(super) const TURN_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The fixed cost of an entry against the budget.
 const ENTRY_COST_BYTES: u64 = 64;
 
@@ -74,7 +81,7 @@ impl<L: Log> Window<L> {
         let wal::HardState { term, vote, commit } = hard_state;
         let hard_state = HardState { term, vote, commit, ..HardState::default() };
         let failure = RefCell::new(None);
-        let (budget, postponed) = (Cell::new(CATCH_UP_BUDGET_BYTES), Cell::new(false));
+        let (budget, postponed) = (Cell::new(TURN_BYTES_MAX), Cell::new(false));
         Self {
             log,
             unconfirmed: VecDeque::new(),
@@ -84,7 +91,11 @@ impl<L: Log> Window<L> {
             snapshot: None,
             snapshot_wanted: Cell::new(false),
             failure,
+            appended_bytes: 0,
             budget,
+            old: Cell::new(0),
+            allowance: Cell::new(None),
+            allowance_used: Cell::new(0),
             postponed,
         }
     }
@@ -113,7 +124,9 @@ impl<L: Log> Window<L> {
             self.unconfirmed_bytes -= last.map_or(0, |last| last.data.len() as u64);
         }
         self.unconfirmed.extend(entries.iter().cloned());
-        self.unconfirmed_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+        let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
+        self.unconfirmed_bytes += bytes;
+        self.appended_bytes += bytes + entries.len() as u64 * ENTRY_COST_BYTES;
     }
 
     /// Drops the entries up to and including `index`, which are now on disk. Does nothing if the
@@ -141,10 +154,29 @@ impl<L: Log> Window<L> {
         self.failure.borrow().clone()
     }
 
-    /// Renews the catch-up budget; returns whether a follower was waiting for it.
-    pub(super) fn renew_budget(&self) -> bool {
-        self.budget.set(CATCH_UP_BUDGET_BYTES);
+    /// The total size of all entries that were appended, including their fixed cost.
+    pub(super) fn appended_bytes(&self) -> u64 {
+        self.appended_bytes
+    }
+
+    /// Renews the budget, and withholds the entries up to `old` from followers. Returns whether a
+    /// follower was waiting.
+    pub(super) fn begin_turn(&self, old: u64) -> bool {
+        self.budget.set(TURN_BYTES_MAX);
+        self.old.set(old);
         self.postponed.take()
+    }
+
+    /// Allows one read of up to `bytes` for a follower, even of withheld entries. Raft does not say
+    /// for whom it reads, so the caller must end the allowance before another follower is served.
+    pub(super) fn allow_old(&self, bytes: u64) {
+        self.allowance.set(Some(bytes));
+    }
+
+    /// Ends the allowance, and returns the size of the entries that were read with it.
+    pub(super) fn end_allowance(&self) -> u64 {
+        self.allowance.set(None);
+        self.allowance_used.take()
     }
 
     fn unconfirmed_at(&self, index: u64) -> Option<&Entry> {
@@ -207,11 +239,14 @@ impl<L: Log> Storage for Window<L> {
         }
         // Only reads for a follower may be postponed. Without a budget they could read a full
         // in-flight window in one go, however large the messages are.
-        if context.can_async() && self.budget.get() == 0 {
+        let allowance = self.allowance.get();
+        let is_withheld = low <= self.old.get() && allowance.is_none();
+        if context.can_async() && (self.budget.get() == 0 || is_withheld) {
             self.postponed.set(true);
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
-        let entries = self.joined(low, high, max_size.into().unwrap_or(u64::MAX));
+        let bytes_max = max_size.into().into_iter().chain(allowance).min();
+        let entries = self.joined(low, high, bytes_max.unwrap_or(u64::MAX));
         let entries = entries.unwrap_or_else(|error| {
             self.failure.borrow_mut().get_or_insert(error);
             Vec::new()
@@ -220,6 +255,7 @@ impl<L: Log> Storage for Window<L> {
             let cost = |entry: &Entry| entry.data.len() as u64 + ENTRY_COST_BYTES;
             let bytes: u64 = entries.iter().map(cost).sum();
             self.budget.set(self.budget.get().saturating_sub(bytes));
+            self.allowance_used.set(allowance.map_or(0, |_| bytes));
         }
         Ok(entries)
     }
@@ -308,12 +344,17 @@ pub(super) mod tests {
     }
 
     impl Log for VecLog {
-        fn entries(&self, low: u64, high: u64, _: u64) -> Result<Vec<wal::Entry>, LogError> {
+        fn entries(&self, low: u64, high: u64, bytes: u64) -> Result<Vec<wal::Entry>, LogError> {
             if self.broken {
                 return Err(LogError { reason: "broken".to_owned() });
             }
             let within = |entry: &&wal::Entry| (low..high).contains(&entry.index);
-            Ok(self.entries.iter().filter(within).cloned().collect())
+            let mut total = 0;
+            let fits = |entry: &&wal::Entry| {
+                total += entry.data.len() as u64;
+                total <= bytes || entry.index == low
+            };
+            Ok(self.entries.iter().filter(within).take_while(fits).cloned().collect())
         }
 
         fn term(&self, index: u64) -> Option<u64> {

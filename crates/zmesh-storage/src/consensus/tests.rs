@@ -11,6 +11,7 @@ use super::snapshot::Snapshot;
 use super::storage::tests::VecLog;
 use super::*;
 
+mod catch_up;
 mod snapshots;
 mod validate;
 mod writing;
