@@ -40,6 +40,7 @@ mod registry;
 mod remote;
 mod rights;
 pub mod route;
+pub(crate) mod saturation;
 mod sender;
 mod sending;
 pub(crate) mod served;

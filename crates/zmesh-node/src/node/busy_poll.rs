@@ -5,13 +5,15 @@
 //! the reply is late, the driver wastes CPU time up to the polling limit. So the driver polls only
 //! while most recent messages arrived within that limit, whether it was polling or sleeping at the
 //! time. A node that gets a thousand requests per second, or only pings, sleeps. Time that a
-//! replica spends waiting for a fast disk does not count towards the limit.
+//! replica spends waiting for a fast disk does not count towards the limit, but the driver polls
+//! around a write only if it is [hardly ever idle](super::saturation).
 //!
 //! Pure: time enters as `now`.
 
 use std::time::{Duration, Instant};
 
 use super::contention::Contention;
+use super::saturation::Saturation;
 
 /// The polling credit gained when an event arrives within the limit, and lost when one is late.
 const GAIN: u8 = 1;
@@ -37,6 +39,7 @@ pub(super) struct BusyPoll {
     /// The end of the last expected pause.
     pause_ends: Option<Instant>,
     contention: Contention,
+    saturation: Saturation,
     /// Polls that are left before the next yield.
     until_yield: u8,
 }
@@ -49,6 +52,7 @@ impl BusyPoll {
             idle_since: None,
             pause_ends: None,
             contention: Contention::default(),
+            saturation: Saturation::default(),
             until_yield: 0,
         }
     }
@@ -56,10 +60,14 @@ impl BusyPoll {
     /// Records that the driver found work.
     pub(super) fn found(&mut self, now: impl FnOnce() -> Instant) {
         let Some(since) = self.idle_since.take() else { return };
-        self.credit = match self.is_soon(since, now()) {
-            true => (self.credit + GAIN).min(CREDIT_MAX),
-            false => self.credit.saturating_sub(LOSS),
-        };
+        let now = now();
+        match self.lateness(since, now) {
+            None => self.credit = (self.credit + GAIN).min(CREDIT_MAX),
+            Some(lateness) => {
+                self.credit = self.credit.saturating_sub(LOSS);
+                self.saturation.idled(lateness, now);
+            }
+        }
     }
 
     /// Whether the idle driver should keep polling.
@@ -69,19 +77,27 @@ impl BusyPoll {
         }
         let now = now();
         let since = *self.idle_since.get_or_insert(now);
-        self.credit >= CREDIT_MIN && self.is_soon(since, now) && self.contention.allows_polling(now)
+        self.credit >= CREDIT_MIN
+            && self.lateness(since, now).is_none()
+            && self.contention.allows_polling(now)
     }
 
     /// Records that no event is expected for `length`, replacing any earlier pause.
     pub(super) fn expect_pause(&mut self, length: Duration, now: impl FnOnce() -> Instant) {
-        if !self.limit.is_zero() {
-            self.pause_ends = Some(now() + length);
+        if self.limit.is_zero() {
+            return;
+        }
+        let now = now();
+        self.pause_ends = Some(now + length);
+        if !self.saturation.is_saturated(now) {
+            self.credit = 0;
         }
     }
 
-    fn is_soon(&self, idle_since: Instant, now: Instant) -> bool {
+    /// By how much an idle period has exceeded the limit, if it has reached it.
+    fn lateness(&self, idle_since: Instant, now: Instant) -> Option<Duration> {
         now.saturating_duration_since(idle_since.max(self.pause_ends.unwrap_or(idle_since)))
-            < self.limit
+            .checked_sub(self.limit)
     }
 
     /// Whether to yield to other processes before the next poll.
@@ -147,11 +163,11 @@ mod tests {
         assert_eq!(wasted(&mut poll, [50, 1_000].repeat(1_000)), Duration::ZERO);
     }
 
-    /// Simulates many rounds in which a follower receives an entry, syncs it and responds. Returns
-    /// whether the follower polled in the last round.
-    fn polls_through_syncs(between: Duration) -> bool {
+    /// Simulates many rounds in which a follower receives an entry, syncs it and responds, with these
+    /// gaps in turn. Returns whether the follower polled in any of the later rounds.
+    fn polls_through_syncs(gaps: &[Duration]) -> bool {
         let (mut poll, mut now, sync) = (BusyPoll::new(LIMIT), instant(), LIMIT * 2);
-        let mut round = || {
+        let round = |between: &Duration| {
             poll.expect_pause(sync * 2, || now);
             let in_sync = poll.keeps_polling(|| now) & poll.keeps_polling(|| now + sync);
             now += sync;
@@ -159,17 +175,23 @@ mod tests {
             poll.found(|| now);
             let afterwards = poll.keeps_polling(|| now);
             assert!(!poll.keeps_polling(|| now + LIMIT), "the pause is over");
-            now += between;
+            now += *between;
             poll.found(|| now);
             in_sync || afterwards
         };
-        (0..20).fold(false, |_, _| round())
+        Vec::from_iter(gaps.iter().cycle().take(100).map(round))[50..].contains(&true)
     }
 
     #[test]
     fn syncs_are_polled_through_only_if_one_follows_the_other() {
-        assert!(polls_through_syncs(LIMIT / 2));
-        assert!(!polls_through_syncs(LIMIT * 5));
+        assert!(polls_through_syncs(&[LIMIT / 2]));
+        assert!(!polls_through_syncs(&[LIMIT * 5]));
+    }
+
+    /// Most events are fast, yet the node is idle half of the time.
+    #[test]
+    fn syncs_in_short_bursts_are_not_polled_through() {
+        assert!(!polls_through_syncs(&[LIMIT / 2, LIMIT / 2, LIMIT / 2, LIMIT * 10]));
     }
 
     /// The wasted time is bounded by the credit earned from fast events.

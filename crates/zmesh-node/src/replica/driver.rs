@@ -1,13 +1,14 @@
 //! Shell: Drives one replica, batching all pending inputs into one turn, one write and one sync.
 
 use std::collections::HashMap;
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::Sleep;
 
 use super::bootstrap;
 use super::core::{Core, Event};
@@ -15,7 +16,7 @@ use super::disk::promise;
 use super::disk::scrub::{RateLimiter, Scrubber, Step};
 use super::disk::snapshot::JobDone;
 use super::disk::store::Store;
-use super::disk::writer::{Begun, Syncing, Waiting, Written, spawn_background};
+use super::disk::writer::{Syncing, Waiting, Written, spawn_background};
 use super::machine::Machine;
 use super::operation;
 use super::options::{Options, SyncMode};
@@ -24,7 +25,7 @@ use super::shared::{Input, Leadership, Shared};
 use super::status::Status;
 use super::throttle::throttled;
 use super::ticket::Ticket;
-use super::turn::{Next, Task, TaskDone, Work};
+use super::turn::{Next, Task, Work};
 use super::{announce, labels};
 use crate::consensus::membership::Member;
 use crate::consensus::{Persist, Role, StartError};
@@ -34,8 +35,10 @@ use crate::replica::error::{StopCause, Stopped};
 use crate::replica::setup::Setup;
 use crate::replica::status::InSync;
 use crate::time::{Time, earliest};
+use writes::serve_status_during;
 
 mod inputs;
+mod writes;
 
 /// The overhead of a consensus message beyond its command, in bytes, with a margin.
 const FRAME_BYTES: usize = 8 * 1024;
@@ -43,12 +46,8 @@ const FRAME_BYTES: usize = 8 * 1024;
 /// How often a leader checks whether all members announce a newer feature level.
 const LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a replica that is blocked on disk answers status requests, and how often the cached
-/// status for these answers is refreshed.
-const SILENCE_MAX: Duration = Duration::from_millis(200);
+/// How often the status is refreshed that a replica reports while it is blocked on disk.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a replica may be blocked on disk before it rejects blocking queries.
-const HUNG_AFTER: Duration = Duration::from_secs(1);
 
 /// Runs a replica until its handle or its node is gone, or its disk fails.
 pub(super) async fn run<M: Machine>(
@@ -112,6 +111,7 @@ pub(super) async fn run<M: Machine>(
         inputs: Vec::new(),
         unwritten: None,
         waiting,
+        timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
         cached_status,
         syncing: None,
         written: None,
@@ -140,32 +140,6 @@ async fn joined<D>(work: &mut Option<tokio::task::JoinHandle<D>>) -> Result<D, S
     let done = handle.await;
     *work = None;
     done.map_err(|error| Stopped::new(StopCause::Failed, &error))
-}
-
-/// Waits for disk I/O, answering status requests from the cached status meanwhile. A fresh status
-/// would need the log, which the writing thread has locked.
-async fn serve_status_during<D>(
-    status: &Status,
-    shared: &Shared,
-    done: impl Future<Output = D>,
-) -> D {
-    let (mut done, mut blocked) = (pin!(done), Duration::ZERO);
-    loop {
-        if let Ok(done) = tokio::time::timeout(SILENCE_MAX, &mut done).await {
-            if blocked >= HUNG_AFTER {
-                shared.is_hung.send_replace(false);
-            }
-            return done;
-        }
-        blocked += SILENCE_MAX;
-        if blocked >= HUNG_AFTER {
-            shared.is_hung.send_replace(true);
-        }
-        for reply in shared.take_status_requests() {
-            // The caller may have stopped waiting.
-            drop(reply.send(Box::new(status.clone())));
-        }
-    }
 }
 
 /// Caps commands and messages at the node's payload size. An entry too large for any message would
@@ -219,9 +193,10 @@ struct Driver<M> {
     /// Writes that failed because the disk was full.
     unwritten: Option<Persist>,
     waiting: Waiting,
+    timer: Pin<Box<Sleep>>,
     /// The cached status and the time of its next refresh.
     cached_status: (Status, Time),
-    /// The write that a slow disk is still syncing. It moves to `written` on completion, for the
+    /// The write that the disk is still syncing. It moves to `written` on completion, for the
     /// next turn to process.
     syncing: Option<Syncing>,
     written: Option<Written>,
@@ -258,17 +233,8 @@ impl<M> Drop for Driver<M> {
 impl<M: Machine> Driver<M> {
     async fn run(&mut self) -> Result<(), Stopped> {
         self.turn().await;
-        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         while !self.shared.is_closed() {
-            let due = earliest(self.core.poll_timeout(), self.store.poll_timeout());
-            let due = earliest(due, self.scrub_due());
-            // Resetting the timer takes a system call, which costs more than an occasional idle
-            // turn.
-            if let Some(due) = due.map(|due| self.shared.clock.instant(due))
-                && (timer.is_elapsed() || due < timer.deadline())
-            {
-                timer.as_mut().reset(due);
-            }
+            let is_armed = self.arm_timer();
             let (job, preparation) = (joined(&mut self.job), joined(&mut self.preparation));
             let scrub = async {
                 match &mut self.pass {
@@ -299,7 +265,7 @@ impl<M: Machine> Driver<M> {
                 attempts = preparation => self.core.prepared(self.shared.clock.now(), attempts?),
                 written = write => (self.syncing, self.written) = (None, Some(written)),
                 () = self.shared.wake.notified() => {}
-                () = &mut timer, if due.is_some() => {}
+                () = &mut self.timer, if is_armed => {}
             }
             if self.written.is_none() && self.node.is_stopped() {
                 break;
@@ -322,6 +288,18 @@ impl<M: Machine> Driver<M> {
         }
         let commit = self.core.durable_commit();
         self.store.close(commit).map_err(|error| Stopped::new(StopCause::Failed, &error))
+    }
+
+    /// Makes the timer fire no later than the next turn is due; returns whether one is.
+    fn arm_timer(&mut self) -> bool {
+        let due = earliest(self.core.poll_timeout(), self.store.poll_timeout());
+        let Some(due) = earliest(due, self.scrub_due()) else { return false };
+        let due = self.shared.clock.instant(due);
+        // Resetting the timer takes a system call, which costs more than an occasional idle turn.
+        if self.timer.is_elapsed() || due < self.timer.deadline() {
+            self.timer.as_mut().reset(due);
+        }
+        true
     }
 
     /// Records the reason for the stop in the directory, for the next start.
@@ -364,22 +342,7 @@ impl<M: Machine> Driver<M> {
             match work.next(&mut self.core, &mut self.store, &mut self.unwritten) {
                 Next::Done => break,
                 Next::More => {}
-                Next::OnDisk(Task::Write(persist)) => {
-                    self.node.expect_pause(self.waiting.worth_polling());
-                    match self.waiting.write(self.store.writer(), persist).await {
-                        Begun::Done(written) => self.written(&mut work, written),
-                        Begun::Syncing(mut syncing) => {
-                            serve_status_during(
-                                &self.cached_status.0,
-                                &self.shared,
-                                syncing.readable(),
-                            )
-                            .await;
-                            self.syncing = Some(syncing);
-                            work.writing();
-                        }
-                    }
-                }
+                Next::OnDisk(Task::Write(persist)) => self.write(&mut work, persist).await,
                 Next::OnDisk(task) => {
                     let writer = self.store.writer();
                     let done = self.waiting.until_done(move || task.run(&writer));
@@ -418,12 +381,6 @@ impl<M: Machine> Driver<M> {
             let wall = self.node.wall().unix_ms();
             self.core.set_wall(self.shared.clock.now(), wall);
         }
-    }
-
-    fn written(&mut self, work: &mut Work, (persist, result): Written) {
-        self.node.expect_pause(Duration::ZERO);
-        let done = TaskDone::Written(persist, result);
-        work.done(&mut self.core, &self.store, &mut self.unwritten, done);
     }
 
     /// Sends frames, announces changes and completes operations. Returns whether any frame or reply

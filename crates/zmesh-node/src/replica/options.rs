@@ -70,10 +70,10 @@ pub struct Options {
     /// votes, every read is confirmed by a quorum.
     pub read_leases: bool,
     /// The average write latency at or above which the replica sleeps during disk writes
-    /// [default: 1 ms; zero means always]. On a faster disk, the replica busy-polls for 0.2 ms
-    /// before it sleeps, and a node that uses busy-polling continues to poll during the write. With
-    /// larger values a slow disk costs more CPU time; with smaller values a single write takes up
-    /// to 0.1 ms longer.
+    /// [default: 1 ms; zero means always]. On a faster disk and while writes are back to back, the
+    /// replica busy-polls for 0.2 ms before it sleeps, and a node that uses busy-polling continues
+    /// to poll during the write. With larger values a slow disk costs more CPU time; with smaller
+    /// values each of these writes takes up to 0.1 ms longer.
     pub write_aside_from: Duration,
     /// How often a leader measures follower lag [default: 2 s]. This only affects the status;
     /// followers catch up regardless.

@@ -102,7 +102,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// The number of committed entries queued for applying.
-    fn unapplied(&self) -> u64 {
+    pub(in crate::replica) fn unapplied(&self) -> u64 {
         let last = self.to_apply.back().and_then(|(_, entries)| entries.last());
         last.map_or(0, |last| last.index - self.applied)
     }

@@ -2,9 +2,9 @@
 //!
 //! Any disk may hang, for example when a backup freezes it. Writing on the replica's own thread
 //! would then block every other task on that thread, such as the application's handlers, so writes
-//! run on a separate thread. Waking a sleeping thread takes as long as a write on a fast disk. The
-//! replica therefore busy-polls briefly for the result before it sleeps, yielding to other tasks
-//! between polls.
+//! run on a separate thread. Waking a sleeping thread takes as long as a write on a fast disk. While
+//! writes are back to back, the replica therefore busy-polls briefly for the result before it
+//! sleeps, yielding to other tasks between polls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use super::worker::{Pending, Worker};
 use crate::consensus::Persist;
 use crate::consensus::membership::decode_level;
 use crate::node::contention::Contention;
+use crate::node::saturation::Saturation;
 use crate::replica::machine::FEATURE_LEVEL;
 use crate::replica::options::SyncMode;
 use crate::time::histogram::Histogram;
@@ -127,7 +128,7 @@ pub(crate) type Written = (Persist, Result<(), StoreError>);
 pub(crate) enum Begun {
     /// The write has finished.
     Done(Written),
-    /// The disk is slow. Nothing else may be written until this write [finishes](Waiting::finish).
+    /// Nothing else may be written until this write [finishes](Waiting::finish).
     Syncing(Syncing),
 }
 
@@ -162,12 +163,16 @@ pub(crate) struct Waiting {
     sleeps_from: Duration,
     average: Duration,
     contention: Contention,
+    /// When the last disk task ended, and whether the tasks are back to back.
+    ended: Time,
+    saturation: Saturation,
 }
 
 impl Waiting {
     pub(crate) fn new(clock: Clock, blocks: bool, sleeps_from: Duration) -> Self {
         let (worker, contention) = (Worker::new(blocks), Contention::default());
-        Self { clock, worker, sleeps_from, average: Duration::ZERO, contention }
+        let (ended, saturation) = (clock.now(), Saturation::default());
+        Self { clock, worker, sleeps_from, average: Duration::ZERO, contention, ended, saturation }
     }
 
     /// Whether recent writes took much longer than on a healthy disk.
@@ -175,13 +180,17 @@ impl Waiting {
         self.average >= SLOW_FROM
     }
 
-    /// How long the node may busy-poll during the next write; zero unless the disk is fast.
-    pub(crate) fn worth_polling(&self) -> Duration {
-        let longest = self.sleeps_from.min(SLOW_FROM);
-        if self.average < longest { longest } else { Duration::ZERO }
+    /// Whether recent writes were so fast that a wake-up is a considerable part of one.
+    pub(crate) fn is_fast(&self) -> bool {
+        self.average < self.sleeps_from.min(SLOW_FROM)
     }
 
-    /// Starts a write. If it is slow, this returns before it finishes.
+    /// How long the node may busy-poll during the next write; zero unless the disk is fast.
+    pub(crate) fn worth_polling(&self) -> Duration {
+        if self.is_fast() { self.sleeps_from.min(SLOW_FROM) } else { Duration::ZERO }
+    }
+
+    /// Starts a write. Unless polling sees its end, this returns before it finishes.
     pub(crate) async fn write(&mut self, writer: Writer, persist: Persist) -> Begun {
         let began = self.clock.now();
         let (readable, is_readable) = tokio::sync::oneshot::channel();
@@ -227,11 +236,14 @@ impl Waiting {
     }
 
     /// Briefly busy-polls for the completion of `task`, which started at `began`, yielding to other
-    /// tasks in between.
+    /// tasks in between. Returns immediately unless the disk is fast and hardly ever idle.
     async fn look_for_end<T>(&mut self, task: &Pending<T>, began: Time) {
         let clock = self.clock;
         let instant = |time| clock.instant(time).into_std();
-        while !task.is_finished() && self.average < self.sleeps_from {
+        let idle = began.saturating_since(self.ended).saturating_sub(POLL_DURATION);
+        self.saturation.idled(idle, instant(began));
+        let polls = self.average < self.sleeps_from && self.saturation.is_saturated(instant(began));
+        while polls && !task.is_finished() {
             let now = clock.now();
             if now - began >= POLL_DURATION || !self.contention.allows_polling(instant(now)) {
                 return;
@@ -246,7 +258,8 @@ impl Waiting {
 
     /// Updates the moving average of the write latency, which smooths out a single slow write.
     fn took(&mut self, began: Time) {
-        let took = self.clock.now().saturating_since(began);
+        self.ended = self.clock.now();
+        let took = self.ended.saturating_since(began);
         self.average = (self.average * 7 + took) / 8;
     }
 }
