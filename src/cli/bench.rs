@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use zmesh::config::{Period, Preset, Size, Sync};
+use zmesh::keys::{KeyFileError, KeyPair, write_key_pair};
 use zmesh::replica::Acks;
 use zmesh::report::usage::{self, Machine};
 use zmesh::transport::Kind;
@@ -34,6 +35,8 @@ mod schedule;
 mod work;
 
 const CLIENTS_MAX: u16 = 10_000;
+/// The name of this process in reports.
+const OWN_PROCESS: &str = "clients";
 /// File descriptors that this process needs in addition to its client connections.
 const FILES_OVERHEAD: u64 = 32;
 /// Timeout for starting or stopping a cluster.
@@ -155,6 +158,9 @@ pub(super) struct Args {
     /// Enable read leases in the local cluster, which rely on the members' clocks.
     #[arg(long)]
     read_leases: bool,
+    /// Give the local cluster keys, so that all links are encrypted as between machines.
+    #[arg(long)]
+    encrypt: bool,
     /// Transport of the clients and the local cluster.
     #[arg(long, value_name = "KIND", value_enum, default_value_t)]
     transport: Kind,
@@ -373,6 +379,8 @@ impl Target {
             })?),
         };
         let dir = args.dir.as_deref().or_else(|| temporary.as_ref().map(tempfile::TempDir::path));
+        let dir = dir.expect("either --dir or a temporary directory is set");
+        let keys = args.encrypt.then(KeyPair::generate).transpose().map_err(KeyFileError::New)?;
         let plan = ClusterPlan {
             cluster: "bench".to_owned(),
             nodes,
@@ -383,20 +391,24 @@ impl Target {
             read_leases: args.read_leases,
             // Clients of the previous measurement may still be connected.
             peers_max: Some(2 * u32::from(CLIENTS_MAX)),
+            admin: keys.as_ref().map(KeyPair::public),
         };
-        let dir = dir.expect("either --dir or a temporary directory is set");
         flush_disk(dir).await;
         let mut local = LocalCluster::create(dir, &plan, true)?;
+        let mut access = Access::default();
+        if let Some(keys) = keys {
+            write_key_pair(access.key_file.insert(dir.join("client.key")), &keys)?;
+        }
         local.start(STEP_TIMEOUT).await?;
         let addresses = local.nodes().iter().map(|node| node.address.clone()).collect();
         let cluster = local.name().to_owned();
-        let (access, local) = (Access::default(), Some(local));
+        let local = Some(local);
         Ok(Self { nodes, cluster, addresses, access, local, _temporary: temporary })
     }
 
     /// Returns the names and PIDs of the processes whose resource use can be measured.
     fn processes(&self) -> Vec<(String, u32)> {
-        let own = ("clients".to_owned(), std::process::id());
+        let own = (OWN_PROCESS.to_owned(), std::process::id());
         let local = self.local.iter().flat_map(LocalCluster::nodes);
         let local = local.filter_map(|node| Some((node.id.to_string(), node.pid()?)));
         std::iter::once(own).chain(local).collect()

@@ -117,6 +117,7 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
                 sync: None,
                 read_leases: false,
                 peers_max: None,
+                admin: None,
             };
             LocalCluster::create(dir, &plan, false)?
         }
@@ -303,6 +304,7 @@ impl From<LocalError> for Failure {
             LocalError::State { .. } => (Exit::Corrupt, None),
             LocalError::Exited { .. }
             | LocalError::Io { .. }
+            | LocalError::Keys(_)
             | LocalError::NoPort
             | LocalError::NotReady { .. }
             | LocalError::Output { .. }

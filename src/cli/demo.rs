@@ -104,6 +104,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         sync: None,
         read_leases: false,
         peers_max: None,
+        admin: None,
     };
     let cluster = LocalCluster::create(&dir, &plan, true)?;
     // On every exit path, the cluster is dropped first, which kills its processes. The temporary

@@ -23,7 +23,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use zmesh::config::{ConfigError, PeerAddress, Preset, Settings, Sync, Written};
+use zmesh::config::{ConfigError, KEY_FILES, PeerAddress, Preset, Settings, Sync, Written};
+use zmesh::keys::{KeyFileError, PublicKey};
 use zmesh::transport::Kind;
 use zmesh::{Address, InvalidNodeId, NodeId};
 
@@ -32,6 +33,7 @@ use super::process::Process;
 pub(super) use flush::flush_disk;
 
 mod flush;
+mod keys;
 #[cfg(test)]
 mod tests;
 
@@ -64,6 +66,8 @@ pub(super) struct Plan {
     pub(super) read_leases: bool,
     /// Maximum number of peers per node.
     pub(super) peers_max: Option<u32>,
+    /// The only client key that may connect; `None` for unencrypted links.
+    pub(super) admin: Option<PublicKey>,
 }
 
 /// The parameters of one site in a multi-site setup.
@@ -436,10 +440,15 @@ fn lay_out(dir: &Path, plan: &Plan, site: &Site<'_>) -> Result<Vec<LocalNode>, L
         }
         nodes.push(LocalNode { id, address, process: None });
     }
-    for (number, node) in nodes.iter().enumerate() {
-        let node_dir = dir.join(node.id.as_str());
+    for node_dir in nodes.iter().map(|node| dir.join(node.id.as_str())) {
         fs::create_dir_all(&node_dir)
             .map_err(|source| LocalError::io("create", &node_dir, source))?;
+    }
+    if let Some(admin) = plan.admin {
+        keys::generate(dir, &mut nodes, admin)?;
+    }
+    for (number, node) in nodes.iter().enumerate() {
+        let node_dir = dir.join(node.id.as_str());
         let is_hub = site.hubs_max.is_none_or(|max| number < max);
         let text = configuration(node, &nodes, plan, site.uplinks, is_hub)?;
         replace(&node_dir, "zmesh.toml", text.as_bytes())
@@ -460,7 +469,8 @@ fn configuration(
     let mut settings = Settings::default();
     settings.node.id = Some(node.id.clone());
     settings.node.cluster = Some(plan.cluster.clone());
-    settings.node.bind = Some(node.address.clone());
+    settings.node.bind = Some(node.address.clone().with_key(None));
+    settings.node.key_file = plan.admin.map(|_| PathBuf::from(KEY_FILES[0]));
     settings.node.peers = Some(
         others.map(|other| PeerAddress { node: None, address: other.address.clone() }).collect(),
     );
@@ -536,6 +546,9 @@ pub(super) enum LocalError {
     /// A file or a directory could not be used.
     #[error("cannot {what} {}", path.display())]
     Io { what: &'static str, path: PathBuf, source: io::Error },
+    /// The keys of the nodes could not be written. Nothing was started.
+    #[error(transparent)]
+    Keys(#[from] KeyFileError),
     /// There is no cluster in the directory.
     #[error("there is no cluster in {}", dir.display())]
     Missing { dir: PathBuf },

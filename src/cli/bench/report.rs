@@ -13,7 +13,7 @@ use super::super::output::Record;
 use super::baseline::Baseline;
 use super::plot::{self, Panel};
 use super::recorder::Figures;
-use super::{Args, Scenario, Sweep};
+use super::{Args, OWN_PROCESS, Scenario, Sweep};
 
 /// The result of one measurement.
 #[derive(Debug, Serialize)]
@@ -178,6 +178,10 @@ fn details(report: &Report) -> String {
             Baseline::TcpRoundTrip => "a TCP round trip",
         };
         words.push(format!("the ratio is p50 divided by {of}, {us:.0} us;"));
+    }
+    let members = report.cpu_s_per_million.iter().filter(|(name, _)| *name != OWN_PROCESS);
+    if let Some(us) = members.map(|(_, us)| *us).reduce(|sum, us| sum + us) {
+        words.push(format!("the members spend {us:.1} us of CPU time per operation;"));
     }
     let memory = report.resident_bytes.iter();
     let memory = memory.map(|(name, bytes)| format!("{name} {:.0} MiB", *bytes as f64 / 1048576.0));

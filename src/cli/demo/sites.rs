@@ -35,6 +35,7 @@ pub(super) async fn demonstrate(dir: &Path, nodes: u16, context: &Context) -> Re
         sync: None,
         read_leases: false,
         peers_max: None,
+        admin: None,
     };
     let mut cloud = {
         // With more hubs, the shop would find another route when the link is cut.

@@ -23,6 +23,7 @@ fn cluster(dir: &Path, attached: bool, scripts: &[&str]) -> LocalCluster {
         sync: None,
         read_leases: false,
         peers_max: None,
+        admin: None,
     };
     let mut cluster = LocalCluster::create(dir, &plan, attached).unwrap();
     cluster.program = "/bin/sh".into();

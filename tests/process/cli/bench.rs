@@ -57,6 +57,16 @@ fn every_scenario_reports_its_measurements() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "files were left behind");
 }
 
+#[test]
+fn cpu_time_of_members_with_keys_is_reported_at_a_fixed_rate() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = ["set", "--rate", "50", "--nodes", "2", "--encrypt", "--dir", "cluster"];
+    let run = bench(dir.path(), &args);
+    assert!(run.exit == 0 && run.stdout.contains("us of CPU time per operation"), "{run:?}");
+    let settings = std::fs::read_to_string(dir.path().join("cluster/n1/zmesh.toml")).unwrap();
+    assert!(settings.contains("node.key\""), "{settings}");
+}
+
 /// Against an existing cluster, the benchmark leaves no data behind and kills no node.
 #[test]
 fn existing_cluster_is_left_unchanged() {
