@@ -349,7 +349,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
     }
 }
 
-/// Runs a command on a single thread, shared by the mesh, consensus and handlers.
+/// Runs a command on a current-thread runtime.
 fn wait(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime {

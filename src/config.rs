@@ -33,7 +33,7 @@ mod values;
 
 pub use file::FILE_BYTES_MAX;
 pub use settings::{
-    BackupSettings, GatewaySettings, HeartbeatSettings, LimitsSettings, LogSettings,
+    BackupSettings, CpuSettings, GatewaySettings, HeartbeatSettings, LimitsSettings, LogSettings,
     MemorySettings, NodeSettings, PortsSettings, ReplicaSettings, Settings, TcpSettings,
 };
 pub use values::{InvalidSync, LogFormat, Sync};
@@ -68,6 +68,7 @@ pub struct Config {
     pub warnings: Vec<String>,
     settings: Settings,
     memory: MemorySettings,
+    cpu: CpuSettings,
     ports: PortsSettings,
     backup: BackupSettings,
     origins: Origins,
@@ -225,6 +226,7 @@ pub struct LogConfig {
 pub struct Written {
     settings: Settings,
     memory: MemorySettings,
+    cpu: CpuSettings,
     ports: PortsSettings,
     backup: BackupSettings,
     origins: Origins,
@@ -239,6 +241,7 @@ impl Written {
         let command = <Settings as clap::Args>::augment_args(command);
         let command = <LogSettings as clap::Args>::augment_args(command);
         let command = <MemorySettings as clap::Args>::augment_args(command);
+        let command = <CpuSettings as clap::Args>::augment_args(command);
         let command = <PortsSettings as clap::Args>::augment_args(command);
         let command = <BackupSettings as clap::Args>::augment_args(command);
         for (group, keys) in Settings::KEYS {
@@ -266,6 +269,12 @@ impl Written {
     #[must_use]
     pub fn with_memory(self, memory: MemorySettings) -> Self {
         Self { memory, ..self }
+    }
+
+    /// Replaces the CPU settings.
+    #[must_use]
+    pub fn with_cpu(self, cpu: CpuSettings) -> Self {
+        Self { cpu, ..self }
     }
 
     /// Replaces the settings of the messaging ports.
@@ -312,6 +321,7 @@ impl Written {
         Self {
             settings: self.settings.or(other.settings),
             memory: self.memory.or(other.memory),
+            cpu: self.cpu.or(other.cpu),
             ports: self.ports.or(other.ports),
             backup: self.backup.or(other.backup),
             origins,
@@ -350,6 +360,11 @@ impl Config {
     /// Returns the memory settings. Without a maximum, the node uses what the system reports.
     pub fn memory(&self) -> &MemorySettings {
         &self.memory
+    }
+
+    /// Returns the CPU settings. Without a number of threads, the node derives it from its cores.
+    pub fn cpu(&self) -> &CpuSettings {
+        &self.cpu
     }
 
     /// Returns the settings of the messaging ports.

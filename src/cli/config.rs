@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use zmesh::config::{
-    BackupSettings, Config, MemorySettings, PortsSettings, Settings, Size, Written,
+    BackupSettings, Config, CpuSettings, MemorySettings, PortsSettings, Settings, Size, Written,
 };
 
 use super::enrollment::{Enrollment, JoinArgs};
@@ -23,6 +23,8 @@ pub(super) struct ConfigArgs {
     settings: Settings,
     #[command(flatten)]
     memory: MemorySettings,
+    #[command(flatten)]
+    cpu: CpuSettings,
     #[command(flatten)]
     ports: PortsSettings,
     #[command(flatten)]
@@ -47,7 +49,7 @@ impl ConfigArgs {
         settings.log = context.log.clone();
         let written = Written::from_args(settings, context.command_matches());
         let written = written.with_memory(self.memory.clone()).with_ports(self.ports.clone());
-        let written = written.with_backup(self.backup.clone());
+        let written = written.with_backup(self.backup.clone()).with_cpu(self.cpu.clone());
         let mut written = match &self.config {
             Some(path) => written.or(Written::read(path)?),
             None => written,

@@ -51,12 +51,14 @@ use super::{Context, logging, print, process, version};
 pub(super) use founding::Founding;
 use joining::Joining;
 use memory::Plan;
+use threads::Threads;
 
 mod backups;
 mod founding;
 mod joining;
 mod memory;
 mod store_ceiling;
+mod threads;
 
 /// The subject of the echo handler.
 const ECHO: &str = "zmesh.echo";
@@ -159,6 +161,7 @@ pub(super) async fn run(
     }
     let ceiling = plan.filter(|_| config.replica.is_some()).map(Plan::ceiling);
     ceiling.into_iter().for_each(|own| store_ceiling::announce(&node, own));
+    let _threads = Threads::start(&node, &config)?;
     let host = config.replica.as_ref().map(|replica| host(&node, replica)).transpose()?;
     joining.enroll(&node, host.as_ref());
     // Replicas open their directories when their tasks first run. Yield so that a node whose

@@ -53,8 +53,8 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Written, ConfigError> {
     let tables = toml::Deserializer::parse(text)
         .and_then(Tables::deserialize)
         .map_err(|error| file.refuse(&error, Some(table.get_ref())))?;
-    let (settings, memory, ports, backup) = tables.split();
-    Ok(Written { settings, memory, ports, backup, origins })
+    let (settings, memory, cpu, ports, backup) = tables.split();
+    Ok(Written { settings, memory, cpu, ports, backup, origins })
 }
 
 /// The file being parsed, for error messages.

@@ -15,7 +15,9 @@ pub(super) type PrintedSetting = (&'static str, Option<Value>);
 
 pub(super) fn toml(config: &Config) -> String {
     let mut text = String::new();
-    for (group, values) in config.settings.values(&config.memory, &config.ports, &config.backup) {
+    for (group, values) in
+        config.settings.values(&config.memory, &config.cpu, &config.ports, &config.backup)
+    {
         if !text.is_empty() {
             text.push('\n');
         }
@@ -33,7 +35,9 @@ pub(super) fn toml(config: &Config) -> String {
 
 pub(super) fn json(config: &Config) -> Value {
     let mut object = Map::new();
-    for (group, values) in config.settings.values(&config.memory, &config.ports, &config.backup) {
+    for (group, values) in
+        config.settings.values(&config.memory, &config.cpu, &config.ports, &config.backup)
+    {
         let values = values.into_iter().map(|(key, value)| {
             let origin = config.origins.of(&format!("{group}.{key}")).to_string();
             (key.to_owned(), json!({ "value": value, "origin": origin }))

@@ -25,12 +25,13 @@ const PINGS_PER_GHOST_TIMEOUT_MIN: u32 = 2;
 type Result<T> = std::result::Result<T, ConfigError>;
 
 pub(super) fn resolve(written: Written) -> Result<Config> {
-    let Written { mut settings, mut memory, mut ports, mut backup, origins } = written;
+    let Written { mut settings, mut memory, mut cpu, mut ports, mut backup, origins } = written;
     let mut resolver = Resolver { origins, warnings: Vec::new() };
     let node = resolver.node(&mut settings.node, settings.replica.data_dir.as_deref())?;
     let heartbeat = resolver.heartbeat(&mut settings.heartbeat)?;
     let limits = resolver.limits(&mut settings.limits)?;
     memory.complete(&resolver.origins)?;
+    cpu.complete(&resolver.origins)?;
     let replica = resolver.replica(&mut settings.replica, &node)?;
     let gateway = resolver.gateway(&mut settings.gateway, &ports, &node)?;
     resolver.tcp(&mut settings.tcp, &ports, &node)?;
@@ -50,6 +51,7 @@ pub(super) fn resolve(written: Written) -> Result<Config> {
         warnings,
         settings,
         memory,
+        cpu,
         ports,
         backup,
         origins,

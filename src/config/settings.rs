@@ -8,6 +8,7 @@
 use super::print::PrintedSetting;
 
 mod backup;
+mod cpu;
 mod gateway;
 mod heartbeat;
 mod limits;
@@ -19,6 +20,7 @@ mod replica;
 mod tcp;
 
 pub use backup::BackupSettings;
+pub use cpu::CpuSettings;
 pub use gateway::GatewaySettings;
 pub use heartbeat::HeartbeatSettings;
 pub use limits::LimitsSettings;
@@ -29,8 +31,8 @@ pub use ports::PortsSettings;
 pub use replica::ReplicaSettings;
 pub use tcp::TcpSettings;
 
-/// All settings except [`BackupSettings`], [`MemorySettings`] and [`PortsSettings`], from one
-/// source or merged from several.
+/// All settings except [`BackupSettings`], [`CpuSettings`], [`MemorySettings`] and
+/// [`PortsSettings`], from one source or merged from several.
 ///
 /// # Examples
 ///
@@ -76,6 +78,7 @@ impl Settings {
         HeartbeatSettings::KEYS,
         LimitsSettings::KEYS,
         MemorySettings::KEYS,
+        CpuSettings::KEYS,
         ReplicaSettings::KEYS,
         BackupSettings::KEYS,
         GatewaySettings::KEYS,
@@ -101,6 +104,7 @@ impl Settings {
     pub(super) fn values(
         &self,
         memory: &MemorySettings,
+        cpu: &CpuSettings,
         ports: &PortsSettings,
         backup: &BackupSettings,
     ) -> Vec<(&'static str, Vec<PrintedSetting>)> {
@@ -109,6 +113,7 @@ impl Settings {
             self.heartbeat.values(),
             self.limits.values(),
             memory.values(),
+            cpu.values(),
             self.replica.values(),
             backup.values(),
             self.gateway.values(),
@@ -127,6 +132,7 @@ pub(super) struct Tables {
     heartbeat: HeartbeatSettings,
     limits: LimitsSettings,
     memory: MemorySettings,
+    cpu: CpuSettings,
     replica: ReplicaSettings,
     backup: BackupSettings,
     gateway: GatewaySettings,
@@ -136,9 +142,28 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    pub(super) fn split(self) -> (Settings, MemorySettings, PortsSettings, BackupSettings) {
-        let Self { node, heartbeat, limits, memory, replica, backup, gateway, tcp, ports, log } =
-            self;
-        (Settings { node, heartbeat, limits, replica, gateway, tcp, log }, memory, ports, backup)
+    pub(super) fn split(
+        self,
+    ) -> (Settings, MemorySettings, CpuSettings, PortsSettings, BackupSettings) {
+        let Self {
+            node,
+            heartbeat,
+            limits,
+            memory,
+            cpu,
+            replica,
+            backup,
+            gateway,
+            tcp,
+            ports,
+            log,
+        } = self;
+        (
+            Settings { node, heartbeat, limits, replica, gateway, tcp, log },
+            memory,
+            cpu,
+            ports,
+            backup,
+        )
     }
 }

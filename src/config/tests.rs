@@ -30,6 +30,14 @@ fn empty_file_yields_the_defaults() {
 }
 
 #[test]
+fn number_of_threads_is_read_printed_and_checked() {
+    let config = resolve("[cpu]\nthreads = 3").unwrap();
+    assert_eq!(config.cpu().threads, Some(3));
+    assert_eq!(resolve(&config.to_toml()).unwrap().cpu(), config.cpu());
+    assert_eq!(error("[cpu]\nthreads = 0"), "cpu.threads (zmesh.toml:2): must not be 0");
+}
+
+#[test]
 fn memory_limit_is_read_printed_and_checked() {
     let config = resolve("[memory]\nmax = \"512MiB\"").unwrap();
     assert_eq!(config.memory().max, Some(Size(512 << 20)));
@@ -273,10 +281,13 @@ fn help_names_the_default_of_each_setting() {
     let command = <Settings as clap::Args>::augment_args(clap::Command::new("zmesh"));
     let command = <LogSettings as clap::Args>::augment_args(command);
     let command = <MemorySettings as clap::Args>::augment_args(command);
+    let command = <CpuSettings as clap::Args>::augment_args(command);
     let command = <PortsSettings as clap::Args>::augment_args(command);
     let command = <BackupSettings as clap::Args>::augment_args(command);
     let config = resolve(&format!("{REPLICA}[gateway]\nhttp = \"127.0.0.1:1\"")).unwrap();
-    for (group, values) in config.settings.values(&config.memory, &config.ports, &config.backup) {
+    for (group, values) in
+        config.settings.values(&config.memory, &config.cpu, &config.ports, &config.backup)
+    {
         for (key, value) in values {
             let arg = command.get_arguments().find(|arg| arg.get_id() == key).unwrap();
             let help = arg.get_help().unwrap().to_string();

@@ -115,6 +115,13 @@ async fn processes_with_libzmq_lose_no_acknowledged_write_either() {
     survive_crashes(&["--transport", "libzmq"]).await;
 }
 
+/// The same with the Raft groups on other threads than the links.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: repeats a long test with several threads"]
+async fn processes_with_several_threads_lose_no_acknowledged_write_either() {
+    survive_crashes(&["--threads", "3"]).await;
+}
+
 async fn survive_crashes(arguments: &[&str]) {
     let _exclusive = ONE_AT_A_TIME.lock().await;
     let mut cluster = Processes::start_with(3, arguments).await;

@@ -19,3 +19,4 @@ mod operations;
 mod otlp;
 mod released;
 mod security;
+mod threads;

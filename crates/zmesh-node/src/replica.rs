@@ -64,6 +64,8 @@ mod members;
 #[cfg(feature = "replica")]
 mod options;
 #[cfg(feature = "replica")]
+mod placement;
+#[cfg(feature = "replica")]
 mod preparation;
 #[cfg(feature = "replica")]
 mod rejoin;

@@ -54,6 +54,10 @@ pub(crate) type Draining = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// The recipient, system subject and payload of a tick that precedes the goodbye.
 pub(crate) type LastTick = (NodeId, &'static str, Bytes);
 
+/// The runtimes of the replicas that do not run on their node's, by name.
+#[cfg(feature = "replica")]
+type ReplicaRuntimes = Mutex<std::collections::BTreeMap<&'static str, runtime::Handle>>;
+
 /// The stages of a drain, in order. [`Node::finish`] runs only `Intake` and `Output`, and waits for
 /// handlers between them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -99,6 +103,8 @@ pub(crate) enum Item {
 /// The lifecycle state of one node.
 pub(crate) struct Lifecycle {
     pub(super) runtime: runtime::Handle,
+    #[cfg(feature = "replica")]
+    replica_runtimes: ReplicaRuntimes,
     phase: watch::Sender<Phase>,
     /// A copy of `phase` that can be read without a lock.
     phase_number: AtomicU8,
@@ -111,6 +117,8 @@ impl Lifecycle {
     pub(super) fn new(runtime: runtime::Handle) -> Self {
         Self {
             runtime,
+            #[cfg(feature = "replica")]
+            replica_runtimes: Mutex::default(),
             phase: watch::Sender::new(Phase::Running),
             phase_number: AtomicU8::new(Phase::Running as u8),
             participants: Mutex::default(),
@@ -163,6 +171,11 @@ impl Node {
     #[doc(hidden)]
     pub fn runtime(&self) -> &runtime::Handle {
         &self.handle.shared.lifecycle.runtime
+    }
+
+    #[cfg(feature = "replica")]
+    pub(crate) fn replica_runtimes(&self) -> &ReplicaRuntimes {
+        &self.handle.shared.lifecycle.replica_runtimes
     }
 
     /// Waits until the node is stopped, its last handle is dropped or its runtime ends. The future

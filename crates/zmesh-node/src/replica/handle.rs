@@ -122,7 +122,7 @@ impl Replica {
         service::register(node, name, &shared)?;
         let free_space = FreeSpace::new(Arc::clone(&disk), settings.data_dir.clone());
         let (running, of_node) = (Arc::clone(&shared), node.clone());
-        node.spawn(async move {
+        node.spawn_replica(name, async move {
             // Waiting callers must also be notified of a panic.
             let _guard = PanicGuard(Arc::clone(&running));
             let files = (Arc::clone(&disk), settings.data_dir.clone());

@@ -1,0 +1,21 @@
+//! The `[cpu]` settings: the threads of the process.
+
+use crate::config::declare::settings;
+use crate::config::rules::not_zero;
+
+settings! {
+    /// The threads of the process. This group is not a field of [`Settings`](super::Settings): see
+    /// [`Written::with_cpu`](crate::config::Written::with_cpu).
+    #[command(next_help_heading = "CPU")]
+    #[non_exhaustive]
+    cpu: CpuSettings {
+        /// Number of threads for the links and the Raft groups [default: half the cores that the
+        /// process may use, within the CPU limit of its cgroup; at least 1].
+        ///
+        /// The links use one thread and the Raft groups the others, at most one each. Ports and
+        /// disk writes always have threads of their own. Larger values raise the throughput if there
+        /// are idle cores. With 1, a single operation takes the least time and CPU.
+        #[arg(long, env = "ZMESH_THREADS", value_name = "COUNT")]
+        threads: u16, where not_zero;
+    }
+}
