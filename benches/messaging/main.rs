@@ -58,6 +58,9 @@ struct Options {
     /// Run nodes on multi-thread runtimes with this many workers.
     #[arg(long, value_name = "WORKERS", num_args = 0..=1, default_missing_value = "2")]
     multi_thread: Option<usize>,
+    /// Where the client's code runs. It matters only on a multi-thread runtime.
+    #[arg(long, value_enum, default_value = "task")]
+    caller: Caller,
     /// The transport of the nodes.
     #[arg(long, value_enum, default_value_t)]
     transport: Kind,
@@ -88,6 +91,17 @@ impl Options {
     fn wants(&self, case: &str) -> bool {
         self.filter.as_ref().is_none_or(|part| case.contains(part))
     }
+}
+
+/// Where the client's code runs.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Caller {
+    /// In a spawned task.
+    Task,
+    /// On the main thread, like the body of `#[tokio::main]`.
+    Main,
+    /// In `spawn_blocking`, like synchronous code that calls `Handle::block_on`.
+    Blocking,
 }
 
 /// The system under test.
@@ -178,8 +192,15 @@ fn main() -> Outcome<()> {
         options.round = Duration::from_millis(50);
         options.soak_messages = 20_000;
     }
-    // Spawned, because on a multi-thread runtime the main thread needs an extra wake-up.
-    runtime(&options)?.block_on(async move { tokio::spawn(run(options)).await? })
+    let runtime = runtime(&options)?;
+    match options.caller {
+        Caller::Task => runtime.block_on(runtime.spawn(run(options)))?,
+        Caller::Main => runtime.block_on(run(options)),
+        Caller::Blocking => {
+            let handle = runtime.handle().clone();
+            runtime.block_on(runtime.spawn_blocking(move || handle.block_on(run(options))))?
+        }
+    }
 }
 
 async fn run(options: Options) -> Outcome<()> {

@@ -120,3 +120,55 @@ async fn brief_stall_of_a_quick_handler_drops_no_ticks() {
         assert_eq!(bounded(recorded.recv()).await, Some(number));
     }
 }
+
+/// The whole burst arrives in one turn of the node, and is larger than its queues.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn burst_for_a_quick_handler_drops_no_ticks_however_small_the_queues() {
+    let server = Node::builder("server").payload_bytes_max(1_024).queue(1_000, 4_096);
+    let server = server.queue_total(4_096).bind("tcp://127.0.0.1:0").start().unwrap();
+    let client = joined(client_of("client", &server)).await;
+    let (record, mut recorded) = mpsc::unbounded_channel();
+    let handle = move |_: Peer, (number, _): (u32, String)| {
+        record.send(number).unwrap();
+        std::future::ready(())
+    };
+    server.on_tick("step", handle).unwrap();
+    // On the only worker, so that all are queued before the first is sent.
+    let sender = client.clone();
+    let send = move |number| sender.tick("server", "step", &(number, "x".repeat(100))).unwrap();
+    tokio::spawn(async { (0..1_000_u32).for_each(send) });
+    for number in 0..1_000 {
+        assert_eq!(bounded(recorded.recv()).await, Some(number));
+    }
+}
+
+/// This saves the main thread of `#[tokio::main]` the time that a worker needs to wake up.
+#[test]
+fn main_thread_sends_its_request_without_a_worker() {
+    let runtime =
+        || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let (ours, theirs) = (runtime().unwrap(), runtime().unwrap());
+    let server = async { Node::builder("server").bind("tcp://127.0.0.1:0").start().unwrap() };
+    let server = theirs.block_on(server);
+    let (record, recorded) = std::sync::mpsc::channel();
+    let note = move |_: Peer, number: u32| {
+        record.send(number).unwrap();
+        std::future::ready(Ok::<_, HandlerError>(()))
+    };
+    theirs.block_on(async { server.serve("note", note).unwrap() });
+    let client = ours.block_on(joined(client_of("client", &server)));
+    // If the node has other work at that moment, it sends the request later.
+    let arrives_early = |number: u32| {
+        let barrier = Arc::new(Barrier::new(2));
+        let worker = Arc::clone(&barrier);
+        ours.spawn(async move { (worker.wait(), worker.wait()) });
+        barrier.wait();
+        let reply = client.request::<_, ()>("server", "note", &number).into_future();
+        let is_early = recorded.recv_timeout(DEADLINE / 30).is_ok();
+        barrier.wait();
+        assert_eq!(ours.block_on(bounded(reply)), Ok(()));
+        recorded.try_iter().for_each(drop);
+        is_early
+    };
+    assert!((0..30).any(arrives_early));
+}

@@ -414,7 +414,8 @@ impl Builder {
         };
         let handle = Arc::new(handle(Some(Arc::new(handle(None)))));
         let node = Node { handle, headers: Headers::new(), behalf: None };
-        runtime.spawn(Driver::new(node.weak(), transport, self.queue, busy_poll, finish));
+        let driver = Driver::new(node.weak(), transport, self.queue, busy_poll, finish);
+        runtime.spawn(driver.into_task());
         Ok(node)
     }
 

@@ -6,6 +6,7 @@
 //! a [lane] and not in the driver.
 
 mod addressed;
+mod handoff;
 mod job;
 mod lane;
 
@@ -19,8 +20,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_protocol::access::{self, Policy};
 
+use self::handoff::Handoff;
 use self::job::{Job, Receipt, Running, finish, reply};
-use self::lane::{Arrivals, Lane};
 use super::Node;
 use super::core::{CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, ReplyTo};
 use super::drops::{self, DROPPED_SUBJECT, Drops};
@@ -55,6 +56,16 @@ struct Queued {
     hold: Hold,
 }
 
+impl Queued {
+    /// Accounts for a message whose handler does not start immediately.
+    #[inline(always)]
+    fn new(shared: &Shared, payloads: &Payloads, job: Job) -> Self {
+        let ReplyTo { route, request, .. } = job.reply_to;
+        let hold = shared.unfinished.hold(route, request, job.is_system());
+        Self { held: payloads.hold(job.held_bytes()), hold, job }
+    }
+}
+
 /// A handler that has started and is pending.
 struct Started {
     future: Running,
@@ -83,9 +94,8 @@ pub(crate) struct Dispatcher {
     payloads: Payloads,
     payload_bytes_max: usize,
     backlog: Backlog,
-    /// Set on a multi-thread runtime, where application messages go through `lanes`.
-    arrivals: Option<Arc<Arrivals>>,
-    lanes: BTreeMap<QueueId, Arc<Lane>>,
+    /// Set on a multi-thread runtime, where application messages go through lanes.
+    handoff: Option<Handoff>,
     /// Outcomes of handlers that completed immediately, not yet passed to the core.
     outcomes: Vec<(ReplyTo, Outcome)>,
     /// Reused for the handlers of one message.
@@ -99,8 +109,10 @@ impl Dispatcher {
     pub(crate) fn new(node: Node, limits: QueueLimits, has_workers: bool) -> Self {
         let shared = Arc::clone(&node.handle.shared);
         let of_node = Arc::clone(&shared);
+        let backlog = Backlog { shared: Arc::clone(&shared), drops: Arc::default() };
         Self {
-            backlog: Backlog { shared: Arc::clone(&shared), drops: Arc::default() },
+            handoff: has_workers.then(|| Handoff::new(backlog.clone(), limits.total_bytes_max)),
+            backlog,
             shared,
             payload_bytes_max: node.payload_bytes_max(),
             node,
@@ -109,17 +121,26 @@ impl Dispatcher {
             queues: BTreeMap::new(),
             recent: None,
             payloads: Payloads::new(limits),
-            arrivals: has_workers.then(Arc::default),
-            lanes: BTreeMap::new(),
             outcomes: Vec::new(),
             found: Vec::new(),
             ended: None,
         }
     }
 
-    /// Ready unless the lanes have to catch up before more messages are delivered.
+    /// False if the lanes have to catch up before more messages are delivered.
+    #[inline]
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.handoff.as_ref().is_none_or(Handoff::has_capacity)
+    }
+
+    /// Ready when the dispatcher [has capacity](Self::has_capacity).
     pub(crate) fn poll_capacity(&self, cx: &Context<'_>) -> Poll<()> {
-        self.arrivals.as_ref().map_or(Poll::Ready(()), |arrivals| arrivals.poll_capacity(cx))
+        self.handoff.as_ref().map_or(Poll::Ready(()), |handoff| handoff.poll_capacity(cx))
+    }
+
+    /// Passes the messages that were delivered in this turn to their lanes.
+    pub(crate) fn hand_off(&mut self) {
+        self.handoff.iter_mut().for_each(Handoff::flush);
     }
 
     /// Runs the handlers of one message.
@@ -270,8 +291,8 @@ impl Dispatcher {
             return self.backlog.busy(&job);
         }
         let (id, queue) = self.queue(order, &job.call.peer.node);
-        if self.arrivals.is_some() && !job.is_system() {
-            self.pass_to_lane(order, &id, &queue, job);
+        if let Some(handoff) = self.handoff.as_mut().filter(|_| !job.is_system()) {
+            handoff.push(order, &id, &queue, Queued::new(&self.shared, &self.payloads, job));
         } else if queue.enter() {
             self.start(order, &queue, job);
         } else {
@@ -305,47 +326,19 @@ impl Dispatcher {
                 let request = if is_system { RequestId::NONE } else { reply_to.request };
                 let hold = self.shared.unfinished.hold(reply_to.route, request, is_system);
                 let started = Started { future, reply_to, held: self.payloads.hold(bytes), hold };
-                tokio::spawn(run_queue(
-                    Arc::clone(&self.shared),
-                    Arc::clone(queue),
-                    started,
-                    false,
-                ));
+                tokio::spawn(run_queue(Arc::clone(&self.shared), Arc::clone(queue), started));
             }
         }
     }
 
     /// Queues a message that found no free slot.
     fn wait(&mut self, order: Order, queue: &Arc<HandlerQueue<Queued>>, job: Job) {
-        let entered = self.backlog.push(order, queue, self.track(job));
+        let entered =
+            self.backlog.push(order, queue, Queued::new(&self.shared, &self.payloads, job));
         if let Some(Queued { job, held, hold: _known }) = entered {
             drop(held);
             self.start(order, queue, job);
         }
-    }
-
-    fn pass_to_lane(
-        &mut self,
-        order: Order,
-        id: &QueueId,
-        queue: &Arc<HandlerQueue<Queued>>,
-        job: Job,
-    ) {
-        let message = self.track(job);
-        if let Some(lane) = self.lanes.get(id) {
-            return lane.push(message);
-        }
-        let arrivals = self.arrivals.clone().unwrap_or_default();
-        let lane = Arc::new(Lane::new(self.backlog.clone(), arrivals, order, Arc::clone(queue)));
-        lane.push(message);
-        self.lanes.insert(id.clone(), lane);
-    }
-
-    /// Accounts for a message whose handler does not start immediately.
-    fn track(&self, job: Job) -> Queued {
-        let ReplyTo { route, request, .. } = job.reply_to;
-        let hold = self.shared.unfinished.hold(route, request, job.is_system());
-        Queued { held: self.payloads.hold(job.held_bytes()), hold, job }
     }
 
     fn queue(&mut self, order: Order, peer: &NodeId) -> Queue {
@@ -361,10 +354,11 @@ impl Dispatcher {
         // Peers and handlers change over time, so remove idle queues whenever the number of queues
         // doubles.
         if self.queues.len() >= 64 && self.queues.len().is_power_of_two() {
-            // A lane enters its queue before it becomes idle, so check the lane first.
-            let is_arriving = |id: &QueueId| self.lanes.get(id).is_some_and(|lane| lane.is_busy());
-            self.queues.retain(|id, queue| is_arriving(id) || queue.is_busy());
-            self.lanes.retain(|id, _| self.queues.contains_key(id));
+            if let Some(handoff) = &mut self.handoff {
+                handoff.prune(|id| self.queues.get(id).is_some_and(|queue| queue.is_busy()));
+            }
+            let has_lane = |id: &QueueId| self.handoff.as_ref().is_some_and(|it| it.has_lane(id));
+            self.queues.retain(|id, queue| has_lane(id) || queue.is_busy());
         }
         let limits = self.payloads.limits();
         let queue = Arc::new(HandlerQueue::new(Limits {
@@ -461,41 +455,41 @@ fn flow_controlled_subject(delivery: &Delivery) -> Option<Subject> {
     Subject::new(str::from_utf8(subject).ok()?).ok().filter(|subject| !subject.is_system())
 }
 
-/// Drives a pending handler to completion, then runs the messages queued for its slot. `may_block`
-/// is set for application handlers on a multi-thread runtime.
-async fn run_queue(
-    shared: Arc<Shared>,
-    queue: Arc<HandlerQueue<Queued>>,
-    first: Started,
-    may_block: bool,
-) {
-    let (mut next, mut requeue) = (Some(first), Requeue::default());
-    while let Some(Started { mut future, reply_to, held, hold }) = next {
-        let polled = poll_fn(|cx| match may_block {
-            true => {
-                ready!(requeue.poll(cx));
-                worker::in_handler(|| future.poll(&shared, cx))
-            }
-            false => future.poll(&shared, cx),
-        });
-        let (outcome, _) = polled.await;
-        drop(future);
-        drop(held);
-        // Free the slot before the caller gets its reply and can send the next request.
-        let waiting = queue.pop();
-        finish(&shared, reply_to, outcome);
-        drop(hold);
-        next = match waiting {
-            Some(waiting) if may_block => {
-                worker::requeue().await;
-                worker::in_handler(|| start_next(&shared, &queue, waiting))
-            }
-            Some(waiting) => start_next(&shared, &queue, waiting),
-            None => None,
-        };
+/// Drives a pending handler to completion, then runs the messages queued for its slot.
+async fn run_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, first: Started) {
+    let mut next = Some(first);
+    while let Some(started) = next {
+        let waiting = complete(&shared, &queue, started, false).await;
+        next = waiting.and_then(|waiting| start_next(&shared, &queue, waiting));
         // A long queue of handlers that complete immediately must not monopolize the runtime.
         tokio::task::consume_budget().await;
     }
+}
+
+/// Drives a handler to completion and replies. Returns the message that gets its slot. `may_block`
+/// is set for application handlers on a multi-thread runtime.
+async fn complete(
+    shared: &Shared,
+    queue: &HandlerQueue<Queued>,
+    Started { mut future, reply_to, held, hold }: Started,
+    may_block: bool,
+) -> Option<Queued> {
+    let mut requeue = Requeue::default();
+    let polled = poll_fn(|cx| match may_block {
+        true => {
+            ready!(requeue.poll(cx));
+            worker::in_handler(|| future.poll(shared, cx))
+        }
+        false => future.poll(shared, cx),
+    });
+    let (outcome, _) = polled.await;
+    drop(future);
+    drop(held);
+    // Free the slot before the caller gets its reply and can send the next request.
+    let waiting = queue.pop();
+    finish(shared, reply_to, outcome);
+    drop(hold);
+    waiting
 }
 
 /// Starts the first message, from `first` on, that is neither expired nor cancelled.

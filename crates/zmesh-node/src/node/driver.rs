@@ -4,6 +4,8 @@
 //! dedicated thread would cost two wake-ups for every message. The driver works in turns of limited
 //! size and yields between them, so that a flood of messages does not starve other tasks.
 
+mod task;
+
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
@@ -23,6 +25,7 @@ use super::core::Output;
 use super::dispatch::Dispatcher;
 use super::event::Event;
 use super::shared::{Shared, Ticket};
+use super::tally::Counted;
 use crate::link::send_queue::QueueLimits;
 use crate::time::Time;
 use crate::transport::{self, Route, Transport};
@@ -41,14 +44,17 @@ const STOP_LIMIT: Duration = Duration::from_secs(1);
 /// How long the end of a runtime may take while the peers keep reading.
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
-/// The task that performs a node's I/O.
+/// Performs a node's I/O.
 pub(crate) struct Driver {
     shared: Arc<Shared>,
     transport: Box<dyn Transport>,
     dispatcher: Dispatcher,
     incoming: Vec<transport::Event>,
     reports: Vec<transport::Report>,
+    /// Empty between turns, unless the dispatcher had no capacity for all of them.
     outputs: VecDeque<Output<Ticket>>,
+    /// Keeps a drain waiting while outputs are left.
+    undelivered: Option<Counted>,
     timer: Pin<Box<Sleep>>,
     timer_due: Option<Time>,
     /// The deadline for exiting, once the node is stopped.
@@ -89,6 +95,7 @@ impl Driver {
             incoming: Vec::with_capacity(EVENTS_PER_TURN),
             reports: Vec::new(),
             outputs: VecDeque::new(),
+            undelivered: None,
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             timer_due: None,
             end: None,
@@ -108,6 +115,19 @@ impl Driver {
 
     /// Runs one turn with at most `events_max` events; returns whether anything happened.
     fn turn(&mut self, cx: &mut Context<'_>, events_max: usize) -> bool {
+        let mut busy = false;
+        if self.outputs.is_empty() {
+            self.receive(cx, events_max);
+            busy = !self.incoming.is_empty();
+            self.advance();
+        }
+        busy |= !self.outputs.is_empty();
+        self.perform();
+        busy | self.flush()
+    }
+
+    /// Polls the transport, which also makes it write what it has accepted.
+    fn receive(&mut self, cx: &mut Context<'_>, events_max: usize) {
         while self.incoming.len() < events_max {
             match self.transport.poll_event(cx) {
                 Poll::Ready(event) => self.incoming.push(event),
@@ -117,16 +137,13 @@ impl Driver {
         while let Some(report) = self.transport.next_report() {
             self.reports.push(report);
         }
-        let mut busy = !self.incoming.is_empty();
-        self.advance();
-        busy |= !self.outputs.is_empty();
-        self.perform();
-        busy | self.flush()
     }
 
     /// Feeds events to the core and takes its outputs.
     fn advance(&mut self) {
         let mut state = self.shared.lock();
+        // Waking a running task would reschedule it, and wake another worker.
+        state.waker = None;
         let now = self.shared.clock.now();
         for event in self.incoming.drain(..) {
             state.core.handle_transport(now, event);
@@ -144,9 +161,10 @@ impl Driver {
     }
 
     fn perform(&mut self) {
-        let mut outputs = std::mem::take(&mut self.outputs);
-        let is_any = !outputs.is_empty();
-        for output in outputs.drain(..) {
+        let is_any = !self.outputs.is_empty();
+        while self.dispatcher.has_capacity()
+            && let Some(output) = self.outputs.pop_front()
+        {
             match output {
                 Output::Allow(list) => self.transport.allow(list),
                 Output::Answer(to, outcome) => self.dispatcher.answer_forwarded(to, outcome),
@@ -177,8 +195,10 @@ impl Driver {
                 }
             }
         }
-        self.outputs = outputs;
         if is_any {
+            let is_any_left = !self.outputs.is_empty();
+            self.undelivered = is_any_left.then(|| self.shared.unfinished.hold_undelivered());
+            self.dispatcher.hand_off();
             self.shared.moved();
         }
     }
@@ -225,7 +245,7 @@ impl Driver {
         if state.core.has_work() {
             return false;
         }
-        state.waker = Some(cx.waker().clone());
+        (state.waker, state.has_sent) = (Some(cx.waker().clone()), false);
         let due = state.core.poll_timeout();
         state.wakes_at = due;
         drop(state);
@@ -378,8 +398,9 @@ impl Drop for Driver {
             unsent
         });
         self.shared.stop();
+        let earlier = std::mem::take(&mut self.outputs);
         self.advance();
-        for output in std::mem::take(&mut self.outputs) {
+        for output in earlier.into_iter().chain(std::mem::take(&mut self.outputs)) {
             match output {
                 Output::Event(event) => self.publish(event),
                 Output::Resolve(ticket, result) => ticket.resolve(result),

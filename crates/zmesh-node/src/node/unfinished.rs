@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 
-use super::tally::Tally;
+use super::tally::{Counted, Tally};
 use crate::id::RequestId;
 use crate::transport::Route;
 
@@ -22,7 +22,7 @@ type Key = (Route, RequestId);
 #[derive(Debug, Default)]
 pub(crate) struct Unfinished {
     /// The number of unfinished application messages.
-    messages: Tally,
+    messages: Arc<Tally>,
     calls: Mutex<BTreeMap<Key, State>>,
 }
 
@@ -76,6 +76,12 @@ impl Unfinished {
             self.messages.enter();
         }
         Hold { registration: self.register((route, request)), counts: !is_system }
+    }
+
+    /// Counts messages that have arrived but are not dispatched yet, as one, until the result is
+    /// dropped.
+    pub(super) fn hold_undelivered(&self) -> Counted {
+        self.messages.hold()
     }
 
     /// Waits until the request is cancelled; forever for a tick, which has no caller.

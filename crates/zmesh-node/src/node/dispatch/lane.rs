@@ -6,6 +6,9 @@
 //! do. If a handler blocks, a new task takes over the lane. While the lane's handlers are slow on
 //! average, each gets a task of its own, so that they run in parallel.
 //!
+//! A task starts many handlers in a row, and passes its slot in the queue from one to the next. It
+//! yields only between such runs, because each yield wakes another worker.
+//!
 //! The replies of a burst reach the driver together. One by one, each would cost a wake-up and a
 //! write to the socket.
 //!
@@ -19,7 +22,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Backlog, Hold, Outcome, Queued, ReplyTo, Started, reply, run_queue, start_next};
+use super::{Backlog, Hold, Outcome, Queued, ReplyTo, Started, complete, reply, start_next};
 use crate::id::RequestId;
 use crate::node::handler_queue::HandlerQueue;
 use crate::node::registry::{Order, SHARED_QUEUE};
@@ -33,15 +36,17 @@ const SLOW: Duration = Duration::from_micros(500);
 /// The weight of the past in that average. One start counts as at most this many times [`SLOW`], so
 /// a single preempted handler does not make a lane slow.
 const AVERAGE_OF: u32 = 8;
+/// How long a task starts one handler after another before it yields.
+const RUN_MAX: Duration = SLOW;
 /// A reply that has waited this long is sent without waiting for the next handler.
 const LINGER: Duration = Duration::from_micros(100);
 /// How long after a quick handler a full queue applies backpressure to ticks instead of dropping
 /// them. A thread that the system has preempted looks like a blocked handler, but resumes soon.
 const PREEMPTION_MAX: Duration = Duration::from_millis(500);
-/// The driver stops reading while the messages in all lanes weigh more than this many bytes.
+/// The driver stops delivering while the messages in all lanes weigh more than this many bytes.
 const WEIGHT_MAX: usize = 1 << 20;
 /// The weight of a message in addition to its payload.
-const MESSAGE_WEIGHT: usize = 4 << 10;
+const MESSAGE_WEIGHT: usize = size_of::<Queued>();
 
 /// The messages of one handler queue that have arrived, and are neither started nor queued yet.
 pub(super) struct Lane {
@@ -55,6 +60,8 @@ pub(super) struct Lane {
 #[derive(Default)]
 struct State {
     messages: VecDeque<Queued>,
+    /// The weight of the messages that were taken, but still count as [`Arrivals`].
+    taken: usize,
     /// Whether a task is taking the messages.
     is_running: bool,
     /// Whether a task is checking for a blocked handler.
@@ -81,6 +88,14 @@ struct Reply {
     hold: Hold,
 }
 
+/// The work that is left for the holder of a slot.
+enum Rest {
+    /// A handler that has to wait.
+    Pending(Started),
+    /// A message whose handler has not started.
+    Waiting(Queued),
+}
+
 impl Lane {
     pub(super) fn new(
         backlog: Backlog,
@@ -96,11 +111,15 @@ impl Lane {
         self.state.lock().is_running
     }
 
-    /// Adds a message, and starts the lane's tasks unless they are running.
-    pub(super) fn push(self: &Arc<Self>, message: Queued) {
-        self.arrivals.weight.fetch_add(weight(&message), Ordering::SeqCst);
+    pub(super) fn feeds(&self, queue: &Arc<HandlerQueue<Queued>>) -> bool {
+        Arc::ptr_eq(&self.queue, queue)
+    }
+
+    /// Adds messages of this total weight, and starts the lane's tasks unless they are running.
+    pub(super) fn append(self: &Arc<Self>, messages: &mut VecDeque<Queued>, weight: usize) {
+        self.arrivals.weight.fetch_add(weight, Ordering::SeqCst);
         let mut state = self.state.lock();
-        state.messages.push_back(message);
+        state.messages.append(messages);
         if std::mem::replace(&mut state.is_running, true) {
             return;
         }
@@ -115,33 +134,29 @@ impl Lane {
 
     /// Takes messages until none is left or another task has taken over.
     async fn run(self: Arc<Self>, generation: u64) {
-        // Whether this worker may have woken a task, which must not wait for a handler.
-        let mut has_woken = true;
         while let Some(message) = self.take() {
-            if has_woken {
-                self.flush();
-                worker::requeue().await;
-            }
+            self.flush();
+            // The tasks that this worker has woken must not wait for a handler.
+            worker::requeue().await;
             let has_slot = self.queue.enter();
             while !has_slot && self.must_wait(&message) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            self.arrivals.remove(weight(&message));
             let entered = match has_slot {
                 true => Some(message),
                 false => self.backlog.push(self.order, &self.queue, message),
             };
-            has_woken = true;
             let Some(message) = entered else { continue };
-            if !self.begin_unless_slow() {
-                self.start_in_task(message);
-                continue;
+            let (rest, is_current) = match self.begin_unless_slow() {
+                true => (self.start(message, Some(generation)), self.end(generation)),
+                false => (Some(Rest::Waiting(message)), true),
+            };
+            if let Some(rest) = rest {
+                tokio::spawn(Arc::clone(&self).keep_slot(rest));
             }
-            has_woken = self.start(message);
-            if !self.end(generation) {
+            if !is_current {
                 break;
             }
-            tokio::task::consume_budget().await;
         }
         self.flush();
     }
@@ -150,7 +165,7 @@ impl Lane {
     fn take(&self) -> Option<Queued> {
         let mut state = self.state.lock();
         state.is_running = !state.messages.is_empty();
-        state.messages.pop_front()
+        state.take()
     }
 
     /// Whether a tick would be dropped although its handler is quick.
@@ -177,64 +192,88 @@ impl Lane {
         is_current
     }
 
-    fn start_in_task(self: &Arc<Self>, message: Queued) {
-        let lane = Arc::clone(self);
-        tokio::spawn(async move {
-            worker::requeue().await;
-            lane.start(message);
-            lane.flush();
-        });
+    /// Does the rest of a slot's work away from the lane's task, until no message waits for it.
+    async fn keep_slot(self: Arc<Self>, first: Rest) {
+        let mut next = Some(first);
+        while let Some(rest) = next {
+            next = match rest {
+                Rest::Pending(started) => {
+                    let waiting = complete(&self.backlog.shared, &self.queue, started, true);
+                    waiting.await.map(Rest::Waiting)
+                }
+                Rest::Waiting(message) => {
+                    worker::requeue().await;
+                    let rest = self.start(message, None);
+                    self.flush();
+                    rest
+                }
+            };
+        }
     }
 
-    /// Runs the handler of a message that holds a slot until its first await. Returns whether that
-    /// may have woken another task, or replies are due. The caller flushes them.
-    fn start(self: &Arc<Self>, message: Queued) -> bool {
+    /// Runs the handler of a message that holds a slot until its first await, and the handlers of
+    /// further messages while they complete immediately. The lane's task passes its `generation`.
+    /// The caller flushes afterwards.
+    fn start(&self, mut message: Queued, generation: Option<u64>) -> Option<Rest> {
         let (shared, queue) = (&self.backlog.shared, &self.queue);
-        if self.order.queue == SHARED_QUEUE {
-            queue.continues(message.job.call.peer.subject.clone());
-        }
-        let began = shared.clock.now();
-        let polled = worker::in_handler(|| {
-            let mut started = start_next(shared, queue, message)?;
-            let poll = started.future.poll(shared, &mut Context::from_waker(Waker::noop()));
-            Some((started, poll))
-        });
-        let now = shared.clock.now();
-        match polled {
-            Some((Started { future, reply_to, held, hold }, Poll::Ready((outcome, _)))) => {
-                drop((future, held));
-                // Free the slot before the caller gets its reply and can send the next request.
-                let waiting = queue.pop();
-                let is_answered = reply_to.request != RequestId::NONE || outcome.is_err();
-                let reply = is_answered.then(|| Reply { began, to: reply_to, outcome, hold });
-                let mut state = self.state.lock();
-                state.record(now - began);
-                if now - began <= SLOW {
-                    state.quick_at = Some(now);
-                }
-                state.replies.extend(reply);
-                let is_due = state.replies.first().is_some_and(|first| now - first.began > LINGER);
-                drop(state);
-                let Some(next) = waiting else { return is_due };
-                self.flush();
-                self.start_in_task(next);
+        let mut began = shared.clock.now();
+        let (until, mut last_subject) = (began + RUN_MAX, None);
+        loop {
+            let subject = &message.job.call.peer.subject;
+            if self.order.queue == SHARED_QUEUE && last_subject.as_ref() != Some(subject) {
+                queue.continues(subject.clone());
+                last_subject = Some(subject.clone());
             }
-            Some((started, Poll::Pending)) => {
+            let (started, poll) = worker::in_handler(|| {
+                let mut started = start_next(shared, queue, message)?;
+                let poll = started.future.poll(shared, &mut Context::from_waker(Waker::noop()));
+                Some((started, poll))
+            })?;
+            let now = shared.clock.now();
+            let Poll::Ready((outcome, _)) = poll else {
                 let mut state = self.state.lock();
                 state.record(now - began);
                 state.quick_at = None;
-                drop(state);
-                self.flush();
-                tokio::spawn(run_queue(Arc::clone(shared), Arc::clone(queue), started, true));
+                return Some(Rest::Pending(started));
+            };
+            let Started { future, reply_to, held, hold } = started;
+            drop((future, held));
+            let is_answered = reply_to.request != RequestId::NONE || outcome.is_err();
+            let reply = is_answered.then(move || Reply { began, to: reply_to, outcome, hold });
+            // Without budget, the next handler would be pending at its first await.
+            let continues = now < until && tokio::task::coop::has_budget_remaining();
+            let mut state = self.state.lock();
+            state.completed(began, now);
+            began = now;
+            let oldest = state.replies.first().or(reply.as_ref());
+            let is_due = oldest.is_some_and(|oldest| now - oldest.began > LINGER);
+            // No message waits in the queue while the lane's task holds a slot that it found free.
+            let keeps_slot = continues && !is_due && generation == Some(state.generation);
+            if keeps_slot && let Some(next) = state.begin_next() {
+                state.replies.extend(reply);
+                message = next;
+                continue;
             }
-            None => {}
+            drop(state);
+            // Free the slot before the caller gets its reply and can send the next request.
+            match (queue.pop(), reply) {
+                (Some(waiting), None) if continues => message = waiting,
+                (waiting, reply) => {
+                    self.state.lock().replies.extend(reply);
+                    return waiting.map(Rest::Waiting);
+                }
+            }
         }
-        true
     }
 
-    /// Passes the waiting replies to the driver.
+    /// Passes the waiting replies to the driver, and frees the capacity of the messages that were
+    /// taken. Either may wake the driver on this worker, so the caller yields before any handler.
     fn flush(&self) {
-        let replies = std::mem::take(&mut self.state.lock().replies);
+        let mut state = self.state.lock();
+        let (replies, taken) =
+            (std::mem::take(&mut state.replies), std::mem::take(&mut state.taken));
+        drop(state);
+        self.arrivals.remove(taken);
         let (replies, holds): (Vec<_>, Vec<_>) =
             replies.into_iter().map(|it| ((it.to, it.outcome), it.hold)).unzip();
         if !replies.is_empty() {
@@ -269,40 +308,70 @@ impl Lane {
 }
 
 impl State {
+    fn take(&mut self) -> Option<Queued> {
+        let message = self.messages.pop_front()?;
+        self.taken += weight(&message);
+        Some(message)
+    }
+
+    /// Takes the next message for a task that has just left a handler, unless handlers are slow.
+    fn begin_next(&mut self) -> Option<Queued> {
+        self.starts += 1;
+        if self.average <= SLOW { self.take() } else { None }
+    }
+
+    /// Records a handler that completed without waiting.
+    fn completed(&mut self, began: Time, now: Time) {
+        self.record(now - began);
+        if now - began <= SLOW {
+            self.quick_at = Some(now);
+        }
+    }
+
     fn record(&mut self, took: Duration) {
         self.average = (self.average * (AVERAGE_OF - 1) + took.min(SLOW * AVERAGE_OF)) / AVERAGE_OF;
     }
 }
 
 /// The total weight of the messages in a node's lanes, which applies backpressure to its driver.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Arrivals {
     weight: AtomicUsize,
+    weight_max: usize,
     driver: Mutex<Option<Waker>>,
 }
 
 impl Arrivals {
+    /// Stays well below `payload_bytes_max`, at which messages would be dropped instead.
+    pub(super) fn new(payload_bytes_max: usize) -> Self {
+        let weight_max = WEIGHT_MAX.min(payload_bytes_max / 2);
+        Self { weight: AtomicUsize::new(0), weight_max, driver: Mutex::new(None) }
+    }
+
+    /// Whether the lanes can accept more messages after some of this weight.
+    #[inline]
+    pub(super) fn has_capacity(&self, weight: usize) -> bool {
+        self.weight.load(Ordering::SeqCst) + weight <= self.weight_max
+    }
+
     /// Ready while the lanes can accept more messages.
     pub(super) fn poll_capacity(&self, cx: &Context<'_>) -> Poll<()> {
-        let has_capacity = || self.weight.load(Ordering::SeqCst) <= WEIGHT_MAX;
-        if has_capacity() {
+        if self.has_capacity(0) {
             return Poll::Ready(());
         }
         *self.driver.lock() = Some(cx.waker().clone());
-        if has_capacity() { Poll::Ready(()) } else { Poll::Pending }
+        if self.has_capacity(0) { Poll::Ready(()) } else { Poll::Pending }
     }
 
     fn remove(&self, weight: usize) {
         let before = self.weight.fetch_sub(weight, Ordering::SeqCst);
-        if before > WEIGHT_MAX && before - weight <= WEIGHT_MAX {
+        if before > self.weight_max && before - weight <= self.weight_max {
             let driver = self.driver.lock().take();
-            // A handler is about to run on this worker.
-            let wake = |driver| worker::wake_driver(driver, &tokio::runtime::Handle::current());
-            worker::in_handler(|| driver.map(wake));
+            driver.into_iter().for_each(Waker::wake);
         }
     }
 }
 
-fn weight(message: &Queued) -> usize {
+pub(super) fn weight(message: &Queued) -> usize {
     MESSAGE_WEIGHT + message.job.call.payload.len()
 }
