@@ -1,7 +1,7 @@
 //! `zmesh serve --threads`: members whose Raft groups run on threads of their own.
 
 use zmesh::kv::Kv;
-use zmesh::log::Log;
+use zmesh::log::{Log, Record};
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
 /// The names of the threads that run Raft groups.
@@ -26,7 +26,7 @@ async fn data_survives_a_stop_and_a_change_of_the_number_of_threads() {
         assert_eq!(kv.get("key").await.unwrap().is_some(), round > 0);
         kv.set("key", "value").await.unwrap();
         let topic = Log::new(&client).with_timeout(DEADLINE).topic("events");
-        topic.append("record").await.unwrap();
+        topic.append(Record::new("record")).await.unwrap();
         assert_eq!(topic.end().await.unwrap(), round as u64 + 1);
         processes.stop(0).await;
     }
