@@ -392,7 +392,7 @@ impl Builder {
         let clock = Clock::start();
         let memory = Memory::new(self.memory_max, system_bytes_max(self.payload_bytes_max));
         let core = self.core(clock, identity, &memory, rng);
-        let shared = Arc::new(Shared::new(clock, core, self.events_max, runtime.clone()));
+        let shared = Arc::new(Shared::new(clock, core, self.events_max, runtime));
         let (finish, finished) = watch::channel(false);
         for seed in seeds {
             shared.with(|core, now| core.connect(now, seed))?;
@@ -414,8 +414,7 @@ impl Builder {
         };
         let handle = Arc::new(handle(Some(Arc::new(handle(None)))));
         let node = Node { handle, headers: Headers::new(), behalf: None };
-        let driver = Driver::new(node.weak(), transport, self.queue, busy_poll, finish);
-        runtime.spawn(driver.into_task());
+        Driver::new(node.weak(), transport, self.queue, busy_poll, finish).spawn();
         Ok(node)
     }
 

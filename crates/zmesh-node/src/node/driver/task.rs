@@ -11,29 +11,33 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use tokio::runtime::RuntimeFlavor;
 
 use super::Driver;
 
-/// The future of a node's task.
-pub(crate) struct Task(Arc<Mutex<Option<Driver>>>);
+/// The task of a driver on a multi-thread runtime.
+struct Task(Arc<Mutex<Option<Driver>>>);
 
 impl Driver {
-    pub(crate) fn into_task(self) -> Task {
-        let (shared, has_workers) = (Arc::clone(&self.shared), !self.yields_to_callers);
-        let task = Task(Arc::new(Mutex::new(Some(self))));
-        if has_workers {
-            let (driver, runtime) = (Arc::clone(&task.0), shared.lifecycle.runtime.clone());
-            let send = move |waker: &Waker| {
-                // A driver that is running sends the messages anyway.
-                if let Some(Some(driver)) = driver.try_lock().as_deref_mut() {
-                    let _context = runtime.enter();
-                    driver.send_now(waker);
-                }
-            };
-            // A node has only one driver, so the cell is still empty.
-            drop(shared.send_now.set(Box::new(send)));
+    /// Runs the driver on its node's runtime.
+    pub(crate) fn spawn(self) {
+        let shared = Arc::clone(&self.shared);
+        let runtime = &shared.lifecycle.runtime;
+        if runtime.runtime_flavor() == RuntimeFlavor::CurrentThread {
+            return drop(runtime.spawn(self));
         }
-        task
+        let task = Task(Arc::new(Mutex::new(Some(self))));
+        let (driver, context) = (Arc::clone(&task.0), runtime.clone());
+        let send = move |waker: &Waker| {
+            // A driver that is running sends the messages anyway.
+            if let Some(Some(driver)) = driver.try_lock().as_deref_mut() {
+                let _context = context.enter();
+                driver.send_now(waker);
+            }
+        };
+        // A node has only one driver, so the cell is still empty.
+        drop(shared.send_now.set(Box::new(send)));
+        runtime.spawn(task);
     }
 
     /// Writes the queued messages. Anything that the transport finds meanwhile is left to the task.
