@@ -77,7 +77,7 @@ enum Size {
 }
 
 impl FlowControl {
-    const fn new(appended: u64) -> Self {
+    fn new(appended: u64) -> Self {
         let (window, allowed) = (ROUND_BYTES_MIN, Vec::new());
         Self { window, owed: 0, appended, allowed, rounds: 0, round: None }
     }
