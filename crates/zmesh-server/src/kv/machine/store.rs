@@ -155,12 +155,12 @@ impl Store {
     }
 
     /// The position of a key among the current ones. The error is where a missing key would be.
-    pub(super) fn position(&self, key: &[u8]) -> Result<usize, usize> {
+    pub(super) fn key_position(&self, key: &[u8]) -> Result<usize, usize> {
         self.live.position(key)
     }
 
-    /// The current key at a [position](Self::position).
-    pub(super) fn nth(&self, position: usize) -> Option<&[u8]> {
+    /// The current key at a [position](Self::key_position).
+    pub(super) fn key_at(&self, position: usize) -> Option<&[u8]> {
         self.live.nth(position).map(|(key, _)| key.bytes())
     }
 

@@ -59,8 +59,8 @@ impl<'a> Draft<'a> {
             match run {
                 _ if skip >= run.len() => skip -= run.len(),
                 Run::Drafted(row) => return Some(row),
-                Run::Stored(at) if is_reverse => return self.store.nth(at.end - 1 - skip),
-                Run::Stored(at) => return self.store.nth(at.start + skip),
+                Run::Stored(at) if is_reverse => return self.store.key_at(at.end - 1 - skip),
+                Run::Stored(at) => return self.store.key_at(at.start + skip),
             }
         }
         None
@@ -99,7 +99,7 @@ impl<'a> Draft<'a> {
         is_reverse: bool,
     ) -> impl Iterator<Item = Run<'_>> + use<'_, 'a> {
         let (start, end) = (&rows.start[..], &rows.end[..]);
-        let position = |row: &[u8]| self.store.position(row).unwrap_or_else(identity);
+        let position = |row: &[u8]| self.store.key_position(row).unwrap_or_else(identity);
         let mut rest = self.spend(STEP).then(|| position(start)..position(end));
         let changes = self.changes.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
         let (mut changes, mut drafted) = (directed(changes, is_reverse), None);
@@ -111,7 +111,7 @@ impl<'a> Draft<'a> {
             let Some((row, new)) = changes.next().filter(|_| self.spend(STEP)) else {
                 return Some(Run::Stored(start..end));
             };
-            let (before, after) = match self.store.position(row) {
+            let (before, after) = match self.store.key_position(row) {
                 Ok(at) => (start..at, at + 1..end),
                 Err(at) => (start..at, at..end),
             };
