@@ -120,7 +120,8 @@ impl State {
         }
     }
 
-    /// Adds a consumer with id `index`, replacing any consumer of the same name.
+    /// Adds a consumer with id `index`, replacing any consumer of the same name. The records of
+    /// that one are available immediately, so that a restarted worker resumes where it stopped.
     pub(super) fn join(&mut self, index: u64, name: &str) -> Result<(), Refusal> {
         let earlier = self.members.iter().find(|(_, member)| member.name == name);
         let earlier = earlier.map(|(id, _)| *id);
@@ -128,7 +129,7 @@ impl State {
             return Err(Refusal::TooManyMembers);
         }
         if let Some(earlier) = earlier {
-            self.remove_member(earlier, Self::backoff);
+            self.leave(earlier);
         }
         let time = self.start_timer(Timer::Session(index), self.options.session_timeout);
         let member = Member { name: name.to_owned(), time, in_flight: 0 };

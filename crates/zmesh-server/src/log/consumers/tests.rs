@@ -120,14 +120,18 @@ fn departed_consumers_records_are_redelivered_first_and_in_order() {
 /// A worker that restarts quickly must not count as two consumers.
 #[test]
 fn rejoin_replaces_previous_incarnation() {
-    let mut topic = Topic::new(2, options());
-    let old = topic.join("a");
-    topic.fetch(old, 1);
-    let new = topic.join("a");
-    assert_eq!(topic.status().members, 1);
-    assert_eq!(tries(&topic.fetch(new, 2)), [(0, 2), (1, 1)]);
-    let alive = GroupCommand::KeepAlive { group: g(), member: old };
-    assert_eq!(topic.apply(alive), GroupResponse::Refused(Refusal::NotMember));
+    // On the replicated clock too, its records wait for no backoff.
+    for now in [None, Some(1)] {
+        let mut topic = Topic::new(2, options());
+        topic.now = now;
+        let old = topic.join("a");
+        topic.fetch(old, 1);
+        let new = topic.join("a");
+        assert_eq!(topic.status().members, 1);
+        assert_eq!(tries(&topic.fetch(new, 2)), [(0, 2), (1, 1)]);
+        let alive = GroupCommand::KeepAlive { group: g(), member: old };
+        assert_eq!(topic.apply(alive), GroupResponse::Refused(Refusal::NotMember));
+    }
 }
 
 /// A late acknowledgement counts while the record has not been reassigned. A superseded delivery
