@@ -7,7 +7,7 @@ use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption, UnbufferedClientConnection};
-use rustls::crypto::ring::{cipher_suite, default_provider, sign};
+use rustls::crypto::ring::{cipher_suite, sign};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -26,11 +26,16 @@ use super::session::{Session, Side};
 use crate::transport::native::wire::Role;
 
 /// An end without AES instructions offers only ChaCha20, which is then the faster cipher.
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let aes =
         zmesh_base::platform::cpu::has_aes().then_some(cipher_suite::TLS13_AES_128_GCM_SHA256);
     let cipher_suites = aes.into_iter().chain([cipher_suite::TLS13_CHACHA20_POLY1305_SHA256]);
-    Arc::new(CryptoProvider { cipher_suites: cipher_suites.collect(), ..default_provider() })
+    #[expect(
+        deprecated,
+        reason = "CURVE, which authenticates the link, is not post-quantum either"
+    )]
+    let defaults = rustls::crypto::ring::default_provider();
+    Arc::new(CryptoProvider { cipher_suites: cipher_suites.collect(), ..defaults })
 });
 
 /// A key pair for one TLS connection.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::crypto::ring::cipher_suite;
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::{SupportedCipherSuite, Tls13CipherSuite};
 
@@ -86,7 +86,8 @@ fn replayed_record_is_refused() {
 
 /// Completes the handshake of a dialer that has only `suite` with an ordinary listener.
 fn connect_with(suite: SupportedCipherSuite) -> [Session; 2] {
-    let provider = Arc::new(CryptoProvider { cipher_suites: vec![suite], ..default_provider() });
+    let provider =
+        Arc::new(CryptoProvider { cipher_suites: vec![suite], ..(**offer::PROVIDER).clone() });
     let [dialer, listener] = [(); 2].map(|()| Offer::generate().unwrap());
     let dialer_key = dialer.key().to_vec();
     let mut ends = [
