@@ -1,12 +1,12 @@
 //! The cases: which operation is measured, at which concurrency, and on which systems.
 
-use Operation::{Append, Get, Job, Pipeline, Request, Set};
+use Operation::{Append, Get, GetMany, Job, Pipeline, Request, Set, SetMany};
 use Peer::{
     Etcd, Floor, Jetstream, JetstreamKv, JetstreamSynced, Nats, NatsPort, Ordered, RedisPort,
     Unencrypted, Valkey, ValkeyWaiting, Zmesh,
 };
 
-pub(crate) const CASES: [Case; 21] = [
+pub(crate) const CASES: [Case; 23] = [
     case("request", SMALL, (1, 1), &[Zmesh, Nats, Unencrypted, Floor]),
     case("request, 64 clients", SMALL, (64, 64), &[Zmesh, Nats]),
     case("request, 64 in flight", SMALL, (64, 1), &[Zmesh, Nats]),
@@ -20,6 +20,8 @@ pub(crate) const CASES: [Case; 21] = [
     ),
     case("get", Get, (1, 1), &[Zmesh, Etcd, Valkey, Floor]),
     case("get, 64 in flight", Get, (64, 8), &[Zmesh, Etcd]),
+    case("set_many, 16 keys", SetMany, (1, 1), &[Zmesh, Etcd]),
+    case("get_many, 16 keys", GetMany, (1, 1), &[Zmesh, Etcd]),
     case("append", Append, (1, 1), &[Zmesh, JetstreamSynced, Jetstream]),
     case("append, 256 in flight", Append, (256, 8), &[Zmesh, JetstreamSynced, Jetstream]),
     case("jobs, 256 in flight", Job, (256, 1), &[Zmesh, JetstreamSynced, Ordered]),
@@ -40,8 +42,8 @@ const SMALL: Operation = Request(&VALUE);
 static LARGE: [u8; 64_000] = [0xA5; 64_000];
 /// The value, record or payload of every other case.
 pub(crate) const VALUE: [u8; 128] = [0xA5; 128];
-/// Commands per pipeline.
-pub(crate) const PIPELINE: usize = 16;
+/// Commands per pipeline, and keys per batch.
+const BATCH: usize = 16;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
@@ -70,6 +72,7 @@ const fn case(
 pub(crate) enum Operation {
     Append,
     Get,
+    GetMany,
     /// An append, its delivery to a worker, and its acknowledgement.
     Job,
     /// A Redis pipeline that repeats these commands.
@@ -77,12 +80,19 @@ pub(crate) enum Operation {
     /// A request whose reply echoes this payload.
     Request(&'static [u8]),
     Set,
+    SetMany,
 }
 
 impl Operation {
+    /// The number of operations that it counts as.
+    pub(crate) fn count(self) -> usize {
+        if matches!(self, GetMany | Pipeline(_) | SetMany) { BATCH } else { 1 }
+    }
+
     /// Whether the keys must exist beforehand.
     pub(crate) fn reads(self) -> bool {
-        self == Get || matches!(self, Pipeline(commands) if commands.contains(&Command::Get))
+        matches!(self, Get | GetMany)
+            || matches!(self, Pipeline(commands) if commands.contains(&Command::Get))
     }
 }
 
@@ -161,6 +171,18 @@ impl Setup {
             Self::Loopback => "loopback",
         }
     }
+}
+
+/// The keys of a batch. They are distinct, because etcd refuses to write a key twice in one.
+pub(crate) fn batch_keys(mut number: impl FnMut() -> u64) -> Vec<String> {
+    let mut numbers = Vec::with_capacity(BATCH);
+    while numbers.len() < BATCH {
+        let next = number();
+        if !numbers.contains(&next) {
+            numbers.push(next);
+        }
+    }
+    numbers.into_iter().map(key_name).collect()
 }
 
 /// A key of 16 bytes.

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::Request;
 
-use super::cases::{Operation, VALUE, key_name};
+use super::cases::{Operation, VALUE, batch_keys, key_name};
 use super::connection::Endpoint;
 
 #[derive(Clone)]
@@ -19,19 +19,30 @@ impl Slot {
         Some(Self(sender))
     }
 
-    pub(crate) async fn run(&self, operation: Operation, key: u64) {
-        let mut message = BytesMut::new();
-        put_field(1, key_name(key).as_bytes(), &mut message);
-        let path = if operation == Operation::Get { "Range" } else { "Put" };
-        if operation != Operation::Get {
-            put_field(2, &VALUE, &mut message);
-        }
+    /// A batch is a transaction without conditions.
+    pub(crate) async fn run(&self, operation: Operation, mut key: impl FnMut() -> u64) {
+        let reads = operation.reads();
+        let request = |key: &str| {
+            let mut message = BytesMut::new();
+            put_field(1, key.as_bytes(), &mut message);
+            if !reads {
+                put_field(2, &VALUE, &mut message);
+            }
+            message
+        };
+        let (path, message) = if matches!(operation, Operation::GetMany | Operation::SetMany) {
+            let mut message = BytesMut::new();
+            for key in batch_keys(key) {
+                let mut step = BytesMut::new();
+                put_field(if reads { 1 } else { 2 }, &request(&key), &mut step);
+                put_field(2, &step, &mut message);
+            }
+            ("Txn", message)
+        } else {
+            (if reads { "Range" } else { "Put" }, request(&key_name(key())))
+        };
         let reply = self.call(&format!("/etcdserverpb.KV/{path}"), &message).await.unwrap();
-        let header = Fields(&reply).find(|(number, _)| *number == 1);
-        let Some((_, Value::Bytes(header))) = header else { panic!("a reply without a header") };
-        assert!(Fields(header).any(|(number, _)| number == 3), "a header without a revision");
-        let has_value = Fields(&reply).any(|(number, _)| number == 2);
-        assert!(has_value || operation != Operation::Get, "key {key} is missing");
+        assert!(!reads || reply.len() > operation.count() * VALUE.len(), "a key is missing");
     }
 
     /// Whether this member is the leader. `None` if there is no leader.

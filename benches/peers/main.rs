@@ -50,7 +50,7 @@ use zmesh_testkit::bench;
 use zmesh_testkit::bench::rounds::Sample;
 use zmesh_testkit::processes::DEADLINE;
 
-use cases::{CASES, Case, Operation, PIPELINE, Peer, Setup};
+use cases::{CASES, Case, Peer, Setup};
 use report::{Format, Report, Row};
 use system::{Environment, Slot, System};
 
@@ -77,7 +77,7 @@ struct Options {
     #[arg(long, value_parser = humantime::parse_duration, default_value = "200ms")]
     round: Duration,
     /// The number of distinct keys, fields and members, like `-r` of valkey-benchmark.
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..))]
     keys: u32,
     /// The number of connections that concurrent operations share, instead of the case's own.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_024))]
@@ -221,7 +221,6 @@ async fn measure(slots: &mut Vec<Slot>, case: &Case, options: &Options) -> Sampl
         latencies.into_iter().for_each(|nanos| all.record(nanos).unwrap());
     }
     let us = |quantile| all.value_at_quantile(quantile) as f64 / 1e3;
-    let each = if let Operation::Pipeline(_) = operation { PIPELINE } else { 1 };
-    let per_second = all.len() as f64 * each as f64 / seconds;
+    let per_second = all.len() as f64 * operation.count() as f64 / seconds;
     Sample { p50_us: us(0.5), p99_us: us(0.99), per_second }
 }

@@ -31,7 +31,11 @@ impl Slot {
                 assert_eq!(self.request(ECHO, payload).await.unwrap().len(), payload.len());
             }
             Operation::Set => self.append(&format!("{STREAM}.{}", key_name(key)), &VALUE).await,
-            Operation::Get | Operation::Job | Operation::Pipeline(_) => panic!("no NATS case"),
+            Operation::Get
+            | Operation::GetMany
+            | Operation::Job
+            | Operation::Pipeline(_)
+            | Operation::SetMany => panic!("no NATS case"),
         }
     }
 

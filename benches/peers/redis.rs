@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
-use super::cases::{Command, Operation, PIPELINE, VALUE};
+use super::cases::{Command, Operation, VALUE};
 use super::connection::{Connection, Endpoint, SECRET, send};
 
 pub(crate) struct Slot {
@@ -26,13 +26,17 @@ impl Slot {
 
     /// Sends the operation in one write, with a new `number` for each key, member and score.
     pub(crate) async fn run(&mut self, operation: Operation, mut number: impl FnMut() -> u64) {
-        let (pattern, count): (&[Command], _) = match operation {
-            Operation::Get => (&[Command::Get], 1),
-            Operation::Pipeline(pattern) => (pattern, PIPELINE),
-            Operation::Set => (&[Command::Set], 1),
-            Operation::Append | Operation::Job | Operation::Request(_) => panic!("no Redis case"),
+        let pattern: &[Command] = match operation {
+            Operation::Get => &[Command::Get],
+            Operation::Pipeline(pattern) => pattern,
+            Operation::Set => &[Command::Set],
+            Operation::Append
+            | Operation::GetMany
+            | Operation::Job
+            | Operation::Request(_)
+            | Operation::SetMany => panic!("no Redis case"),
         };
-        let commands = pattern.iter().cycle().take(count);
+        let commands = pattern.iter().cycle().take(operation.count());
         self.buffer.clear();
         for command in commands.clone() {
             self.push_command(*command, &mut number);

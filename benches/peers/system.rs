@@ -174,12 +174,12 @@ impl Slot {
     /// Runs one operation. `key` chooses each of its keys.
     pub(crate) async fn run(&mut self, operation: Operation, mut key: impl FnMut() -> u64) {
         match self {
-            Self::Etcd(slot) => slot.run(operation, key()).await,
+            Self::Etcd(slot) => slot.run(operation, key).await,
             Self::Floor(slot) => slot.run(operation).await,
             Self::Jobs(slot) => slot.run(key()).await,
             Self::Nats(slot) => slot.run(operation, key()).await,
             Self::Redis(slot) => slot.run(operation, key).await,
-            Self::Zmesh(slot) => slot.run(operation, key()).await,
+            Self::Zmesh(slot) => slot.run(operation, key).await,
         }
     }
 

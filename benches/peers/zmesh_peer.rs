@@ -12,7 +12,7 @@ use zmesh::route::Filter;
 use zmesh::transport::Kind;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
-use super::cases::{Operation, Peer, VALUE, key_name};
+use super::cases::{Operation, Peer, VALUE, batch_keys, key_name};
 use super::connection::{Certificate, Endpoint, HOST, SECRET};
 
 /// The subject of the echo handler of `zmesh serve`.
@@ -106,16 +106,25 @@ fn port_of(peer: Peer) -> Option<(&'static str, &'static str)> {
 }
 
 impl Slot {
-    pub(crate) async fn run(&self, operation: Operation, key: u64) {
+    pub(crate) async fn run(&self, operation: Operation, mut key: impl FnMut() -> u64) {
         let value = Bytes::from_static(&VALUE);
         match operation {
             Operation::Append => drop(self.topic.append(Record::new(value)).await.unwrap()),
-            Operation::Get => assert!(self.kv.get(key_name(key)).await.unwrap().is_some()),
+            Operation::Get => assert!(self.kv.get(key_name(key())).await.unwrap().is_some()),
+            Operation::GetMany => {
+                let entries = self.kv.get_many(batch_keys(key)).await.unwrap();
+                assert!(entries.iter().all(Option::is_some));
+            }
             Operation::Request(payload) => {
                 let reply = self.node.request_raw(&self.leader, ECHO, payload).await.unwrap();
                 assert_eq!(reply.len(), payload.len());
             }
-            Operation::Set => drop(self.kv.set(key_name(key), value).await.unwrap()),
+            Operation::Set => drop(self.kv.set(key_name(key()), value).await.unwrap()),
+            Operation::SetMany => {
+                let pairs: Vec<_> =
+                    batch_keys(key).into_iter().map(|key| (key, &VALUE[..])).collect();
+                self.kv.set_many(pairs).await.unwrap();
+            }
             Operation::Job | Operation::Pipeline(_) => panic!("no case for a node"),
         }
     }
