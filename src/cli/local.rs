@@ -471,9 +471,11 @@ fn configuration(
     settings.node.cluster = Some(plan.cluster.clone());
     settings.node.bind = Some(node.address.clone().with_key(None));
     settings.node.key_file = plan.admin.map(|_| PathBuf::from(KEY_FILES[0]));
-    settings.node.peers = Some(
-        others.map(|other| PeerAddress { node: None, address: other.address.clone() }).collect(),
-    );
+    let peer = |other: &LocalNode| PeerAddress {
+        node: plan.admin.map(|_| other.id.clone()),
+        address: other.address.clone(),
+    };
+    settings.node.peers = Some(others.map(peer).collect());
     settings.limits.uplinks_max = (!is_hub).then_some(0);
     settings.limits.peers_max = plan.peers_max;
     settings.node.uplinks = (!uplinks.is_empty()).then(|| uplinks.to_vec());

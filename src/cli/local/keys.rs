@@ -11,22 +11,19 @@ use zmesh::keys::{
 use super::{LocalError, LocalNode};
 
 /// Generates a key for each node in its directory under `dir`, and adds the key to its address.
-/// Each node admits the others, and `admin` as an administrator.
+/// Each node admits `admin` as an administrator; its peer addresses admit the other nodes.
 pub(super) fn generate(
     dir: &Path,
     nodes: &mut [LocalNode],
     admin: PublicKey,
 ) -> Result<(), LocalError> {
     let [key_file, allow_list] = KEY_FILES;
-    let allowed = |node, role| Allowed { node, role, until: None };
-    let mut entries = vec![(admin, allowed(NodeId::new("operator")?, Role::Admin))];
-    for node in nodes.iter_mut() {
+    let allowed = Allowed { node: NodeId::new("operator")?, role: Role::Admin, until: None };
+    let entries = [(admin, allowed)];
+    for node in nodes {
         let pair = KeyPair::generate().map_err(KeyFileError::New)?;
         write_key_pair(&dir.join(node.id.as_str()).join(key_file), &pair)?;
         node.address = node.address.clone().with_key(Some(pair.public()));
-        entries.push((pair.public(), allowed(node.id.clone(), Role::Peer)));
-    }
-    for node in nodes {
         put_in_allow_list(&dir.join(node.id.as_str()).join(allow_list), &entries)?;
     }
     Ok(())
