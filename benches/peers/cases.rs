@@ -6,18 +6,14 @@ use Peer::{
     Unencrypted, Valkey, ValkeyWaiting, Zmesh,
 };
 
+/// Each has a name, an operation, (operations in flight, connections), and systems.
 pub(crate) const CASES: [Case; 23] = [
     case("request", SMALL, (1, 1), &[Zmesh, Nats, Unencrypted, Floor]),
     case("request, 64 clients", SMALL, (64, 64), &[Zmesh, Nats]),
     case("request, 64 in flight", SMALL, (64, 1), &[Zmesh, Nats]),
     case("request, 64 kB", Request(&LARGE), (1, 1), &[Zmesh, Nats, Unencrypted]),
     case("set", Set, (1, 1), &[Zmesh, Etcd, ValkeyWaiting, JetstreamKv, Floor]),
-    case(
-        "set, 64 in flight",
-        Set,
-        (64, 8),
-        &[Zmesh, Etcd, ValkeyWaiting, JetstreamKv, Unencrypted],
-    ),
+    case("set, 64 in flight", Set, (64, 8), STORES),
     case("get", Get, (1, 1), &[Zmesh, Etcd, Valkey, Floor]),
     case("get, 64 in flight", Get, (64, 8), &[Zmesh, Etcd]),
     case("set_many, 16 keys", SetMany, (1, 1), &[Zmesh, Etcd]),
@@ -38,6 +34,7 @@ pub(crate) const CASES: [Case; 23] = [
 ];
 
 const REDIS: &[Peer] = &[RedisPort, Valkey];
+const STORES: &[Peer] = &[Zmesh, Etcd, ValkeyWaiting, JetstreamKv, Unencrypted];
 const SMALL: Operation = Request(&VALUE);
 static LARGE: [u8; 64_000] = [0xA5; 64_000];
 /// The value, record or payload of every other case.

@@ -3,7 +3,8 @@
 //!
 //! Every case runs in two setups. *Deployed*: zmesh has keys, the other systems use TLS for clients
 //! and between servers, and the client runs on tokio's multi-thread runtime. *Loopback* is the best
-//! case: nothing is encrypted, and the client runs on a current-thread runtime.
+//! case: nothing is encrypted, and the client runs on a current-thread runtime. In both,
+//! operations run in spawned tasks, as in a server's handlers.
 //!
 //! For each case and setup, new clusters start, and then take turns in rounds, in rotating order.
 //! Only ratios within a round are used, and the result is the median over the rounds.
@@ -107,6 +108,7 @@ impl Options {
             self.filters.is_empty() || self.filters.iter().any(|it| case.name.contains(it))
         };
         let adjust = |case: Case| Case {
+            in_flight: if self.test { case.in_flight.min(4) } else { case.in_flight },
             connections: self.connections.map_or(case.connections, usize::from),
             ..case
         };

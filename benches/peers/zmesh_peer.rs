@@ -65,7 +65,7 @@ impl Cluster {
             processes.set_build(number, Some(binary()));
             processes.spawn(number).await;
         }
-        let observer = processes.client("observer", 0).await;
+        let observer = client(&processes, transport).await;
         let leader = processes.leader(&observer, None).await;
         // The members of an older release may never reach the level.
         drop(Kv::new(&observer).require_level().await);
@@ -82,10 +82,7 @@ impl Cluster {
 
     /// Starts a client node.
     pub(crate) async fn connect(&self) -> Slot {
-        let name = format!("client-{:08x}", fastrand::Rng::new().u32(..));
-        let builder = self.processes.client_builder(&name, self.leader);
-        let node = builder.transport_kind(self.transport).start().unwrap();
-        node.wait_for_peers(&Filter::any(), self.processes.count(), DEADLINE).await.unwrap();
+        let node = client(&self.processes, self.transport).await;
         let kv = Kv::new(&node).with_timeout(DEADLINE);
         let topic = Log::new(&node).with_timeout(DEADLINE).topic("peers");
         Slot { node, kv, topic, leader: self.processes.id(self.leader).to_owned() }
@@ -97,6 +94,15 @@ impl Cluster {
             self.processes.kill(number).await;
         }
     }
+}
+
+/// Starts a node that is given every member's address, which saves the wait for gossip.
+async fn client(members: &Processes, transport: Kind) -> Node {
+    let name = format!("client-{:08x}", fastrand::Rng::new().u32(..));
+    let builder = members.client_builder(&name, 0).transport_kind(transport);
+    let node = builder.connect(members.address(1)).connect(members.address(2)).start().unwrap();
+    node.wait_for_peers(&Filter::any(), members.count(), DEADLINE).await.unwrap();
+    node
 }
 
 /// The name of the port that `peer` uses, and what its flags call a client's secret.
