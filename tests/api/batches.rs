@@ -252,8 +252,8 @@ async fn member_of_an_earlier_release_is_read_key_by_key_at_one_revision() {
     let replica = Replica::start(&node, SERVICE, settings, EarlierRelease(KvMachine::new()));
     let kv = Kv::local(&node, &replica).with_timeout(DEADLINE);
     assert_eq!(initials(kv.get_many(keys(2)).await), "--");
-    let revision = kv.set_many(pairs(2)).await.unwrap().revision;
+    let revision = kv.set_many(pairs(3)).await.unwrap().revision;
     read_during_writes(&kv, 1).await;
-    assert_eq!(initials(kv.get_many(keys(3)).at(revision).await), "vv-");
+    assert_eq!(initials(kv.get_many(keys(4)).at(revision).await), "vvv-");
     assert_eq!(initials(kv.get_many(keys(4)).at_least(revision).await), "jjj-");
 }
