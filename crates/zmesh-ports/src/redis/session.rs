@@ -110,7 +110,7 @@ impl Session<'_> {
     async fn serve_requests(&mut self) -> Result<std::convert::Infallible, Closed> {
         let (mut unauthenticated_since, mut changes) = (None, self.caller.changes());
         loop {
-            if changes.take() {
+            if changes.take() && !self.outlives_its_password() {
                 self.check_rights()?;
             }
             let is_authenticated = self.is_authenticated();

@@ -36,6 +36,13 @@ impl Session<'_> {
         credentials.map_or_else(|| !self.caller.needs_token(), Credentials::is_valid)
     }
 
+    /// Returns whether the connection outlives its password, so that the client can send `AUTH`
+    /// again after the password file is rotated.
+    pub(super) fn outlives_its_password(&self) -> bool {
+        let is_of_file = |credentials: &Credentials| credentials.user().is_none();
+        self.state.channels.len() == 0 && self.state.credentials.as_ref().is_some_and(is_of_file)
+    }
+
     /// Fails if the client has lost its credentials, or the right to one of its subscriptions.
     pub(super) fn check_rights(&mut self) -> Answer<()> {
         let Some(credentials) = &self.state.credentials else { return Ok(()) };
