@@ -27,6 +27,13 @@ pub(super) use absent::{Offer, Session};
 #[cfg(feature = "tls")]
 pub(super) use {offer::Offer, session::Session};
 
+/// The end of a TLS connection. The dialer is the client.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum End {
+    Client,
+    Server,
+}
+
 /// A TLS failure, after which nothing from the peer can be trusted.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("TLS failed: {0}")]

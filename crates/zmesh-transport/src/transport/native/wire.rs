@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::tls::{self, Offer, Session};
+use super::tls::{self, End, Offer, Session};
 use crate::keys::PublicKey;
 use crate::transport::RoutingId;
 use crate::transport::zmtp::curve::Curve;
@@ -136,7 +136,8 @@ impl Codec {
     pub(super) fn start_tls(&mut self) -> Result<Option<Session>, tls::Failure> {
         let Some(offer) = self.offer.take() else { return Ok(None) };
         self.zmtp.end_curve();
-        offer.accept(self.role, &std::mem::take(&mut self.peer_tls_key)).map(Some)
+        let end = if self.role == Role::Listener { End::Server } else { End::Client };
+        offer.accept(end, &std::mem::take(&mut self.peer_tls_key)).map(Some)
     }
 
     /// Checks that the peer is the other end of a link.

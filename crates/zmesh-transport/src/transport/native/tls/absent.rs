@@ -2,8 +2,7 @@
 
 use bytes::BytesMut;
 
-use super::Failure;
-use crate::transport::native::wire::Role;
+use super::{End, Failure};
 
 #[derive(Debug)]
 pub(crate) enum Offer {}
@@ -17,7 +16,7 @@ impl Offer {
         match *self {}
     }
 
-    pub(crate) fn accept(self, _: Role, _: &[u8]) -> Result<Session, Failure> {
+    pub(crate) fn accept(self, _: End, _: &[u8]) -> Result<Session, Failure> {
         match self {}
     }
 }

@@ -21,9 +21,8 @@ use rustls::{
     SignatureScheme,
 };
 
-use super::Failure;
 use super::session::{Session, Side};
-use crate::transport::native::wire::Role;
+use super::{End, Failure};
 
 /// An end without AES instructions offers only ChaCha20, which is then the faster cipher.
 pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
@@ -56,20 +55,20 @@ impl Offer {
         &self.0.cert[0]
     }
 
-    /// Starts a session with the owner of `peer_key`. The dialer is the TLS client.
-    pub(crate) fn accept(self, role: Role, peer_key: &[u8]) -> Result<Session, Failure> {
-        self.accept_with(Arc::clone(&PROVIDER), role, peer_key)
+    /// Starts a session with the owner of `peer_key`.
+    pub(crate) fn accept(self, end: End, peer_key: &[u8]) -> Result<Session, Failure> {
+        self.accept_with(Arc::clone(&PROVIDER), end, peer_key)
     }
 
     pub(super) fn accept_with(
         self,
         provider: Arc<CryptoProvider>,
-        role: Role,
+        end: End,
         peer_key: &[u8],
     ) -> Result<Session, Failure> {
         let pinned = Arc::new(Pinned(peer_key.to_vec()));
-        Ok(Session::new(match role {
-            Role::Dialer(_) => {
+        Ok(Session::new(match end {
+            End::Client => {
                 let ours = AlwaysResolvesClientRawPublicKeys::new(self.0);
                 let mut config = ClientConfig::builder_with_provider(provider)
                     .with_protocol_versions(&[&TLS13])?
@@ -81,7 +80,7 @@ impl Offer {
                 let name = ServerName::from(Ipv4Addr::UNSPECIFIED);
                 Side::Client(UnbufferedClientConnection::new(Arc::new(config), name)?)
             }
-            Role::Listener => {
+            End::Server => {
                 let ours = AlwaysResolvesServerRawPublicKeys::new(self.0);
                 let mut config = ServerConfig::builder_with_provider(provider)
                     .with_protocol_versions(&[&TLS13])?

@@ -93,8 +93,8 @@ impl Session {
 }
 
 /// Does what rustls asks for. Also returns how many incoming bytes it has used.
-fn step<End>(
-    status: UnbufferedStatus<'_, '_, End>,
+fn step<Data>(
+    status: UnbufferedStatus<'_, '_, Data>,
     data: &[u8],
     received: &mut BytesMut,
     outgoing: &mut BytesMut,

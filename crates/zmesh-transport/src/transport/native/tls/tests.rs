@@ -8,13 +8,6 @@ use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::{SupportedCipherSuite, Tls13CipherSuite};
 
 use super::*;
-use crate::id::Incarnation;
-use crate::transport::RoutingId;
-use crate::transport::native::wire::Role;
-
-fn dialing() -> Role {
-    Role::Dialer(RoutingId::new(Incarnation(1), 1))
-}
 
 /// A dialer and a listener. The end `misled`, if any, expects a key that its peer does not have.
 fn sessions(misled: Option<usize>) -> [Session; 2] {
@@ -24,8 +17,8 @@ fn sessions(misled: Option<usize>) -> [Session; 2] {
         expected[end] = other.key().to_vec();
     }
     [
-        dialer.accept(dialing(), &expected[0]).unwrap(),
-        listener.accept(Role::Listener, &expected[1]).unwrap(),
+        dialer.accept(End::Client, &expected[0]).unwrap(),
+        listener.accept(End::Server, &expected[1]).unwrap(),
     ]
 }
 
@@ -91,8 +84,8 @@ fn connect_with(suite: SupportedCipherSuite) -> [Session; 2] {
     let [dialer, listener] = [(); 2].map(|()| Offer::generate().unwrap());
     let dialer_key = dialer.key().to_vec();
     let mut ends = [
-        dialer.accept_with(provider, dialing(), listener.key()).unwrap(),
-        listener.accept(Role::Listener, &dialer_key).unwrap(),
+        dialer.accept_with(provider, End::Client, listener.key()).unwrap(),
+        listener.accept(End::Server, &dialer_key).unwrap(),
     ];
     handshake(&mut ends, usize::MAX).unwrap();
     ends
