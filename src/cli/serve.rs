@@ -57,7 +57,6 @@ mod backups;
 mod founding;
 mod joining;
 mod memory;
-mod probe;
 mod store_ceiling;
 mod threads;
 
@@ -140,9 +139,6 @@ pub(super) async fn run(
     init: Option<&Founding>,
     context: &Context,
 ) -> Result<(), Failure> {
-    if let Ok(text) = std::env::var("ZMESH_PROBE") {
-        return Ok(drop(std::thread::spawn(|| probe::run(text)).join()));
-    }
     let (mut config, mut joining) = Joining::resolve(args, init, context)?;
     let id = config.node_id();
     let exporter = start_diagnostics(&config, &id, context)?;
