@@ -40,6 +40,7 @@ mod registry;
 mod remote;
 mod rights;
 pub mod route;
+pub(crate) mod saturation;
 mod sender;
 mod sending;
 pub(crate) mod served;
@@ -61,7 +62,8 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
+use zmesh_base::watch;
 
 pub use self::any::Any;
 pub(crate) use self::body::{Body, Encoded};

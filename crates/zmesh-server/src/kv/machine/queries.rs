@@ -2,8 +2,11 @@
 //!
 //! Pure.
 
+mod entries;
+
 use bytes::Bytes;
 
+use super::super::command::entries::EntriesQuery;
 use super::super::command::extension::ExtendedQuery;
 use super::super::command::outbox::OutboxQuery;
 use super::super::command::policy::POLICY_QUERY;
@@ -14,7 +17,6 @@ use super::super::command::{
 use super::events::Lens;
 use super::moment::Moment;
 use super::redis::batch::BATCH;
-use super::redis::scripts::Scripting;
 use super::restricted::{filter_outbox, listed, notified};
 use super::view::View;
 use super::{KvMachine, capacity, failed};
@@ -25,6 +27,7 @@ use crate::restriction::Restriction;
 pub(super) enum Request {
     /// Redis commands, which are decoded later.
     Batch,
+    Entries(EntriesQuery),
     /// For `as_of`, see [`Annotated::query`].
     Native {
         query: Query,
@@ -53,6 +56,7 @@ impl Request {
             return Ok(Self::Outbox(query));
         }
         let (query, lens) = match ExtendedQuery::decode(bytes) {
+            Some(ExtendedQuery::Entries(query)) => return Ok(Self::Entries(query)),
             Some(ExtendedQuery::RowEvents(events)) => (Query::Events(events), Lens::RowsOfKeys),
             Some(ExtendedQuery::Usage) => return Ok(Self::Usage),
             None if bytes.first() == Some(&BATCH) => return Ok(Self::Batch),
@@ -69,9 +73,9 @@ impl KvMachine {
         let restriction = restriction.as_ref();
         match request {
             Ok(Request::Batch) => {
-                let batch = (&bytes.slice_ref(Restriction::skip(bytes)), restriction);
-                self.run_batch(batch, moment, false, &mut Scripting::default()).1
+                self.answer_batch(&bytes.slice_ref(Restriction::skip(bytes)), restriction, moment)
             }
+            Ok(Request::Entries(query)) => self.answer_entries(&query, moment),
             Ok(Request::Native { query, lens, as_of }) => {
                 let mut annotations = Vec::new();
                 let reader = Reader { machine: self, lens, moment, as_of, restriction };
