@@ -1,4 +1,4 @@
-//! Handlers that block a worker of a multi-thread runtime.
+//! Nodes on a multi-thread runtime: handlers that block a worker, bursts, and concurrent callers.
 
 use std::sync::{Barrier, Mutex};
 
@@ -171,4 +171,26 @@ fn main_thread_sends_its_request_without_a_worker() {
         is_early
     };
     assert!((0..30).any(arrives_early));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn requests_of_concurrent_tasks_share_frames() {
+    let (client, server) = pair().await;
+    server.serve("echo", echo).unwrap();
+    let (tasks, rounds) = (64_u32, 20_u32);
+    let ask = |_| {
+        let client = client.clone();
+        tokio::spawn(async move {
+            for number in 0..rounds {
+                assert_eq!(client.request("server", "echo", &number).await, Ok(number));
+            }
+        })
+    };
+    for task in Vec::from_iter((0..tasks).map(ask)) {
+        bounded(task).await.unwrap();
+    }
+    // The counters are current once the node has been idle.
+    assert_eq!(bounded(client.request("server", "echo", &0)).await, Ok(0));
+    let frames = client.status().transport.sent;
+    assert!(frames < u64::from(tasks * rounds) / 2, "{frames} frames");
 }

@@ -65,12 +65,13 @@ pub(crate) struct Driver {
     /// Set once the driver only closes the transport.
     closing: Option<Closing>,
     finished: watch::Sender<bool>,
-    /// Whether the driver yields after delivering a reply, so that the caller can send its next
-    /// message sooner. Disabled on a multi-thread runtime, where the yield would wake other
-    /// threads, which would steal the tasks.
-    yields_to_callers: bool,
-    /// Whether a caller got a reply since the driver last yielded.
-    resolved: bool,
+    /// After how many replies in a turn the driver yields, so that the callers' next messages are
+    /// sent sooner, and together. On a multi-thread runtime a single reply is not enough, because
+    /// the yield would wake another worker. Several callers do that anyway, and would each wake the
+    /// driver for a write of their own.
+    yields_from: usize,
+    /// How many callers got a reply in this turn.
+    resolved: usize,
     /// Whether the last poll ended by yielding to callers, which may have queued new requests.
     callers_ran: bool,
     /// Whether a message was delivered to a handler and nothing was sent since. If so, another task
@@ -103,8 +104,8 @@ impl Driver {
             transit: Transit::default(),
             closing: None,
             finished,
-            yields_to_callers: shares_one_thread,
-            resolved: false,
+            yields_from: if shares_one_thread { 1 } else { 2 },
+            resolved: 0,
             callers_ran: false,
             delivered: false,
             // Never busy-poll on a multi-thread runtime, where another thread owns tokio's I/O
@@ -186,7 +187,7 @@ impl Driver {
                 Output::Event(event) => self.publish(event),
                 Output::HangUp(link) => self.transport.hang_up(link),
                 Output::Resolve(ticket, result) => {
-                    self.resolved = true;
+                    self.resolved += 1;
                     ticket.resolve(result);
                 }
                 Output::RightsChanged(policy) => {
@@ -344,7 +345,7 @@ impl Future for Driver {
             if busy {
                 driver.busy_poll.found(now);
             }
-            if driver.yields_to_callers && std::mem::take(&mut driver.resolved) {
+            if std::mem::take(&mut driver.resolved) >= driver.yields_from {
                 driver.callers_ran = true;
                 break;
             }
