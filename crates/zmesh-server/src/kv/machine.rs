@@ -11,6 +11,7 @@
 //! snapshots.
 
 use std::io::Read;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -117,6 +118,11 @@ pub struct KvMachine {
     #[cfg(feature = "lua")]
     interpreter: Arc<redis::lua::Interpreter>,
 }
+
+// Released programs may hold a machine across `catch_unwind`. The fields with locks are not part of
+// the replicated state.
+impl UnwindSafe for KvMachine {}
+impl RefUnwindSafe for KvMachine {}
 
 /// The offset `by` that is added to a log index to get a revision, and the log index `from` at
 /// which that offset took effect.

@@ -6,6 +6,7 @@
 //!
 //! Invariant: every delivery is settled exactly once, either explicitly or on drop.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -42,6 +43,11 @@ pub struct Delivery {
     pub(super) group: Arc<Group>,
     pub(super) origin: Origin,
 }
+
+// Released programs may hold a delivery across `catch_unwind`. No user code runs under the locks
+// of `group`.
+impl UnwindSafe for Delivery {}
+impl RefUnwindSafe for Delivery {}
 
 /// The right to settle a delivery.
 #[derive(Debug)]
