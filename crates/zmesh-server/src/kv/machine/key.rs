@@ -1,6 +1,5 @@
 //! The in-memory key representation. Short keys are stored inline in the map node, so they need no
-//! allocation. Long keys are reference-counted, so copying a node for a snapshot
-//! copies no key.
+//! allocation. Long keys are reference-counted, so copying a node for a snapshot copies no key.
 //!
 //! Pure. Invariant: keys are ordered by their bytes, and equal keys are stored the same way.
 

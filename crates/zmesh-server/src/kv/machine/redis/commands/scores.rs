@@ -2,8 +2,8 @@
 //!
 //! Each [member](super::members) stores its score as its value, and has a second element,
 //! `s | score (8) | member`, that orders it by score. A rank is the position of that row, which
-//! takes logarithmic time. Without a clock, the rows are walked from the nearer end instead, because
-//! replicas of feature level 3 end a batch by that work.
+//! takes logarithmic time. Without a clock, the rows are walked from the nearer end instead,
+//! because replicas of feature level 3 end a batch by that work.
 //!
 //! Pure.
 
