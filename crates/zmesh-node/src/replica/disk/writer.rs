@@ -2,8 +2,8 @@
 //!
 //! Any disk may hang, for example when a backup freezes it. Writing on the replica's own thread
 //! would then block every other task on that thread, such as the application's handlers, so writes
-//! run on a separate thread. Waking a sleeping thread takes as long as a write on a fast disk. While
-//! writes are back to back, the replica therefore busy-polls briefly for the result before it
+//! run on a separate thread. Waking a sleeping thread takes as long as a write on a fast disk.
+//! While writes are back to back, the replica therefore busy-polls briefly for the result before it
 //! sleeps, yielding to other tasks between polls.
 
 use std::sync::Arc;
