@@ -163,8 +163,8 @@ mod tests {
         assert_eq!(wasted(&mut poll, [50, 1_000].repeat(1_000)), Duration::ZERO);
     }
 
-    /// Simulates many rounds in which a follower receives an entry, syncs it and responds, with these
-    /// gaps in turn. Returns whether the follower polled in any of the later rounds.
+    /// Simulates many rounds in which a follower receives an entry, syncs it and responds, with
+    /// these gaps in turn. Returns whether the follower polled in any of the later rounds.
     fn polls_through_syncs(gaps: &[Duration]) -> bool {
         let (mut poll, mut now, sync) = (BusyPoll::new(LIMIT), instant(), LIMIT * 2);
         let round = |between: &Duration| {
