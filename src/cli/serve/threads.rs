@@ -4,7 +4,6 @@
 //! most messages, and the node could not busy-poll on it.
 
 use std::io;
-use std::num::NonZeroUsize;
 use std::sync::mpsc;
 
 use tokio::runtime::{Builder, Handle};
@@ -28,11 +27,9 @@ pub(super) struct Threads {
 impl Threads {
     /// Starts the configured threads, and assigns the node's future replicas to them.
     pub(super) fn start(node: &Node, config: &Config) -> Result<Self, Failure> {
-        // This respects the CPU affinity and the quota of the cgroup.
-        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let services = config.replica.iter().flat_map(|replica| Service::all(replica.log_groups));
-        let count = raft_threads(config.cpu().threads, cores, services.clone().count());
-        tracing::info!(threads = 1 + count, cores, "cpu");
+        let count = raft_threads(config.cpu().threads, services.clone().count());
+        tracing::info!(threads = 1 + count, "cpu");
         let (running, ended) = mpsc::channel();
         let started: io::Result<Vec<_>> =
             (0..count).map(|number| spawn(number, running.clone())).collect();
@@ -77,10 +74,9 @@ fn spawn(number: usize, running: mpsc::Sender<()>) -> io::Result<(Handle, onesho
     Ok((reported.recv().map_err(io::Error::other)??, stop))
 }
 
-/// How many threads run Raft groups and nothing else. By default, half the cores are left to the
-/// ports, the disk threads and the kernel.
-fn raft_threads(configured: Option<u16>, cores: usize, raft_groups: usize) -> usize {
-    configured.map_or(cores / 2, usize::from).saturating_sub(1).min(raft_groups)
+/// How many threads run Raft groups and nothing else.
+fn raft_threads(configured: Option<u16>, raft_groups: usize) -> usize {
+    configured.map_or(1, usize::from).saturating_sub(1).min(raft_groups)
 }
 
 /// The thread of a Raft group. The store has its own if there are several, because it cannot be
@@ -97,12 +93,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn raft_groups_leave_the_thread_of_the_links_from_four_cores_on() {
-        let by_default = [1, 2, 3, 4, 8, 64].map(|cores| raft_threads(None, cores, 5));
-        assert_eq!(by_default, [0, 0, 0, 1, 3, 5]);
-        assert_eq!(raft_threads(Some(1), 64, 5), 0);
-        assert_eq!(raft_threads(Some(3), 1, 5), 2);
-        assert_eq!(raft_threads(Some(3), 64, 0), 0, "the node is not a member");
+    fn raft_groups_get_the_threads_beyond_the_first() {
+        let threads = [None, Some(1), Some(3), Some(64)].map(|it| raft_threads(it, 5));
+        assert_eq!(threads, [0, 0, 2, 5]);
+        assert_eq!(raft_threads(Some(3), 0), 0, "the node is not a member");
     }
 
     #[test]

@@ -9,8 +9,7 @@ settings! {
     #[command(next_help_heading = "CPU")]
     #[non_exhaustive]
     cpu: CpuSettings {
-        /// Number of threads for the links and the Raft groups [default: half the cores that the
-        /// process may use, within the CPU limit of its cgroup; at least 1].
+        /// Number of threads for the links and the Raft groups [default: 1].
         ///
         /// The links use one thread and the Raft groups the others, at most one each. Ports and
         /// disk writes always have threads of their own. Larger values raise the throughput if there
