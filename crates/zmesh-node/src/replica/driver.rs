@@ -95,7 +95,6 @@ pub(super) async fn run<M: Machine>(
     core.enable_thrifty();
     core.charge_responses_to(node.memory().responses().clone());
     let cached_status = (core.status(), Time::ZERO);
-    let subject = operation::frames_subject(name);
     // A replica has only one driver, so these cells are still empty.
     let _ = shared.bootstrap.set(store.bootstrap().encode());
     let _ = shared.raft_id.set(core.raft_id());
@@ -104,7 +103,7 @@ pub(super) async fn run<M: Machine>(
     let mut driver = Driver {
         node,
         name,
-        subject,
+        subject: operation::frames_subject(name),
         core,
         store,
         shared: Arc::clone(shared),

@@ -40,5 +40,6 @@ pub(super) enum End {
 #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "there is no session to fail"))]
 pub(super) struct Failure(String);
 
-#[cfg(all(test, feature = "tls"))]
+#[cfg(test)]
+#[cfg(feature = "tls")]
 mod tests;
