@@ -265,7 +265,7 @@ async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
     Err(no_response(node, connect))
 }
 
-/// Logs when a node stops accepting this command's key. The command goes on, because the key may be
+/// Logs when a node stops accepting this command's key. The command continues, as the key may be
 /// allowed again.
 async fn report_refusals(mut events: Events) {
     let mut reported = BTreeSet::new();

@@ -25,7 +25,7 @@ use record::Record;
 
 /// The identity of the administrator's token.
 const OPERATOR: &str = "operator";
-/// The port on which a node listens unless it is told otherwise.
+/// The port on which a node listens by default.
 const DEFAULT_PORT: u16 = 7700;
 /// The timeout of one application, after which the node warns and applies again.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
