@@ -189,7 +189,8 @@ impl World {
         let earlier = earlier.map(|(id, _)| *id);
         let response = self.apply(GroupCommand::Join { group: g(), name });
         let GroupResponse::Joined { member, .. } = response else { panic!("{response:?}") };
-        earlier.into_iter().for_each(|earlier| self.gone(earlier, self.after_backoff()));
+        let now = self.now;
+        earlier.into_iter().for_each(|earlier| self.gone(earlier, |_, _| now));
         self.members.insert(member, self.now);
     }
 
