@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use zmesh::kv::{Entry, KeyRange, Kv};
+use zmesh::log::Log;
 use zmesh::replica::AckLevel;
 use zmesh::{Clock, Node};
 use zmesh_testkit::final_state::{FinalState, SERVICES, agree, final_state, report};
 use zmesh_testkit::oracle::{Counts, Oracle};
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::trace::Trace;
-use zmesh_testkit::workload::{CLIENTS, Workload};
+use zmesh_testkit::workload::{CLIENTS, TOPIC, Workload};
 
 /// A timeout that expires only if something is broken.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,8 +42,12 @@ impl Load {
         let (trace, clock) = (Trace::default(), Clock::start());
         log_into(&trace);
         let oracle = Oracle::new(trace.clone(), SLACK);
-        let found = all_entries(&cluster.client("first", 0).await).await;
+        let first = cluster.client("first", 0).await;
+        let found = all_entries(&first).await;
         oracle.set_initial_state(&found);
+        // A restored consumer group has finished the records of the previous load.
+        oracle.set_initial_deliveries(Log::new(&first).topic(TOPIC).end().await.unwrap_or(0));
+        drop(first);
         let (stop, values) =
             (Arc::<AtomicBool>::default(), Arc::new(AtomicU64::new(above(&found))));
         let (mut writers, mut readers) = (JoinSet::new(), JoinSet::new());

@@ -152,6 +152,12 @@ impl Oracle {
         history.begin_with(entries);
     }
 
+    /// Records that the records below `end` were delivered before this oracle existed.
+    pub fn set_initial_deliveries(&self, end: u64) {
+        let mut state = self.state.lock();
+        state.clusters.last_mut().expect("there is always a cluster").delivered.extend(0..end);
+    }
+
     /// Records that the current cluster inherited the previous one's log, including its deliveries.
     pub fn keeps_deliveries(&self) {
         let mut state = self.state.lock();
