@@ -9,7 +9,7 @@
 //! record   reply: value | cached u8 | if so: loaded u8, source: value | list of: words, digest
 //! ```
 //!
-//! Pure and deterministic, except for the [`Mode::Record`] of a leader.
+//! Pure and deterministic, except for the `Mode::Record` of a leader.
 
 #[cfg(feature = "lua")]
 pub(in crate::kv::machine) mod recorder;
