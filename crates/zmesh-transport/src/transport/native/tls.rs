@@ -37,7 +37,6 @@ pub(super) enum End {
 /// A TLS failure, after which nothing from the peer can be trusted.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("TLS failed: {0}")]
-#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "there is no session to fail"))]
 pub(super) struct Failure(String);
 
 #[cfg(test)]
