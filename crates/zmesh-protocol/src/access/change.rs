@@ -151,13 +151,7 @@ impl Definition {
         match change {
             Change::AddIdentity(name, account) => self.add_identity(name, account.clone()),
             Change::AddJoinToken(token) => self.add_join_token(token, now)?,
-            Change::AddToken(name, hash, token) => {
-                let account = self.account(name)?;
-                if account.role_at(now) == Role::Revoked {
-                    return Err(Rejected::Invalid(format!("{name} is revoked or has expired")));
-                }
-                account.tokens.insert(*hash, *token);
-            }
+            Change::AddToken(name, hash, token) => self.add_token(name, *hash, *token, now)?,
             Change::Enforce(enforced) => self.enforced = *enforced,
             Change::Enroll { name, role, key } => {
                 if !self.identities.contains_key(name) && !self.knows(key) {
@@ -224,6 +218,32 @@ impl Definition {
             account.tokens.extend(before.tokens);
         }
         self.identities.insert(name.clone(), account);
+    }
+
+    /// A join token that admits programs under this name keeps doing so.
+    fn add_token(
+        &mut self,
+        name: &NodeId,
+        hash: TokenHash,
+        token: Token,
+        now: SystemTime,
+    ) -> Result<(), Rejected> {
+        let before = self.identities.get(name);
+        let joining = self.join_tokens.iter().find(|it| {
+            let (program, role) = it.program();
+            program == *name && before.is_none_or(|account| account.is_open_to(role, now))
+        });
+        if let Some(joining) = joining {
+            let new =
+                Account { discoverable: joining.discoverable, ..Account::new(joining.program().1) };
+            self.identities.entry(name.clone()).or_insert(new).joined = true;
+        }
+        let account = self.account(name)?;
+        if account.role_at(now) == Role::Revoked {
+            return Err(Rejected::Invalid(format!("{name} is revoked or has expired")));
+        }
+        account.tokens.insert(hash, token);
+        Ok(())
     }
 
     fn revoke_token(&mut self, id: &str) -> Result<(), Rejected> {

@@ -57,7 +57,7 @@ pub struct Account {
     /// Those of the keys that belong to programs which make a new key at each start, oldest first.
     #[serde(default, deserialize_with = "text::keys", skip_serializing_if = "Vec::is_empty")]
     pub temporary_keys: Vec<PublicKey>,
-    /// Whether join tokens have given it keys, so that later tokens for its name may too.
+    /// Whether it comes from a join token, so that later tokens for its name may give it keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
     /// The bearer tokens with which it uses ports.

@@ -208,6 +208,26 @@ fn a_backup_neither_locks_out_nor_undoes_a_revocation() {
 }
 
 #[test]
+fn a_bearer_token_keeps_an_earlier_join_token_valid_and_excludes_a_later_one() {
+    let join = JoinToken {
+        name: Some(name("a")),
+        guest: Some(key(2)),
+        ..JoinToken::new(key(1), Role::Client)
+    };
+    let (join, add) =
+        (Change::AddJoinToken(join), Change::AddIdentity(name("a"), Account::new(Role::Client)));
+    let issue = Change::AddToken(name("a"), TokenHash::of(b"secret"), Token::default());
+    for changes in
+        [vec![join.clone(), issue.clone()], vec![join.clone(), add.clone(), issue.clone()]]
+    {
+        let policy = enforcing(changes);
+        assert_eq!(Vec::from_iter(policy.guests()), [(key(2), client("a"))]);
+        assert_eq!(policy.identify_token(b"secret"), Some(client("a")));
+    }
+    assert_eq!(define(&[add, issue]).changed(&[join], at(0)), Err(Rejected::Name(name("a"))));
+}
+
+#[test]
 fn a_denied_operation_uses_up_no_other_rate_quota() {
     let quota = |scope, rate| Change::SetQuota(Quota::new(scope, None, NonZeroU32::new(rate)));
     let policy = enforcing([
