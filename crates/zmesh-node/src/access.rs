@@ -127,13 +127,6 @@ impl Access {
         self.node.guard().denied(denied);
     }
 
-    /// Counts an operation against the rate quotas, and records a denial.
-    #[doc(hidden)]
-    #[inline]
-    pub fn charge(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
-        self.node.guard().charge(rights, verb, name)
-    }
-
     /// Checks an operation against `rights` and the rate quotas, and records a denial.
     ///
     /// # Errors

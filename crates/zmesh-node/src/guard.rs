@@ -71,11 +71,15 @@ impl Guard {
     /// Counts an operation against the rate quotas, and records a denial. Without such a quota, it
     /// takes no lock.
     #[inline]
-    pub(crate) fn charge(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
+    pub(crate) fn charge(
+        &self,
+        rights: &Rights,
+        uses: &[(Verb, impl AsRef<[u8]>)],
+    ) -> Result<(), Denied> {
         if !rights.has_rate_quota() {
             return Ok(());
         }
-        let charged = self.meter.lock().charge(self.clock.now(), rights, verb, name);
+        let charged = self.meter.lock().charge(self.clock.now(), rights, uses);
         charged.inspect_err(|denied| self.denied(denied))
     }
 
@@ -83,7 +87,7 @@ impl Guard {
     #[inline]
     pub(crate) fn admit(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
         rights.check(verb, name).inspect_err(|denied| self.denied(denied))?;
-        self.charge(rights, verb, name)
+        self.charge(rights, &[(verb, name)])
     }
 
     /// The number of denials since the node started.

@@ -80,6 +80,18 @@ async fn the_quotas_of_an_identity_limit_all_its_keys_and_its_rate() {
 }
 
 #[tokio::test]
+async fn the_rate_of_a_prefix_counts_an_operation_once_wherever_its_keys_stand() {
+    let script = cfg!(feature = "lua").then_some("eval return~1 3 free/a app/a app/b");
+    for command in ["msetnx free/a 1 app/a 1 app/b 1"].into_iter().chain(script) {
+        let site = Site::start(RULES).await;
+        let quota = Quota::new(Scope::Prefix("app/".into()), None, NonZeroU32::new(2));
+        site.change([Change::SetQuota(quota)]).await;
+        let replies = redis(&site.kv("app"), &[command; 10].join(";")).await;
+        assert_eq!(replies.matches(':').count(), 2, "{command}: {replies}");
+    }
+}
+
+#[tokio::test]
 async fn records_that_wait_in_the_outbox_count_against_a_quota_of_bytes() {
     let site = Site::start(&format!("{RULES}; app append out")).await;
     site.change([limit_prefix(200_000)]).await;

@@ -45,8 +45,8 @@ pub struct Inspection<'a> {
     guard: &'a Guard,
     /// Whether operations count against rate quotas here, and there are such quotas.
     is_metered: bool,
-    /// What the current operation is charged to: its first write, or else its first use of a right.
-    charged: Option<(Verb, Bytes)>,
+    /// The rights that the current operation has used, if it is metered.
+    uses: Vec<(Verb, Bytes)>,
 }
 
 /// Shows a denied range as in a rule, if it consists of one key or of the keys with a prefix.
@@ -66,7 +66,7 @@ fn as_pattern(denied: Denied, start: &[u8], end: &[u8]) -> Denied {
 #[expect(clippy::missing_errors_doc, reason = "each check fails with its denial")]
 impl<'a> Inspection<'a> {
     pub(super) fn new(rights: &'a Rights, guard: &'a Guard, charges: bool) -> Self {
-        Self { rights, guard, is_metered: charges && rights.has_rate_quota(), charged: None }
+        Self { rights, guard, is_metered: charges && rights.has_rate_quota(), uses: Vec::new() }
     }
 
     /// Requires a right to one key, topic or subject.
@@ -97,13 +97,13 @@ impl<'a> Inspection<'a> {
     /// Counts one operation against the rate quotas, if it has used a right. The replica does this
     /// at the end of a request.
     pub fn charge(&mut self) -> Result<(), Denied> {
-        let charged = self.charged.take();
-        charged.map_or(Ok(()), |(verb, name)| self.guard.charge(self.rights, verb, &name))
+        let uses = std::mem::take(&mut self.uses);
+        if uses.is_empty() { Ok(()) } else { self.guard.charge(self.rights, &uses) }
     }
 
     /// Forgets an operation that is not run.
     pub fn discard(&mut self) {
-        self.charged = None;
+        self.uses.clear();
     }
 
     /// Records a denial that does not fail the request.
@@ -130,9 +130,8 @@ impl<'a> Inspection<'a> {
     }
 
     fn note(&mut self, verb: Verb, name: &[u8]) {
-        let replaces = |(first, _): &(Verb, Bytes)| *first == Verb::Read && verb == Verb::Write;
-        if self.is_metered && self.charged.as_ref().is_none_or(replaces) {
-            self.charged = Some((verb, Bytes::copy_from_slice(name)));
+        if self.is_metered {
+            self.uses.push((verb, Bytes::copy_from_slice(name)));
         }
     }
 }

@@ -25,7 +25,8 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Counts one operation.
+    /// Counts one operation, which uses these names: once for each identity, and once for each
+    /// prefix that any of its keys has.
     ///
     /// # Errors
     ///
@@ -34,33 +35,40 @@ impl Meter {
         &mut self,
         now: Time,
         rights: &Rights,
-        verb: Verb,
-        name: &[u8],
+        uses: &[(Verb, impl AsRef<[u8]>)],
     ) -> Result<(), Denied> {
         if self.identities.len() + self.prefixes.len() > BUCKETS_MAX {
             *self = Self::default();
         }
-        let is_key = verb.object() == Object::Key;
-        let quotas = rights.grants().next().filter(|_| is_key).map(|it| &it.of_prefixes.rates);
-        let of_prefixes = || quotas.into_iter().flat_map(move |rates| rates.of(name));
-        let of_identities = || rights.all().filter_map(|it| Some((it, it.grants()?.rate?)));
+        let uses = uses.iter().map(|(verb, name)| (*verb, name.as_ref()));
+        // A denial names the first write, if there is one.
+        let main = uses.clone().min_by_key(|(verb, _)| *verb != Verb::Write);
+        let (Some(caller), Some((verb, name))) = (rights.all().next(), main) else { return Ok(()) };
         let is_empty = |bucket: Option<&Rate>, rate: NonZeroU32| {
             !bucket.copied().unwrap_or_default().take(now, rate)
         };
-        let mut exhausted = of_identities()
-            .find(|(it, rate)| is_empty(self.identities.get(it.identity.name()), *rate))
-            .map(|(limited, _)| limited);
-        if of_prefixes().any(|(prefix, rate)| is_empty(self.prefixes.get(prefix), *rate)) {
-            exhausted = rights.all().next();
+        let mut prefixes = BTreeMap::new();
+        if let Some(grants) = rights.grants().next() {
+            for (verb, key) in uses.filter(|(verb, _)| verb.object() == Object::Key) {
+                for (prefix, rate) in grants.of_prefixes.rates.of(key) {
+                    if is_empty(self.prefixes.get(prefix), *rate) {
+                        return Err(caller.deny(verb, key, Cause::Rate));
+                    }
+                    prefixes.insert(prefix, *rate);
+                }
+            }
         }
-        if let Some(limited) = exhausted {
+        let identities = || rights.all().filter_map(|it| Some((it, it.grants()?.rate?)));
+        let exhausted = identities()
+            .find(|(it, rate)| is_empty(self.identities.get(it.identity.name()), *rate));
+        if let Some((limited, _)) = exhausted {
             return Err(limited.deny(verb, name, Cause::Rate));
         }
-        for (limited, rate) in of_identities() {
+        for (limited, rate) in identities() {
             self.identities.entry(limited.identity.name().clone()).or_default().take(now, rate);
         }
-        for (prefix, rate) in of_prefixes() {
-            self.prefixes.entry(Arc::clone(prefix)).or_default().take(now, *rate);
+        for (prefix, rate) in prefixes {
+            self.prefixes.entry(Arc::clone(prefix)).or_default().take(now, rate);
         }
         Ok(())
     }

@@ -240,7 +240,7 @@ fn a_denied_operation_uses_up_no_other_rate_quota() {
     let mut admitted = |seconds, who, key: &str| {
         let (now, rights) =
             (Time::from_start(Duration::from_secs(seconds)), policy.rights(&client(who)));
-        (0..500).filter(|_| meter.charge(now, &rights, Verb::Write, key.as_bytes()).is_ok()).count()
+        (0..500).filter(|_| meter.charge(now, &rights, &[(Verb::Write, key)]).is_ok()).count()
     };
     assert_eq!(admitted(1, "slow", "hot/a"), 2);
     assert_eq!(admitted(1, "fast", "hot/b"), 8);

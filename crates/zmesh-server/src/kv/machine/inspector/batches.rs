@@ -68,21 +68,23 @@ impl Check<'_, '_> {
                 self.inspection.require_some(Read, b"", b"")
             }
             Need::Prefix(verb, prefix) => self.range(verb, &KeyRange::prefix(prefix.to_vec())),
-            Need::Script(key) => self.script(key),
+            Need::Script(keys) => self.script(keys),
         })
     }
 
-    /// A script may do whatever its caller may. It is charged to its first key.
-    fn script(&mut self, key: Option<&[u8]>) -> Result<(), Denied> {
+    /// A script may do whatever its caller may. It is charged to the keys that it declares.
+    fn script(&mut self, keys: &[Bytes]) -> Result<(), Denied> {
         let rights = self.rights();
         self.restrict_reads();
         self.restrict_writes();
         self.limit_all();
         let verb = if rights.overlaps_range(Write, b"", b"") { Write } else { Read };
-        match key.filter(|key| rights.allows(verb, key)) {
-            Some(key) => self.inspection.require(verb, key),
-            None => self.inspection.require_some(verb, b"", b""),
+        self.inspection.require_some(verb, b"", b"")?;
+        for key in keys {
+            let verb = [Write, Read].into_iter().find(|verb| rights.allows(*verb, key));
+            verb.map_or(Ok(()), |verb| self.inspection.require(verb, key))?;
         }
+        Ok(())
     }
 }
 

@@ -23,8 +23,8 @@ pub(in crate::kv::machine) enum Need<'a> {
     Listing,
     /// All keys with this prefix.
     Prefix(Verb, &'a [u8]),
-    /// It uses scripts, whose calls are checked as they are made. This is their first key.
-    Script(Option<&'a [u8]>),
+    /// It uses scripts, whose calls are checked as they are made. These are its declared keys.
+    Script(&'a [Bytes]),
 }
 
 const READ: &[Verb] = &[Read];
@@ -132,9 +132,9 @@ fn of_no_key<'a>(name: &str, args: &mut Args<'a>) -> Vec<Need<'a>> {
         "swapdb" => vec![Need::Prefix(Write, b""), Need::Prefix(Read, b""), Need::Listing],
         "eval" | "eval_ro" | "evalsha" | "evalsha_ro" => {
             let keys = args.word().and_then(|_| args.keys()).unwrap_or_default();
-            vec![Need::Script(keys.first().map(|key| &key[..]))]
+            vec![Need::Script(keys)]
         }
-        "script" if args.option(&["EXISTS", "LOAD"]).is_some() => vec![Need::Script(None)],
+        "script" if args.option(&["EXISTS", "LOAD"]).is_some() => vec![Need::Script(&[])],
         _ => vec![Need::Administrator],
     }
 }
