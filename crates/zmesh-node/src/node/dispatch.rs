@@ -98,6 +98,8 @@ pub(crate) struct Dispatcher {
     handoff: Option<Handoff>,
     /// Outcomes of handlers that completed immediately, not yet passed to the core.
     outcomes: Vec<(ReplyTo, Outcome)>,
+    /// The last sender that was found to have the right to call a subject, and that subject.
+    last_allowed: (Sender, Vec<u8>),
     /// Reused for the handlers of one message.
     found: Vec<Handler>,
     /// When the last request handler of this turn finished. Reused as the next handler's start time
@@ -122,6 +124,7 @@ impl Dispatcher {
             recent: None,
             payloads: Payloads::new(limits),
             outcomes: Vec::new(),
+            last_allowed: Default::default(),
             found: Vec::new(),
             ended: None,
         }
@@ -232,8 +235,16 @@ impl Dispatcher {
 
     /// Checks that a sender may call a subject, and charges its rate quota.
     #[inline]
-    fn admit(&self, sender: &Sender, subject: &Subject) -> Result<(), HandlerError> {
-        Ok(self.shared.guard.admit(sender.rights(), access::Verb::Call, subject.as_bytes())?)
+    fn admit(&mut self, sender: &Sender, subject: &Subject) -> Result<(), HandlerError> {
+        let (guard, rights, subject) = (&self.shared.guard, sender.rights(), subject.as_bytes());
+        let (last, last_subject) = &mut self.last_allowed;
+        if rights.is_unrestricted() || (sender.is_clone_of(last) && subject == *last_subject) {
+            return Ok(guard.charge(rights, &[(access::Verb::Call, subject)])?);
+        }
+        guard.admit(rights, access::Verb::Call, subject)?;
+        last.clone_from(sender);
+        subject.clone_into(last_subject);
+        Ok(())
     }
 
     /// Whether a handler that serves on behalf of others still may.

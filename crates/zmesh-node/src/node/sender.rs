@@ -43,6 +43,12 @@ pub(super) struct Origin {
 }
 
 impl Sender {
+    /// Whether both are clones of one value, and so have the same rights.
+    #[inline]
+    pub(super) fn is_clone_of(&self, other: &Self) -> bool {
+        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
+    }
+
     /// The sender of a message from `identity`, which is `None` for a trusted node without a name.
     pub(super) fn new(origin: Origin, identity: Option<Identity>, policy: &Policy) -> Self {
         let (mut role, mut all) = (Role::Peer, Vec::new());

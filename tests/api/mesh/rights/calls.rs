@@ -26,6 +26,24 @@ async fn receiver_checks_the_owner_of_the_key_on_existing_links() {
 }
 
 #[tokio::test]
+async fn allowed_message_does_not_admit_one_that_differs_in_anything() {
+    let mesh = Mesh::start();
+    let (hub, app, mole) =
+        (&mesh.hub, mesh.join("app", "app").await, mesh.join("mole", "mole").await);
+    enforce(hub, &["app call who.a", "app serve note"]);
+    ask(&app, "hub", "who.a").await.unwrap();
+    assert_denied(ask(&mole, "hub", "who.a").await, "mole may not call");
+    assert_denied(ask(&app, "hub", "who.b").await, "app may not call");
+    hub.tick("app", "note", &()).unwrap();
+    assert!(hub.tick("mole", "note", &()).is_err() && hub.tick("app", "other", &()).is_err());
+    assert!(hub.on_behalf_of(client("mole")).tick("app", "note", &()).is_err());
+
+    enforce(hub, &[]);
+    assert_denied(ask(&app, "hub", "who.a").await, "app may not call");
+    assert!(hub.tick("app", "note", &()).is_err());
+}
+
+#[tokio::test]
 async fn denied_ticks_reach_no_handler() {
     let mesh = Mesh::start();
     let app = mesh.join("app", "app").await;

@@ -36,6 +36,16 @@ pub(super) struct Senders {
     /// The number of changes of the policy and the allow-list.
     epoch: u64,
     cache: RefCell<Cache>,
+    last_allowed: Allowed,
+}
+
+/// A message to a neighbour that passed the checks. A run of such messages is checked once.
+#[derive(Debug, Default)]
+struct Allowed {
+    /// The revision of the peer table at the check.
+    revision: Option<u64>,
+    to: String,
+    subject: String,
 }
 
 #[derive(Debug, Default)]
@@ -236,9 +246,28 @@ impl<T> Core<T> {
         }
     }
 
-    fn check_rights(&self, to: &str, subject: &str, behalf: Option<&Behalf>) -> Result<(), Denied> {
+    #[inline]
+    fn check_rights(
+        &mut self,
+        to: &str,
+        subject: &str,
+        behalf: Option<&Behalf>,
+    ) -> Result<(), Denied> {
+        let (last, revision) = (&self.senders.last_allowed, Some(self.peers.revision()));
+        if behalf.is_none() && last.revision == revision && last.to == to && last.subject == subject
+        {
+            return Ok(());
+        }
         self.senders.own.of(behalf).check(Verb::Call, subject)?;
-        self.restricted(to).map_or(Ok(()), |server| server.rights().check(Verb::Serve, subject))
+        self.restricted(to).map_or(Ok(()), |server| server.rights().check(Verb::Serve, subject))?;
+        // The first hop to any other node can change within a revision.
+        if behalf.is_none() && self.peers.route(to).is_some() {
+            let last = &mut self.senders.last_allowed;
+            last.revision = revision;
+            to.clone_into(&mut last.to);
+            subject.clone_into(&mut last.subject);
+        }
+        Ok(())
     }
 
     #[cold]

@@ -28,7 +28,7 @@ impl Dispatcher {
     }
 
     /// Replaces subject and payload by those of the call, and returns its handler and stream id.
-    fn unwrap(&self, delivery: &mut Delivery) -> Result<(Handler, u64), HandlerError> {
+    fn unwrap(&mut self, delivery: &mut Delivery) -> Result<(Handler, u64), HandlerError> {
         let malformed = |_| {
             HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/internals/calls.md")
         };
