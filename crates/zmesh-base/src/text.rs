@@ -71,6 +71,13 @@ impl Encoding {
     }
 }
 
+/// Prepares the contents of a PEM file for a parser, which would not skip a byte order mark.
+pub fn pem(contents: Vec<u8>) -> Zeroizing<Vec<u8>> {
+    let mut pem = Zeroizing::new(contents);
+    pem.retain(|byte| matches!(byte, 1..=0x7F));
+    pem
+}
+
 /// Decodes a file that starts with an ASCII character, as all files that zmesh reads do. The result
 /// has `\n` line endings and no byte order mark.
 ///

@@ -105,10 +105,9 @@ fn tls(settings: &Settings) -> Result<TlsConfig, String> {
 }
 
 fn read_pem<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, String> {
-    let mut pem = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    // PEM is ASCII, and its parser does not skip a byte order mark.
-    pem.retain(u8::is_ascii);
-    parse(&pem).ok_or_else(|| format!("{}: not a PEM file of the expected kind", path.display()))
+    let contents = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    parse(&zmesh_base::text::pem(contents))
+        .ok_or_else(|| format!("{}: not a PEM file of the expected kind", path.display()))
 }
 
 fn certificates(pem: &[u8]) -> Option<Vec<Certificate<'static>>> {
@@ -144,18 +143,5 @@ impl HttpClient for Client {
             let body = answer.body_mut().read_to_vec()?;
             Ok(answer.map(|_read| body.into()))
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pem_files_may_have_byte_order_marks_and_crlf() {
-        let pem = "\u{feff}-----BEGIN CERTIFICATE-----\r\nAAAA\r\n-----END CERTIFICATE-----\r\n";
-        let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&file, pem.repeat(2)).unwrap();
-        assert_eq!(read_pem(file.path(), certificates).unwrap().len(), 2);
     }
 }

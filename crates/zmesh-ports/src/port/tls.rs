@@ -13,15 +13,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 #[expect(deprecated, reason = "mesh links are not post-quantum secure either")]
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::{self, CertificateError, RootCertStore, ServerConfig};
 use zeroize::Zeroizing;
 
 use super::security::Security;
+use zmesh_base::time::Wall;
 
 /// The interval at which the files are read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,10 +43,16 @@ struct Files {
 }
 
 struct State {
-    acceptor: TlsAcceptor,
+    current: Loaded,
     /// The result of the last read, and whether it has been acted on.
     last: Result<Contents, String>,
     is_handled: bool,
+}
+
+struct Loaded {
+    acceptor: TlsAcceptor,
+    /// The end of the certificate's validity, until it has been reported.
+    expiry: Option<UnixTime>,
 }
 
 #[derive(Eq, PartialEq)]
@@ -67,19 +75,23 @@ impl Certificate {
         };
         let files = Files { chain, key, client_ca, protocols };
         let contents = files.read().map_err(io::Error::other)?;
-        let acceptor = files.parse(&contents).map_err(io::Error::other)?;
-        let state = State { acceptor, last: Ok(contents), is_handled: true };
+        let current = files.parse(&contents).map_err(io::Error::other)?;
+        let state = State { current, last: Ok(contents), is_handled: true };
         Ok(Some(Self { files, state: Mutex::new(state) }))
     }
 
     /// Returns an acceptor for the latest valid certificate.
     pub(super) fn acceptor(&self) -> TlsAcceptor {
-        self.state.lock().acceptor.clone()
+        self.state.lock().current.acceptor.clone()
     }
 
-    /// Picks up renewals. Open connections keep their session.
+    /// Picks up renewals, and reports an expiry. Open connections keep their session.
     pub(super) async fn follow(self: Arc<Self>, port: &'static str) {
         loop {
+            if self.take_expiry(Wall::system().unix_ms()).is_some() {
+                let file = self.files.chain.display();
+                tracing::warn!(port, %file, "the TLS certificate has expired; replace the file");
+            }
             sleep(RELOAD_INTERVAL).await;
             match self.reload() {
                 Some(Ok(())) => tracing::info!(port, "reloaded the TLS certificate"),
@@ -93,6 +105,11 @@ impl Certificate {
         }
     }
 
+    /// Returns the expiry of each certificate once, when it has passed.
+    fn take_expiry(&self, unix_ms: u64) -> Option<UnixTime> {
+        self.state.lock().current.expiry.take_if(|expiry| expiry.as_secs() < unix_ms / 1_000)
+    }
+
     /// Reads the files. Returns an outcome once for each change that has settled.
     fn reload(&self) -> Option<Result<(), String>> {
         let (read, state) = (self.files.read(), &mut *self.state.lock());
@@ -103,8 +120,8 @@ impl Certificate {
         if std::mem::replace(&mut state.is_handled, true) {
             return None;
         }
-        let acceptor = read.and_then(|contents| self.files.parse(&contents));
-        Some(acceptor.map(|acceptor| state.acceptor = acceptor))
+        let loaded = read.and_then(|contents| self.files.parse(&contents));
+        Some(loaded.map(|loaded| state.current = loaded))
     }
 }
 
@@ -115,8 +132,9 @@ impl Files {
         Ok(Contents { chain, key, client_ca })
     }
 
-    fn parse(&self, contents: &Contents) -> Result<TlsAcceptor, String> {
+    fn parse(&self, contents: &Contents) -> Result<Loaded, String> {
         let chain = certificates(&self.chain, &contents.chain)?;
+        let expiry = chain.first().and_then(expiry);
         let key = PrivateKeyDer::from_pem_slice(&contents.key);
         let key = key.map_err(|error| file_error(&self.key, &error))?;
         #[expect(deprecated, reason = "mesh links are not post-quantum secure either")]
@@ -148,21 +166,31 @@ impl Files {
             }
         })?;
         config.alpn_protocols = self.protocols.iter().map(|name| name.to_vec()).collect();
-        Ok(TlsAcceptor::from(Arc::new(config)))
+        Ok(Loaded { acceptor: TlsAcceptor::from(Arc::new(config)), expiry })
     }
 }
 
 fn read_pem(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
-    let mut pem = Zeroizing::new(std::fs::read(path).map_err(|error| file_error(path, &error))?);
-    // PEM is ASCII, and its parser does not skip a byte order mark.
-    pem.retain(u8::is_ascii);
-    Ok(pem)
+    std::fs::read(path).map(zmesh_base::text::pem).map_err(|error| file_error(path, &error))
 }
 
 fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let all = all.map_err(|error| file_error(path, &error))?;
     if all.is_empty() { Err(file_error(path, &"contains no PEM certificate")) } else { Ok(all) }
+}
+
+/// The end of a certificate's validity. rustls reveals it only in the error of a later verification.
+fn expiry(certificate: &CertificateDer<'_>) -> Option<UnixTime> {
+    let parsed = ParsedCertificate::try_from(certificate).ok()?;
+    let (roots, never) = (RootCertStore::empty(), UnixTime::since_unix_epoch(Duration::MAX));
+    match verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], never, &[]) {
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
+            not_after,
+            ..
+        })) => Some(not_after),
+        Ok(()) | Err(_) => None,
+    }
 }
 
 fn file_error(path: &Path, error: &dyn std::fmt::Display) -> String {
@@ -172,6 +200,24 @@ fn file_error(path: &Path, error: &dyn std::fmt::Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Valid until 28 December 2026, 07:35:07 UTC.
+    const CERTIFICATE: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBLDCB36ADAgECAhQcdmHpdvpUwJa7wziMTxKgYERH/DAFBgMrZXAwDDEKMAgG
+A1UEAwwBYTAeFw0yNjEyMjcwNzM1MDdaFw0yNjEyMjgwNzM1MDdaMAwxCjAIBgNV
+BAMMAWEwKjAFBgMrZXADIQBvSuAfPHDwH2BeEXmilcVTve15rcl2rKmyXmTYw1x7
+AqNTMFEwHQYDVR0OBBYEFOZ3N94e4p0Pxvytg030UY27cwonMB8GA1UdIwQYMBaA
+FOZ3N94e4p0Pxvytg030UY27cwonMA8GA1UdEwEB/wQFMAMBAf8wBQYDK2VwA0EA
+k53hWoMAVgJJSvWNMMscIJj2i+Oyj6bXTO5+URZqNCkiFhsNCb0GeUkR96wRMbQc
+o51AgcaIEmo+3do7Uy4LAA==
+-----END CERTIFICATE-----";
+
+    #[test]
+    fn expiry_is_read_from_the_certificate() {
+        let certificate = CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap();
+        assert_eq!(expiry(&certificate).map(|it| it.as_secs()), Some(1_798_443_307));
+    }
 
     #[test]
     fn pem_files_may_have_byte_order_marks_and_crlf() {

@@ -83,9 +83,7 @@ impl HttpService for Connector {
 }
 
 fn roots(path: &str) -> Result<RootCerts, String> {
-    let mut pem = std::fs::read(path).map_err(|error| error.to_string())?;
-    // PEM is ASCII, and its parser does not skip a byte order mark.
-    pem.retain(u8::is_ascii);
+    let pem = zmesh_base::text::pem(std::fs::read(path).map_err(|error| error.to_string())?);
     let mut all = Vec::new();
     for item in parse_pem(&pem) {
         if let PemItem::Certificate(certificate) = item.map_err(|error| error.to_string())? {
@@ -109,18 +107,4 @@ fn error_code(body: &[u8]) -> String {
     let body = String::from_utf8_lossy(body);
     let (_, rest) = body.split_once("<Code>").unwrap_or_default();
     rest.chars().take_while(char::is_ascii_alphanumeric).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pem_files_may_have_byte_order_marks_and_crlf() {
-        let pem = "\u{feff}-----BEGIN CERTIFICATE-----\r\nAAAA\r\n-----END CERTIFICATE-----\r\n";
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, pem.repeat(2)).unwrap();
-        let found = roots(file.path().to_str().unwrap()).unwrap();
-        assert!(matches!(found, RootCerts::Specific(all) if all.len() == 2));
-    }
 }
