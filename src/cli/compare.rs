@@ -2,6 +2,9 @@
 //!
 //! It commits a mark, which is a no-op entry. Every member hashes its state as of that entry, and
 //! the hashes are compared. This works under load and costs one pass over the state.
+//!
+//! A member has no hash for a mark that it applied while it was hashing for an earlier one, or that
+//! it got as part of a snapshot. So marks are repeated until all members have a hash for one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +23,16 @@ use super::{Connect, Context};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of a request to one member.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for all hashes before the second mark. The wait doubles with each mark.
+const FIRST_WAIT: Duration = Duration::from_secs(2);
+
+/// A committed mark, and the hashes that members have reported for it.
+struct Mark<'a> {
+    service: &'a str,
+    index: u64,
+    members: Vec<NodeId>,
+    found: BTreeMap<NodeId, HashAt>,
+}
 
 /// Compares the replicas of every service.
 pub(super) async fn run(connect: &Connect, context: &Context) -> Result<(), Failure> {
@@ -40,26 +53,46 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
             .next("see `zmesh status --all`"));
     }
     // All members are polled concurrently, so that a silent one takes no time from the others.
-    let (mut marks, mut polls) = (Vec::new(), JoinSet::new());
-    for (number, service) in services.iter().enumerate() {
-        let admin = Admin::new(&client.node, service);
-        let (index, members) = mark(client, &admin).await?;
-        for node in members.iter().cloned() {
-            let admin = admin.clone();
-            polls.spawn(async move { (number, hash_at(&admin, &node, index).await, node) });
+    let (mut marks, mut polls, mut wait) = (Vec::new(), JoinSet::new(), FIRST_WAIT);
+    loop {
+        for service in &services {
+            if is_complete(&marks, service) {
+                continue;
+            }
+            let admin = Admin::new(&client.node, service);
+            let (index, members) = match mark(client, &admin).await {
+                Ok(marked) => marked,
+                Err(failure) if wait == FIRST_WAIT => return Err(failure),
+                Err(_) => continue,
+            };
+            for node in members.iter().cloned() {
+                let (number, admin) = (marks.len(), admin.clone());
+                polls.spawn(async move { (number, hash_at(&admin, &node, index).await, node) });
+            }
+            marks.push(Mark { service, index, members, found: BTreeMap::new() });
         }
-        marks.push((service, index, members, BTreeMap::new()));
+        let left = client.time_left().saturating_sub(POLL_INTERVAL);
+        let collect = async {
+            while !services.iter().all(|service| is_complete(&marks, service))
+                && let Some(Ok((number, at, node))) = polls.join_next().await
+            {
+                marks[number].found.insert(node, at);
+            }
+        };
+        if tokio::time::timeout(left.min(wait), collect).await.is_ok() || left <= wait {
+            break;
+        }
+        wait *= 2;
     }
-    let collect = async {
-        while let Some(Ok((number, at, node))) = polls.join_next().await {
-            marks[number].3.insert(node, at);
-        }
-    };
-    drop(tokio::time::timeout(client.time_left().saturating_sub(POLL_INTERVAL), collect).await);
-    let all = marks
-        .iter()
-        .flat_map(|(service, index, members, found)| rows(service, *index, members, found));
-    Ok(all.collect())
+    let best = services.iter().filter_map(|service| {
+        marks.iter().filter(|it| it.service == service).max_by_key(|it| it.found.len())
+    });
+    Ok(best.flat_map(|it| rows(it.service, it.index, &it.members, &it.found)).collect())
+}
+
+/// Whether all members of a service have reported their hash for the same mark.
+fn is_complete(marks: &[Mark<'_>], service: &str) -> bool {
+    marks.iter().any(|it| it.service == service && it.found.len() == it.members.len())
 }
 
 /// Commits a mark. Returns its index and the members.

@@ -156,7 +156,7 @@ fn corrupt_member_of_three_rejoins_and_counts_for_the_quorum() {
 
 /// The member that is down must not use up the time for the others, or for later services.
 #[test]
-fn online_check_calls_only_the_stopped_member_silent() {
+fn online_check_calls_only_a_stopped_member_silent_and_waits_for_its_return() {
     let served = Served::start(&["--data-dir", "data", "--members", "a,b,c", "--log-groups", "1"]);
     let (_second, third) = (Joined::member(&served, "b"), Joined::member(&served, "c"));
     for write in [&["kv", "set", "colour", "green"][..], &["log", "append", "orders", "tea"]] {
@@ -166,6 +166,14 @@ fn online_check_calls_only_the_stopped_member_silent() {
     let compared = served.run_within("6s", &["check", "--online"]);
     let silent = "no response from c of kv, c of log0 in time";
     assert!(compared.stderr.contains(silent), "{}", compared.stderr);
+
+    // It applies the marks of all checks together, and so has no hash for the later ones.
+    let mut second = served.command(&["check", "--online"]);
+    let compared = std::thread::spawn(move || finish(&mut second));
+    assert_ne!(served.run_within("2s", &["check", "--online"]).exit, 0);
+    let _third = Joined::member(&served, "c");
+    let compared = compared.join().unwrap();
+    assert_eq!(compared.exit, 0, "{}", compared.stderr);
 }
 
 #[test]
