@@ -570,16 +570,17 @@ impl<M: Machine> Driver<M> {
     fn announce_in_sync(&self, in_sync: InSync) {
         let (members, lagging) = (&in_sync.members, &in_sync.lagging);
         match in_sync.is_under_replicated() {
-            true => tracing::warn!(?members, ?lagging, "under-replicated"),
+            true => tracing::warn!(group = self.name, ?members, ?lagging, "under-replicated"),
             // Another replica is the leader.
             false if members.is_empty() => {}
-            false => tracing::info!(?members, "all voters are in sync"),
+            false => tracing::info!(group = self.name, ?members, "all voters are in sync"),
         }
         self.shared.in_sync.send_replace(in_sync);
     }
 
     fn announce(&self, event: Event) {
-        tracing::info!(role = ?event.role, term = event.term, leader = ?event.leader, "leadership");
+        let group = self.name;
+        tracing::info!(group, role = ?event.role, term = event.term, leader = ?event.leader, "leadership");
         let role = match event.role {
             Role::Leader => Some("leader".to_owned()),
             Role::Candidate | Role::Follower => None,
