@@ -199,8 +199,9 @@ async fn rolling_upgrade_leaves_no_outcome_unknown() {
         eprintln!("skipped: ZMESH_CHAOS_OLDER does not name the binary of an older build");
         return;
     };
-    let mut scenario =
-        Scenario::start("upgrade", Requirements { older: true, ..Requirements::default() }).await;
+    // With keys, the links change between CURVE and TLS along the way.
+    let requirements = Requirements { older: true, keys: true, ..Requirements::default() };
+    let mut scenario = Scenario::start("upgrade", requirements).await;
     let mut attempts = Attempts::new("an outcome is unknown");
     let all_but_one = 1..scenario.cluster.count();
     for _ in 0..rounds(1) {

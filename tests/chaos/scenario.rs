@@ -70,6 +70,8 @@ pub(crate) fn older_build() -> Option<PathBuf> {
 pub(crate) struct Requirements {
     /// Whether the members use the libzmq transport. The clients never do.
     pub(crate) libzmq: bool,
+    /// Whether the links are encrypted.
+    pub(crate) keys: bool,
     pub(crate) proxies: bool,
     pub(crate) shims: bool,
     pub(crate) files_max: Option<u32>,
@@ -100,6 +102,9 @@ impl Scenario {
         }
         let mut cluster = Processes::describe(count, &flags);
         cluster.files_max = requirements.files_max;
+        if requirements.keys {
+            cluster.generate_keys();
+        }
         let (mut proxies, mut shims) = (BTreeMap::new(), Vec::new());
         if requirements.proxies {
             for (from, to) in pairs(count) {
