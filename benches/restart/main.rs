@@ -4,7 +4,7 @@
 //! small or few large entries. The baseline reads and checksums the same files. They are in the
 //! page cache, as after a process crash. After a power failure, disk read time comes on top.
 //!
-//! `member`: three processes and a topic of a given size. One member is killed and restarted, to
+//! `member`: three processes with keys and a topic of a given size. One is killed and restarted, to
 //! measure its memory and the times until it is ready and until it has applied everything. Then it
 //! is killed again while the same amount is written once more, to measure its catch-up speed and
 //! the effect on concurrent writers.

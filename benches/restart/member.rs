@@ -40,7 +40,11 @@ pub(super) async fn run(sizes: &[u64]) {
 }
 
 async fn measure(size: u64) {
-    let mut cluster = Processes::start_with(3, &["--log-groups", "1"]).await;
+    let mut cluster = Processes::describe(3, &["--log-groups", "1"]);
+    cluster.generate_keys();
+    for number in 0..cluster.count() {
+        cluster.spawn(number).await;
+    }
     let node = cluster.client("client", 0).await;
     let topic = Log::new(&node).with_timeout(DEADLINE).topic("topic");
     fill(&topic, size).await;
