@@ -142,37 +142,6 @@ async fn burst_for_a_quick_handler_drops_no_ticks_however_small_the_queues() {
     }
 }
 
-/// This saves the main thread of `#[tokio::main]` the time that a worker needs to wake up.
-#[test]
-fn main_thread_sends_its_request_without_a_worker() {
-    let runtime =
-        || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let (ours, theirs) = (runtime().unwrap(), runtime().unwrap());
-    let server = async { Node::builder("server").bind("tcp://127.0.0.1:0").start().unwrap() };
-    let server = theirs.block_on(server);
-    let (record, recorded) = std::sync::mpsc::channel();
-    let note = move |_: Peer, number: u32| {
-        record.send(number).unwrap();
-        std::future::ready(Ok::<_, HandlerError>(()))
-    };
-    theirs.block_on(async { server.serve("note", note).unwrap() });
-    let client = ours.block_on(joined(client_of("client", &server)));
-    // If the node has other work at that moment, it sends the request later.
-    let arrives_early = |number: u32| {
-        let barrier = Arc::new(Barrier::new(2));
-        let worker = Arc::clone(&barrier);
-        ours.spawn(async move { (worker.wait(), worker.wait()) });
-        barrier.wait();
-        let reply = client.request::<_, ()>("server", "note", &number).into_future();
-        let is_early = recorded.recv_timeout(DEADLINE / 30).is_ok();
-        barrier.wait();
-        assert_eq!(ours.block_on(bounded(reply)), Ok(()));
-        recorded.try_iter().for_each(drop);
-        is_early
-    };
-    assert!((0..30).any(arrives_early));
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn requests_of_concurrent_tasks_share_frames() {
     let (client, server) = pair().await;

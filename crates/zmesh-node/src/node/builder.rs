@@ -392,7 +392,7 @@ impl Builder {
         let clock = Clock::start();
         let memory = Memory::new(self.memory_max, system_bytes_max(self.payload_bytes_max));
         let core = self.core(clock, identity, &memory, rng);
-        let shared = Arc::new(Shared::new(clock, core, self.events_max, runtime));
+        let shared = Arc::new(Shared::new(clock, core, self.events_max, runtime.clone()));
         let (finish, finished) = watch::channel(false);
         for seed in seeds {
             shared.with(|core, now| core.connect(now, seed))?;
@@ -414,7 +414,7 @@ impl Builder {
         };
         let handle = Arc::new(handle(Some(Arc::new(handle(None)))));
         let node = Node { handle, headers: Headers::new(), behalf: None };
-        Driver::new(node.weak(), transport, self.queue, busy_poll, finish).spawn();
+        runtime.spawn(Driver::new(node.weak(), transport, self.queue, busy_poll, finish));
         Ok(node)
     }
 

@@ -35,7 +35,7 @@ impl Node {
         let (shared, (caller, receiver)) = (Arc::clone(&self.handle.shared), oneshot::channel());
         let ticket = Ticket::Caller(caller);
         let sent =
-            shared.request(|core, now| core.request(now, to.as_str(), message, timeout, ticket));
+            shared.with(|core, now| core.request(now, to.as_str(), message, timeout, ticket));
         Ok(InFlight { request: sent.map_err(|(_, error)| error)?, shared, receiver })
     }
 

@@ -125,7 +125,7 @@ impl<R> Request<R> {
             Some(mark) => Ticket::Watched(caller, mark),
             None => Ticket::Caller(caller),
         };
-        let sent = shared.request(|core, now| {
+        let sent = shared.with(|core, now| {
             let announces = |announced| core.peers().announces(&to, announced);
             if self.provided.as_ref().and_then(announces) == Some(false) {
                 return Err(RequestError::NoNodesMatchFilter);

@@ -4,8 +4,6 @@
 //! dedicated thread would cost two wake-ups for every message. The driver works in turns of limited
 //! size and yields between them, so that a flood of messages does not starve other tasks.
 
-mod task;
-
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
@@ -246,7 +244,7 @@ impl Driver {
         if state.core.has_work() {
             return false;
         }
-        (state.waker, state.has_sent) = (Some(cx.waker().clone()), false);
+        state.waker = Some(cx.waker().clone());
         let due = state.core.poll_timeout();
         state.wakes_at = due;
         drop(state);

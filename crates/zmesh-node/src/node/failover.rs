@@ -37,7 +37,7 @@ impl Failover {
         let with_self = shared.counts(filter, Some(choice), Verb::Request, &self.subject);
         let message = self.body.message(&self.subject, self.system);
         let tried = &mut self.tried;
-        let sent = shared.request(|core, now| {
+        let sent = shared.with(|core, now| {
             let mut refused = match core.is_stopped() {
                 true => RequestError::Stopped,
                 false => RequestError::NoNodesMatchFilter,

@@ -1,8 +1,8 @@
 //! Shell: The state shared by a node's handles and its [driver](super::driver): the core behind a
 //! lock, and the driver's waker.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -50,17 +50,12 @@ impl Ticket {
     }
 }
 
-/// Writes the queued messages on the calling thread, in place of the driver with this waker.
-type SendNow = Box<dyn Fn(&Waker) + Send + Sync>;
-
 /// The state shared by a node's handles and its driver.
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
     pub(crate) guard: Arc<Guard>,
     pub(super) lifecycle: Lifecycle,
     state: Mutex<State>,
-    /// Set on a multi-thread runtime.
-    pub(super) send_now: OnceLock<SendNow>,
     pub(crate) registry: RwLock<Registry>,
     /// Notified when the servers in the registry change.
     pub(super) served_changed: Notify,
@@ -87,8 +82,6 @@ pub(super) struct State {
     burst: Option<Burst>,
     /// The driver's waker, while it sleeps.
     pub(super) waker: Option<Waker>,
-    /// Whether a caller has written a request itself since the driver fell asleep.
-    pub(super) has_sent: bool,
     /// When the driver's timer fires.
     pub(super) wakes_at: Option<Time>,
     /// The pause set by [`Node::expect_pause`](super::Node::expect_pause), until the driver's next
@@ -124,11 +117,9 @@ impl Shared {
                 core,
                 burst: None,
                 waker: None,
-                has_sent: false,
                 wakes_at: None,
                 pause: None,
             }),
-            send_now: OnceLock::new(),
             registry: RwLock::default(),
             served_changed: Notify::new(),
             rights_changed: watch::Sender::new(()),
@@ -252,26 +243,6 @@ impl Shared {
     pub(crate) fn with<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
         let mut state = self.lock();
         let result = call(&mut state.core, self.clock.now());
-        self.wake_if_due(state);
-        result
-    }
-
-    /// Like [`with`](Self::with), for a call that queues a request. A caller outside the runtime's
-    /// tasks writes the request itself if the driver sleeps. Its further requests wake the driver,
-    /// so that they are batched.
-    pub(crate) fn request<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
-        let mut state = self.lock();
-        let result = call(&mut state.core, self.clock.now());
-        if let Some(send_now) = self.send_now.get()
-            && !state.has_sent
-            && tokio::task::try_id().is_none()
-            && let Some(driver) = state.waker.clone()
-        {
-            state.has_sent = true;
-            drop(state);
-            send_now(&driver);
-            state = self.lock();
-        }
         self.wake_if_due(state);
         result
     }
