@@ -37,8 +37,6 @@ pub(crate) const LEVEL: u32 = 3;
 pub(super) const REPLIES_BYTES: usize = 128 << 10;
 /// Maximum reply bytes per batch: one maximum-size value plus overhead.
 pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
-/// The number of commands whose keys are prefetched together.
-const PREFETCHED: usize = 32;
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
 const FLUSH_TOO_LARGE: Error =
     Error::new("ERR too many keys to flush in a transaction: send the command outside MULTI");
@@ -83,10 +81,7 @@ fn pipeline(
     replies: &mut Replies,
     scripting: &mut Scripting,
 ) -> End {
-    for (at, words) in commands.iter().enumerate() {
-        if at.is_multiple_of(PREFETCHED) {
-            db.prefetch(commands[at..].iter().take(PREFETCHED).filter_map(|words| words.get(1)));
-        }
+    for words in commands {
         let (mark, published) = (db.draft.mark(), scripting.published.len());
         let reply = call(db, words, Some(scripting));
         if !may_write && db.draft.has_written_since(mark) {

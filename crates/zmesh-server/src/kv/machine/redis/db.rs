@@ -112,11 +112,6 @@ impl<'a> Db<'a> {
         self.end = End::Blocked(Blocked { millis, keys, words: words.to_vec(), index: 0 });
     }
 
-    /// Prefetches strings of the selected database into the CPU cache.
-    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k Bytes>) {
-        self.draft.store.prefetch(keys.map(|key| self.draft.scoped_slice(key)));
-    }
-
     /// Like [`Keyspace::find`], and counts the lookup.
     pub(super) fn find(&mut self, key: &Bytes) -> Option<Object> {
         let found = self.keyspace.find(key);
