@@ -67,6 +67,16 @@ async fn keep_alive(group: Group, consumer: Arc<Consumer>, options: GroupOptions
     }
 }
 
+/// The result of fetching.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Found {
+    Nothing,
+    /// Records, until a fetch was empty.
+    All,
+    /// Records, and there may be more.
+    Part,
+}
+
 /// The task that fetches records until it is stopped, and then leaves the consumer group.
 struct Task {
     group: Arc<Group>,
@@ -104,11 +114,12 @@ impl Task {
                 pause = PAUSE_MIN;
             }
             let was_guess = is_likely && fetched.is_ok();
-            match self.handle_fetch_result(fetched).await {
-                Ok(has_some) => is_likely = has_some,
+            let found = match self.handle_fetch_result(fetched).await {
+                Ok(found) => found,
                 Err(error) => break Err(error),
-            }
-            if is_likely || was_guess {
+            };
+            is_likely = found == Found::Part;
+            if found != Found::Nothing || was_guess {
                 pause = PAUSE_MIN;
                 continue;
             }
@@ -152,10 +163,39 @@ impl Task {
         demand.saturating_sub(u32::try_from(here).unwrap_or(u32::MAX))
     }
 
-    /// Fetches and buffers up to `max` records. Returns whether there were any, and sets
-    /// `index` to the log index of the fetch.
-    async fn fetch(&self, max: u32, index: &mut u64) -> Result<bool, GroupError> {
-        let (group, member) = (self.group.name().to_owned(), self.consumer.member());
+    /// Fetches and buffers up to `max` records, and more while the application wants them. Sets
+    /// `index` to the log index of the last fetch.
+    ///
+    /// The next records are assigned while the previous ones are read, so a busy consumer takes
+    /// part in every commit.
+    async fn fetch(&self, max: u32, index: &mut u64) -> Result<Found, GroupError> {
+        let member = self.consumer.member();
+        let (mut node, mut assigned) = self.assign(member, max, index).await?;
+        if assigned.is_empty() {
+            return Ok(Found::Nothing);
+        }
+        while !assigned.is_empty() {
+            let unread = u32::try_from(assigned.len()).unwrap_or(u32::MAX);
+            let (max, read) =
+                (self.unmet_demand().saturating_sub(unread), self.read(node, member, assigned));
+            if max == 0 || self.out.is_closed() {
+                return read.await.map(|()| Found::Part);
+            }
+            let (read, next) = tokio::join!(read, self.assign(member, max, index));
+            (node, assigned) = read.and(next)?;
+        }
+        Ok(Found::All)
+    }
+
+    /// Has up to `max` records assigned, and returns them in offset order with the node that
+    /// responded. Dropping their tickets releases them.
+    async fn assign(
+        &self,
+        member: u64,
+        max: u32,
+        index: &mut u64,
+    ) -> Result<(NodeId, VecDeque<(Delivered, Ticket)>), GroupError> {
+        let group = self.group.name().to_owned();
         // This expiry errs on the early side: the consumer group starts the ack timeout later, when
         // it assigns the records.
         let expires = self.consumer.node.clock().now() + self.options.ack_timeout;
@@ -166,16 +206,13 @@ impl Task {
         let (node, GroupResponse::Fetched(fetched)) = fetched else {
             return Err(invalid(fetched.0));
         };
-        let has_some = !fetched.is_empty();
         let ticket = |delivered: &Delivered| {
             let Delivered { offset, delivery, .. } = *delivered;
             Ticket::new(Settlement { offset, delivery }, member, expires, self.settler.clone())
         };
-        // On any later failure, dropping the tickets releases the records.
         let mut fetched: Vec<_> = fetched.iter().map(|of| (*of, ticket(of))).collect();
         fetched.sort_by_key(|(delivered, _)| delivered.offset);
-        self.read(node, member, VecDeque::from(fetched)).await?;
-        Ok(has_some)
+        Ok((node, fetched.into()))
     }
 
     /// Reads the assigned records from the topic and buffers them.
@@ -253,12 +290,12 @@ impl Task {
     /// Handles the result of a fetch. Retryable errors do not stop the consumer.
     async fn handle_fetch_result(
         &self,
-        fetched: Result<bool, GroupError>,
-    ) -> Result<bool, GroupError> {
+        fetched: Result<Found, GroupError>,
+    ) -> Result<Found, GroupError> {
         let error = match fetched {
-            Ok(has_some) => return Ok(has_some),
+            Ok(found) => return Ok(found),
             Err(error) if is_unknown(&error) => match self.rejoin().await {
-                Ok(()) => return Ok(false),
+                Ok(()) => return Ok(Found::Nothing),
                 Err(error) => error,
             },
             Err(error) => error,
@@ -270,7 +307,7 @@ impl Task {
         if self.consumer.wanted.load(Ordering::Relaxed) > 0 {
             self.buffer(Err(error)).await;
         }
-        Ok(false)
+        Ok(Found::Nothing)
     }
 
     /// Recovers when a replica does not know the consumer: the replica may be lagging, or the
