@@ -11,7 +11,7 @@ use zmesh::{Builder, Node, RequestError, TickError};
 use zmesh_testkit::bench::usage::Usage;
 
 use crate::process::Server;
-use crate::serve::{COUNT, ECHO, TICK};
+use crate::serve::{COUNT, ECHO, TICK, subjects};
 use crate::{Case, Load, Outcome, Sample};
 
 /// The name of the case that sends to an absent peer.
@@ -25,13 +25,15 @@ const QUEUE_FULL_BACKOFF: Duration = Duration::from_millis(1);
 pub(crate) struct Client {
     server: Server,
     pub(crate) node: Node,
+    /// The number of subjects that the messages of a case use in turn.
+    pub(crate) subjects: usize,
 }
 
 impl Client {
     pub(crate) async fn new(server: Server, client: Builder, transport: Kind) -> Outcome<Self> {
         let node = client.transport_kind(transport).connect(server.address()).start()?;
         node.wait_for_peers(&Filter::any(), 1, Duration::from_secs(10)).await?;
-        Ok(Self { server, node })
+        Ok(Self { server, node, subjects: 1 })
     }
 
     pub(crate) async fn stop(&self) {
@@ -55,9 +57,10 @@ impl Client {
 
     async fn round_trips(&self, payload: Bytes, end: Instant) -> Outcome<(u64, Vec<Duration>)> {
         let mut latencies = Vec::new();
-        let mut before = Instant::now();
+        let (subjects, mut before) = (subjects(ECHO, self.subjects), Instant::now());
         while before < end {
-            self.node.request_raw("server", ECHO, payload.clone()).await?;
+            let subject = &subjects[latencies.len() % subjects.len()];
+            self.node.request_raw("server", subject, payload.clone()).await?;
             let after = Instant::now();
             latencies.push(after - before);
             before = after;
@@ -69,12 +72,12 @@ impl Client {
     async fn window(&self, payload: Bytes, size: usize, time: Duration) -> Outcome<u64> {
         let over = Arc::new(AtomicBool::new(false));
         let mut tasks = tokio::task::JoinSet::new();
-        for _ in 0..size {
+        for subject in subjects(ECHO, self.subjects).into_iter().cycle().take(size) {
             let (node, payload, over) = (self.node.clone(), payload.clone(), Arc::clone(&over));
             tasks.spawn(async move {
                 let mut replies: u64 = 0;
                 while !over.load(Ordering::Relaxed) {
-                    node.request_raw("server", ECHO, payload.clone()).await?;
+                    node.request_raw("server", &subject, payload.clone()).await?;
                     replies += 1;
                 }
                 Ok::<u64, RequestError>(replies)
@@ -91,10 +94,10 @@ impl Client {
 
     async fn ticks(&self, payload: Bytes, end: Instant) -> Outcome<u64> {
         let before = self.counted().await?;
-        let mut sent: u64 = 0;
+        let (subjects, mut sent) = (subjects(TICK, self.subjects), 0_u64);
         while Instant::now() < end {
-            for _ in 0..BATCH {
-                self.tick(&payload).await?;
+            for (_, subject) in (0..BATCH).zip(subjects.iter().cycle()) {
+                self.tick(subject, &payload).await?;
             }
             sent += BATCH;
             tokio::task::yield_now().await;
@@ -107,9 +110,9 @@ impl Client {
     }
 
     /// Sends one tick, waiting for queue capacity if necessary.
-    pub(crate) async fn tick(&self, payload: &Bytes) -> Result<(), TickError> {
+    pub(crate) async fn tick(&self, subject: &str, payload: &Bytes) -> Result<(), TickError> {
         loop {
-            match self.node.tick_raw("server", TICK, payload.clone()) {
+            match self.node.tick_raw("server", subject, payload.clone()) {
                 Err(TickError::Full { .. }) => tokio::time::sleep(QUEUE_FULL_BACKOFF).await,
                 result => return result,
             }

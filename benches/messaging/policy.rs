@@ -1,6 +1,7 @@
 //! The cost of an access policy: two encrypted pairs of nodes, one with 1,000 rules and one without.
 //!
-//! All rules belong to the client, and both of its nodes check them.
+//! All rules belong to the client, and both of its nodes check them. Consecutive messages have
+//! different subjects.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,7 +13,7 @@ use zmesh::{Builder, Node};
 use crate::mesh::Client;
 use crate::process::Server;
 use crate::report::Report;
-use crate::serve::{COUNT, ECHO, TICK};
+use crate::serve::{COUNT, ECHO, SUBJECTS_MAX, TICK, subjects};
 use crate::{Case, Load, Options, Outcome};
 
 const RULES: usize = 1_000;
@@ -55,7 +56,9 @@ async fn pair(options: &Options, rules: usize) -> Outcome<Client> {
     let keys = KeyPair::generate()?;
     let key = keys.public();
     let server = Server::start_with_keys(options, key, rules)?;
-    let client = Client::new(server, Node::builder("client").keys(keys), options.transport).await?;
+    let mut client =
+        Client::new(server, Node::builder("client").keys(keys), options.transport).await?;
+    client.subjects = SUBJECTS_MAX;
     enforce(&client.node, key, rules)?;
     Ok(client)
 }
@@ -77,7 +80,8 @@ fn enforce(node: &Node, client: PublicKey, rules: usize) -> Outcome<()> {
     account.keys.insert(client);
     definition.identities.insert("client".parse()?, account);
     let others = (0..).map(|number| format!("bench.other{number}.*"));
-    for subject in [COUNT, ECHO, TICK].map(str::to_owned).into_iter().chain(others).take(rules) {
+    let used = [subjects(ECHO, SUBJECTS_MAX), subjects(TICK, SUBJECTS_MAX), vec![COUNT.to_owned()]];
+    for subject in used.into_iter().flatten().chain(others).take(rules) {
         definition.rules.insert(format!("client call {subject}").parse()?);
     }
     node.set_policy(Arc::new(Policy::new(definition, SystemTime::now())));

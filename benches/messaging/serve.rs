@@ -16,12 +16,21 @@ pub(crate) const TICK: &str = "bench.tick";
 /// The subject of requests for the number of ticks.
 pub(crate) const COUNT: &str = "bench.count";
 
+/// How many subjects of each kind the server handles.
+pub(crate) const SUBJECTS_MAX: usize = 16;
+
 /// The first byte of a raw echo request.
 pub(crate) const RAW_ECHO: u8 = 0;
 /// The first byte of a raw message that is counted.
 pub(crate) const RAW_TICK: u8 = 1;
 /// The first byte of a raw request for the count.
 pub(crate) const RAW_COUNT: u8 = 2;
+
+/// [`ECHO`] or [`TICK`], followed by its numbered variants.
+pub(crate) fn subjects(first: &str, count: usize) -> Vec<String> {
+    let others = (1..count).map(|number| format!("{first}{number}"));
+    std::iter::once(first.to_owned()).chain(others).collect()
+}
 
 /// Prints the listening address, and serves until standard input closes.
 pub(crate) fn serve(side: Side, options: &Options) -> Outcome<()> {
@@ -73,12 +82,16 @@ async fn serve_mesh(options: Options) -> Outcome<()> {
         None => server.start()?,
     };
     let counted = Arc::new(AtomicU64::new(0));
-    node.on(ECHO).request_raw(|call: Call| async move { Ok(call.payload) })?;
-    let ticks = Arc::clone(&counted);
-    node.on(TICK).tick_raw(move |_: Call| {
-        ticks.fetch_add(1, Ordering::Relaxed);
-        async { Ok::<_, HandlerError>(Bytes::new()) }
-    })?;
+    for subject in subjects(ECHO, SUBJECTS_MAX) {
+        node.on(&subject).request_raw(|call: Call| async move { Ok(call.payload) })?;
+    }
+    for subject in subjects(TICK, SUBJECTS_MAX) {
+        let ticks = Arc::clone(&counted);
+        node.on(&subject).tick_raw(move |_: Call| {
+            ticks.fetch_add(1, Ordering::Relaxed);
+            async { Ok::<_, HandlerError>(Bytes::new()) }
+        })?;
+    }
     node.on(COUNT).request_raw(move |_: Call| {
         let counted = counted.load(Ordering::Relaxed);
         async move { Ok(Bytes::copy_from_slice(&counted.to_le_bytes())) }

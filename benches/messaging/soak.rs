@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use zmesh::RequestError;
 
 use crate::process::Server;
-use crate::serve::ECHO;
+use crate::serve::{ECHO, TICK};
 use crate::{Options, Outcome, Side, mesh};
 
 /// A gap this long is a stall.
@@ -106,7 +106,7 @@ async fn ticks(client: &mesh::Client, options: &Options) -> Outcome<()> {
     let start = Instant::now();
     let payload = Bytes::from_static(&[0; PAYLOAD_BYTES]);
     for _ in 0..options.soak_messages {
-        client.tick(&payload).await?;
+        client.tick(TICK, &payload).await?;
         progress.record();
         tokio::task::consume_budget().await;
     }

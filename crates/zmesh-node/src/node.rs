@@ -5,6 +5,7 @@
 //! and `dispatch` are the shell around it.
 
 mod admission;
+mod allowed;
 mod any;
 mod body;
 mod builder;

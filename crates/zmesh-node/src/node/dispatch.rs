@@ -23,6 +23,7 @@ use zmesh_protocol::access::{self, Policy};
 use self::handoff::Handoff;
 use self::job::{Job, Receipt, Running, finish, reply};
 use super::Node;
+use super::allowed::{Allowed, Slot};
 use super::core::{CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, ReplyTo};
 use super::drops::{self, DROPPED_SUBJECT, Drops};
 use super::error::HandlerError;
@@ -98,8 +99,8 @@ pub(crate) struct Dispatcher {
     handoff: Option<Handoff>,
     /// Outcomes of handlers that completed immediately, not yet passed to the core.
     outcomes: Vec<(ReplyTo, Outcome)>,
-    /// The last sender that was found to have the right to call a subject, and that subject.
-    last_allowed: (Sender, Vec<u8>),
+    /// The subjects that senders were found to have the right to call.
+    allowed: Allowed<Sender>,
     /// Reused for the handlers of one message.
     found: Vec<Handler>,
     /// When the last request handler of this turn finished. Reused as the next handler's start time
@@ -124,7 +125,7 @@ impl Dispatcher {
             recent: None,
             payloads: Payloads::new(limits),
             outcomes: Vec::new(),
-            last_allowed: Default::default(),
+            allowed: Allowed::default(),
             found: Vec::new(),
             ended: None,
         }
@@ -237,13 +238,16 @@ impl Dispatcher {
     #[inline]
     fn admit(&mut self, sender: &Sender, subject: &Subject) -> Result<(), HandlerError> {
         let (guard, rights, subject) = (&self.shared.guard, sender.rights(), subject.as_bytes());
-        let (last, last_subject) = &mut self.last_allowed;
-        if rights.is_unrestricted() || (sender.is_clone_of(last) && subject == *last_subject) {
-            return Ok(guard.charge(rights, &[(access::Verb::Call, subject)])?);
+        let charge = || Ok(guard.charge(rights, &[(access::Verb::Call, subject)])?);
+        if rights.is_unrestricted() {
+            return charge();
+        }
+        let slot = Slot::of(&sender.address().to_le_bytes(), subject);
+        if self.allowed.contains(slot, subject, |it| it.address() == sender.address()) {
+            return charge();
         }
         guard.admit(rights, access::Verb::Call, subject)?;
-        last.clone_from(sender);
-        subject.clone_into(last_subject);
+        self.allowed.insert(slot, subject).clone_from(sender);
         Ok(())
     }
 

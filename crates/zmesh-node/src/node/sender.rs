@@ -43,10 +43,10 @@ pub(super) struct Origin {
 }
 
 impl Sender {
-    /// Whether both are clones of one value, and so have the same rights.
+    /// Identifies this value and its clones, which have the same rights, for as long as one exists.
     #[inline]
-    pub(super) fn is_clone_of(&self, other: &Self) -> bool {
-        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
+    pub(super) fn address(&self) -> usize {
+        self.0.as_ref().map_or(0, |it| Arc::as_ptr(it).addr())
     }
 
     /// The sender of a message from `identity`, which is `None` for a trusted node without a name.

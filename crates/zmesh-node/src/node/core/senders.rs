@@ -17,6 +17,7 @@ use super::{Core, Message, Output};
 use crate::id::NodeId;
 use crate::keys::{PublicKey, Role};
 use crate::link::trust::Trust;
+use crate::node::allowed::{Allowed, Slot};
 use crate::node::error::InvalidMessage;
 use crate::node::sender::{BEHALF_HEADER, Behalf, Origin, OwnRights, Sender, current, unknown};
 use crate::protocol::headers::Headers;
@@ -36,16 +37,15 @@ pub(super) struct Senders {
     /// The number of changes of the policy and the allow-list.
     epoch: u64,
     cache: RefCell<Cache>,
-    last_allowed: Allowed,
+    allowed: Allowed<Recipient>,
 }
 
-/// A message to a neighbour that passed the checks. A run of such messages is checked once.
+/// A neighbour to which a message was allowed.
 #[derive(Debug, Default)]
-struct Allowed {
+struct Recipient {
     /// The revision of the peer table at the check.
     revision: Option<u64>,
-    to: String,
-    subject: String,
+    name: String,
 }
 
 #[derive(Debug, Default)]
@@ -253,8 +253,10 @@ impl<T> Core<T> {
         subject: &str,
         behalf: Option<&Behalf>,
     ) -> Result<(), Denied> {
-        let (last, revision) = (&self.senders.last_allowed, Some(self.peers.revision()));
-        if behalf.is_none() && last.revision == revision && last.to == to && last.subject == subject
+        let (slot, revision) =
+            (Slot::of(to.as_bytes(), subject.as_bytes()), Some(self.peers.revision()));
+        let is_recipient = |it: &Recipient| it.revision == revision && it.name == to;
+        if behalf.is_none() && self.senders.allowed.contains(slot, subject.as_bytes(), is_recipient)
         {
             return Ok(());
         }
@@ -262,10 +264,9 @@ impl<T> Core<T> {
         self.restricted(to).map_or(Ok(()), |server| server.rights().check(Verb::Serve, subject))?;
         // The first hop to any other node can change within a revision.
         if behalf.is_none() && self.peers.route(to).is_some() {
-            let last = &mut self.senders.last_allowed;
-            last.revision = revision;
-            to.clone_into(&mut last.to);
-            subject.clone_into(&mut last.subject);
+            let recipient = self.senders.allowed.insert(slot, subject.as_bytes());
+            recipient.revision = revision;
+            to.clone_into(&mut recipient.name);
         }
         Ok(())
     }
