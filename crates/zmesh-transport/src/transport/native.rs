@@ -316,6 +316,8 @@ impl NativeTransport {
             connection.peer = Some(peer);
         }
         connection.establish(now());
+        let encryption = connection.encryption();
+        tracing::debug!(address = connection.socket_addr(), encryption, "connection established");
         match owner {
             Owner::Link(link) => Step::Event(Event::Ready { link }),
             Owner::Listener => Step::Again,

@@ -217,6 +217,15 @@ impl Connection {
         self.queued += message.len() as u64;
     }
 
+    /// The name of the connection's encryption, for the log.
+    pub(super) fn encryption(&self) -> &'static str {
+        match (&self.tls, self.is_encrypted()) {
+            (Some(_), _) => "tls",
+            (None, true) => "curve",
+            (None, false) => "none",
+        }
+    }
+
     /// Whether the connection is encrypted.
     pub(super) fn is_encrypted(&self) -> bool {
         self.codec.zmtp.is_encrypted() || self.tls.is_some()
