@@ -246,7 +246,8 @@ impl Topic {
     async fn check_records(&self, records: &[WithHeaders]) -> Result<usize, Error> {
         let bytes = check(records)?;
         let has_headers = records.iter().any(|record| !record.headers.is_empty());
-        if has_headers && !self.reaches_level(HEADERS_LEVEL).await? {
+        // Boxed, because it would be most of the future of every append.
+        if has_headers && !Box::pin(self.reaches_level(HEADERS_LEVEL)).await? {
             return Err(Error::NoHeaders);
         }
         Ok(bytes)
