@@ -70,6 +70,7 @@ impl Slot {
         let (acks, pending) =
             (nats::Slot::connect(server).await.unwrap(), Arc::<Pending>::default());
         acks.create_consumer(PENDING).await;
+        nats::await_consumer(server).await;
         tokio::spawn(nats::pull(server.clone(), BATCH, out));
         for _ in 0..WORKERS {
             let (messages, acks, pending) = (messages.clone(), acks.clone(), pending.clone());

@@ -1,8 +1,12 @@
 //! The NATS client and responder, and JetStream through its request API.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 use zmesh_testkit::bench;
+use zmesh_testkit::processes::DEADLINE;
 
 use super::cases::{Operation, VALUE, key_name};
 use super::connection::{Endpoint, send};
@@ -14,6 +18,7 @@ const ECHO: &str = "echo";
 pub(crate) const STREAM: &str = "peers";
 /// The pull consumer of the stream.
 const CONSUMER: &str = "workers";
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(crate) struct Slot(Pipe);
@@ -85,6 +90,21 @@ impl Slot {
     }
 }
 
+/// Waits until the consumer answers pull requests. The server drops them until it has learned of
+/// the consumer from the others.
+pub(crate) async fn await_consumer(server: &Endpoint) {
+    // A connection cannot be used after a lost request, because it matches replies by their order.
+    let probe = || async {
+        Slot::connect(server).await?.request(&pull_subject(), br#"{"no_wait":true}"#).await
+    };
+    let probing = async { while timeout(PROBE_INTERVAL, probe()).await.is_err() {} };
+    timeout(DEADLINE, probing).await.unwrap();
+}
+
+fn pull_subject() -> String {
+    format!("$JS.API.CONSUMER.MSG.NEXT.{STREAM}.{CONSUMER}")
+}
+
 /// Pulls the consumer's messages into `out`, each with the subject that acknowledges it, until the
 /// server stops. Two pull requests are outstanding, so that the server never waits for one.
 pub(crate) async fn pull(
@@ -92,8 +112,7 @@ pub(crate) async fn pull(
     batch: usize,
     out: mpsc::UnboundedSender<(String, Vec<u8>)>,
 ) -> Option<()> {
-    let (subject, inbox) =
-        (format!("$JS.API.CONSUMER.MSG.NEXT.{STREAM}.{CONSUMER}"), "_INBOX.pull");
+    let (subject, inbox) = (pull_subject(), "_INBOX.pull");
     let (mut reader, mut writer) = subscribe(&server, inbox).await.unwrap();
     let (mut next, mut received) = (Vec::new(), 0_usize);
     publish(&[&subject, inbox], json!({ "batch": batch }).to_string().as_bytes(), &mut next);
