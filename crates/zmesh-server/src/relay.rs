@@ -16,6 +16,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::consensus::Role;
 use crate::kv::command::outbox::{Backlog, Lane, OutboxQuery, OutboxResponse};
+use crate::log::relayed::LEVEL;
 use crate::log::{group_of, service};
 use crate::node::Node;
 use crate::replica::{Client, Replica};
@@ -36,16 +37,26 @@ pub(crate) struct Relay(AbortHandle);
 struct Ends {
     node: Node,
     store: Replica,
-    /// One client per Raft group.
-    log: Vec<Client>,
+    log: Vec<LogGroup>,
+}
+
+/// The ways to one Raft group of the log.
+#[derive(Clone, Debug)]
+struct LogGroup {
+    local: Client,
+    /// For a new member, which may lead the store before this Raft group has added it. Its replica
+    /// then does not know the agreed level.
+    remote: Client,
 }
 
 impl Relay {
     /// Starts relaying from a replica of the store to the replicas of the log.
     pub(crate) fn start(node: &Node, store: &Replica, log: &[Replica]) -> Self {
-        let client =
-            |(group, replica)| Client::local(node, service(group), replica).with_timeout(TIMEOUT);
-        let log = (0..).zip(log).map(client).collect();
+        let group = |(group, replica)| LogGroup {
+            local: Client::local(node, service(group), replica).with_timeout(TIMEOUT),
+            remote: Client::new(node, service(group)).with_timeout(TIMEOUT),
+        };
+        let log = (0..).zip(log).map(group).collect();
         let ends = Ends { node: node.clone(), store: store.clone(), log };
         let task = node.spawn(async move {
             tokio::select! {
@@ -63,7 +74,8 @@ impl Ends {
     /// The client of a topic's Raft group, if the cluster has a log.
     fn log_of(&self, topic: &[u8]) -> Option<&Client> {
         let groups = u16::try_from(self.log.len()).ok().filter(|groups| *groups > 0)?;
-        self.log.get(usize::from(group_of(&String::from_utf8_lossy(topic), groups)))
+        let group = self.log.get(usize::from(group_of(&String::from_utf8_lossy(topic), groups)))?;
+        Some(if group.local.agreed_level() >= LEVEL { &group.local } else { &group.remote })
     }
 }
 

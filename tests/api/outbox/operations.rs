@@ -3,9 +3,11 @@
 use zmesh::dump::{Counts, Export, Import, Reader};
 use zmesh::kv::Operation;
 use zmesh::log::{Append, Record, TopicOptions};
+use zmesh::replica::Admin;
 use zmesh::testing::TestCluster;
 use zmesh_node::log::relayed::{RelayCommand, RelayedAppend};
 use zmesh_server::mutant;
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Site, join};
 
@@ -37,6 +39,24 @@ async fn jobs_take_effect_once_and_in_order_while_leaders_are_killed() {
     let offsets = Vec::from_iter(committed.iter().map(|(offset, _)| offset.to_string()));
     assert_eq!(site.values("receipts").await, offsets);
     assert_eq!(site.count().await.cast_unsigned(), JOBS);
+}
+
+/// Adding a member takes one change per Raft group, and may be interrupted.
+#[tokio::test]
+async fn leader_of_the_store_relays_although_the_log_has_not_added_it() {
+    let mut cluster = TestCluster::builder(1).memory_disks().log_groups(1).start().await.unwrap();
+    let new = cluster.join().await.unwrap();
+    let (store, id) = (Admin::new(cluster.client(), "kv"), cluster.id(new));
+    until("a learner", async || store.add_learner(id, DEADLINE).await.ok()).await;
+    until("a voter", async || store.promote(id, DEADLINE).await.ok()).await;
+    until("a transfer", async || store.transfer(id, DEADLINE).await.ok()).await;
+    until("the new leader", async || (cluster.leader().await.ok()? == new).then_some(())).await;
+
+    let site = Site::of(cluster.client());
+    let txn = site.kv.txn().then(Operation::add("count", 1));
+    txn.then_append(&site.log.topic("receipts"), Record::new("first")).await.unwrap();
+    site.drained().await;
+    assert_eq!(site.values("receipts").await, ["first"]);
 }
 
 /// Returns the topic after a deposed relay has repeated an append, before and after the topic was

@@ -173,7 +173,8 @@ impl Sender {
     /// The client of the topic's Raft group, once that is ready for the relay's commands.
     fn client(&self) -> Result<Client, Failure> {
         let client = self.ends.log_of(&self.lane.topic).ok_or(Failure::NoLog)?;
-        let is_ready = client.cluster().is_some() && client.agreed_level() >= LEVEL;
+        // Asking for the level binds a remote client to its cluster.
+        let is_ready = client.agreed_level() >= LEVEL && client.cluster().is_some();
         is_ready.then(|| client.clone()).ok_or(Failure::Outdated)
     }
 
