@@ -2,7 +2,9 @@
 //! confirmed.
 //!
 //! Both systems get the same client: producers pipeline their jobs, 16 workers take jobs of which
-//! up to 1,024 are requested ahead, and acknowledgements are pipelined. A job takes no time.
+//! up to 1,024 are requested ahead, and acknowledgements are pipelined. A job takes no time. A
+//! worker of zmesh does not report the confirmation of its own acknowledgements, so with both
+//! systems it passes the job to the producer, which acknowledges it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use zmesh::Node;
-use zmesh::log::groups::{GroupOptions, GroupPolicy, Worker};
+use zmesh::log::groups::{Delivery, GroupOptions, GroupPolicy, Worker};
 use zmesh::log::{Log, Record, Start, Topic};
 use zmesh_testkit::processes::DEADLINE;
 
@@ -38,7 +40,15 @@ enum Queue {
 
 /// The last job id, and the producers that wait for their jobs. A job starts with its id.
 #[derive(Default)]
-struct Pending(Mutex<(u64, HashMap<u64, oneshot::Sender<()>>)>);
+struct Pending(Mutex<(u64, HashMap<u64, oneshot::Sender<Handled>>)>);
+
+/// A job that a worker has handled, and that is not acknowledged yet.
+#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to the measurement")]
+enum Handled {
+    /// The connection for acknowledgements, and the reply subject.
+    Jetstream(nats::Slot, String),
+    Zmesh(Delivery),
+}
 
 impl Slot {
     pub(crate) async fn zmesh(node: &Node, is_ordered: bool) -> Self {
@@ -51,13 +61,7 @@ impl Slot {
         let shared = Arc::clone(&pending);
         let worker =
             group.worker("w").concurrency(WORKERS).prefetch_max(2 * BATCH).start(move |job| {
-                let (delivery, pending) = (job.into_delivery(), Arc::clone(&shared));
-                // The worker would do the same, but does not report the confirmation.
-                tokio::spawn(async move {
-                    let value = delivery.record.value.clone();
-                    delivery.ack().await.unwrap();
-                    pending.complete(&value);
-                });
+                shared.complete(id_of(&job.record.value), Handled::Zmesh(job.into_delivery()));
                 async { Ok(()) }
             });
         let _worker = Arc::new(worker.await.unwrap());
@@ -77,11 +81,7 @@ impl Slot {
             tokio::spawn(async move {
                 loop {
                     let Some((reply, value)) = messages.lock().await.recv().await else { return };
-                    let (acks, pending) = (acks.clone(), Arc::clone(&pending));
-                    tokio::spawn(async move {
-                        acks.request(&reply, b"+ACK").await.unwrap();
-                        pending.complete(&value);
-                    });
+                    pending.complete(id_of(&value), Handled::Jetstream(acks.clone(), reply));
                 }
             });
         }
@@ -89,33 +89,47 @@ impl Slot {
     }
 
     pub(crate) async fn run(&self, key: u64) {
-        let (value, acknowledged) = self.pending.add();
+        let (value, handled) = self.pending.add();
         match &self.queue {
             Queue::Jetstream(slot) => slot.append(nats::STREAM, &value).await,
             Queue::Zmesh { topic, .. } => {
                 topic.append(Record::with_key(key_name(key), value)).await.unwrap();
             }
         }
-        acknowledged.await.unwrap();
+        handled.await.unwrap().acknowledge().await;
     }
 }
 
 impl Pending {
-    /// Returns a new job, and the channel that reports its acknowledgement.
-    fn add(&self) -> (Vec<u8>, oneshot::Receiver<()>) {
-        let ((done, acknowledged), mut value) = (oneshot::channel(), VALUE.to_vec());
+    /// Returns a new job, and the channel on which a worker returns it.
+    fn add(&self) -> (Vec<u8>, oneshot::Receiver<Handled>) {
+        let ((done, handled), mut value) = (oneshot::channel(), VALUE.to_vec());
         let (id, waiting) = &mut *self.0.lock();
         *id += 1;
         waiting.insert(*id, done);
         value[..8].copy_from_slice(&id.to_le_bytes());
-        (value, acknowledged)
+        (value, handled)
     }
 
-    /// Reports the acknowledgement of a job. A redelivered job counts once.
-    fn complete(&self, value: &[u8]) {
-        let id = u64::from_le_bytes(*value.first_chunk().unwrap());
-        if let Some(done) = self.0.lock().1.remove(&id) {
-            done.send(()).unwrap();
+    /// Returns a job to its producer. A redelivered job counts once.
+    fn complete(&self, id: u64, handled: Handled) {
+        let producer = self.0.lock().1.remove(&id);
+        match producer {
+            Some(producer) => drop(producer.send(handled)),
+            None => drop(tokio::spawn(handled.acknowledge())),
         }
     }
+}
+
+impl Handled {
+    async fn acknowledge(self) {
+        match self {
+            Self::Jetstream(acks, reply) => drop(acks.request(&reply, b"+ACK").await.unwrap()),
+            Self::Zmesh(delivery) => delivery.ack().await.unwrap(),
+        }
+    }
+}
+
+fn id_of(job: &[u8]) -> u64 {
+    u64::from_le_bytes(*job.first_chunk().unwrap())
 }

@@ -32,6 +32,8 @@ pub mod query;
 #[doc(hidden)]
 pub mod refusal;
 
+use std::borrow::Borrow;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::name::{is_name, put_name, take_name};
@@ -382,7 +384,15 @@ impl Append {
         timestamp: u64,
         records: &[WithHeaders],
     ) -> Result<Self, InvalidRecord> {
-        let (topic, bytes) = (topic.into(), record::encode(records)?);
+        Self::of(topic.into(), timestamp, records)
+    }
+
+    pub(super) fn of(
+        topic: Bytes,
+        timestamp: u64,
+        records: &[impl Borrow<WithHeaders>],
+    ) -> Result<Self, InvalidRecord> {
+        let bytes = record::encode_borrowed(records)?;
         let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
         Ok(Self { topic, expected: None, must_exist: false, timestamp, count, records: bytes })
     }

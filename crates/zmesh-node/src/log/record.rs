@@ -12,6 +12,8 @@
 //! Numbers are little endian. Records are proposed, logged and returned to readers exactly as the
 //! producer encoded them. Pure; decoding never panics and copies nothing.
 
+use std::borrow::Borrow;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::protocol::headers::Headers;
@@ -191,11 +193,17 @@ fn key_bytes(field: u16, level: u32) -> (usize, bool) {
 /// [`InvalidRecord`]: a record or the whole batch exceeds its limits.
 #[doc(hidden)]
 pub fn encode(records: &[WithHeaders]) -> Result<Bytes, InvalidRecord> {
+    encode_borrowed(records)
+}
+
+pub(super) fn encode_borrowed(
+    records: &[impl Borrow<WithHeaders>],
+) -> Result<Bytes, InvalidRecord> {
     if records.is_empty() || records.len() > BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count);
     }
     let mut bytes = 0;
-    for record in records {
+    for record in records.iter().map(Borrow::borrow) {
         record.check()?;
         bytes += record.encoded_bytes();
     }
@@ -203,7 +211,7 @@ pub fn encode(records: &[WithHeaders]) -> Result<Bytes, InvalidRecord> {
         return Err(InvalidRecord::TooLarge);
     }
     let mut out = BytesMut::with_capacity(bytes);
-    for record in records {
+    for record in records.iter().map(Borrow::borrow) {
         record.put(&mut out);
     }
     Ok(out.freeze())
@@ -229,12 +237,24 @@ pub fn first(bytes: &Bytes) -> Result<WithHeaders, InvalidRecord> {
 /// The encoded size of the first `count` records and whether any has headers, or `None` if the
 /// input is too short. Contents are not validated.
 pub(super) fn length(bytes: &[u8], count: u32, level: u32) -> Option<(usize, bool)> {
+    skim(bytes, count, level, |_| ())
+}
+
+/// Like `length`, and calls `visit` with the key of each record, which is empty if it has none.
+#[doc(hidden)]
+pub fn skim(
+    bytes: &[u8],
+    count: u32,
+    level: u32,
+    mut visit: impl FnMut(&[u8]),
+) -> Option<(usize, bool)> {
     let (mut rest, mut any_has_headers) = (bytes, false);
     for _ in 0..count {
         let (mut header, remainder) = rest.split_at_checked(RECORD_HEADER_BYTES)?;
         let (key_bytes, has_headers) = key_bytes(header.get_u16_le(), level);
         let value_bytes = usize::try_from(header.get_u32_le()).ok()?;
         rest = remainder.get(key_bytes.checked_add(value_bytes)?..)?;
+        visit(&remainder[..key_bytes]);
         if has_headers {
             let (mut length, remainder) = rest.split_at_checked(HEADERS_LENGTH_BYTES)?;
             rest = remainder.get(usize::from(length.get_u16_le())..)?;

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -35,7 +36,7 @@ pub(super) trait Appender: Clone + Send + Sync + 'static {
     /// Appends the records atomically, at consecutive offsets.
     fn append_together(
         &self,
-        records: &[WithHeaders],
+        records: &[&WithHeaders],
     ) -> impl Future<Output = Result<Appended, Error>> + Send;
 }
 
@@ -71,12 +72,20 @@ impl Batcher {
         Self { state: Mutex::default(), capacity: Arc::new(Semaphore::new(WAITING_KIB_MAX)) }
     }
 
-    /// Waits for `bytes` of queue capacity.
-    pub(super) async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
+    /// Waits up to `timeout` for `bytes` of queue capacity.
+    pub(super) async fn reserve(
+        &self,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Option<OwnedSemaphorePermit> {
         let kib = (bytes / 1024 + 1).min(WAITING_KIB_MAX);
         let kib = u32::try_from(kib).expect("capped above");
-        let permit = Arc::clone(&self.capacity).acquire_many_owned(kib).await;
-        permit.expect("the semaphore is never closed")
+        if let Ok(permit) = Arc::clone(&self.capacity).try_acquire_many_owned(kib) {
+            return Some(permit);
+        }
+        // Boxed, because it would be most of the future of every append.
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(kib);
+        Box::pin(tokio::time::timeout(timeout, permit)).await.ok()?.ok()
     }
 
     /// Queues the records and spawns the sending task on `node` unless it is running. The channel
@@ -179,9 +188,7 @@ async fn send(topic: &impl Appender, mut batch: Vec<Waiting>) {
 }
 
 async fn append(topic: &impl Appender, batch: &[Waiting]) -> Result<Appended, Error> {
-    let records: Vec<WithHeaders> =
-        batch.iter().flat_map(|of| of.records.iter().cloned()).collect();
-    topic.append_together(&records).await
+    topic.append_together(&Vec::from_iter(batch.iter().flat_map(|of| &of.records))).await
 }
 
 fn reply_all(batch: Vec<Waiting>, result: &Result<Appended, Error>) {

@@ -10,4 +10,5 @@ pub(in crate::log) mod group;
 pub(in crate::log) mod member;
 mod policy;
 pub(in crate::log) mod receipt;
+mod recent;
 pub(in crate::log) mod worker;

@@ -93,6 +93,35 @@ impl Topic {
         from: u64,
         limits: ReadLimits,
     ) -> Result<(Origin, Records, Vec<Headers>), Error> {
+        let (origin, page) = self.page_of(of, from, limits).await?;
+        let Page { first, next: end, gaps, .. } = page;
+        let (records, headers) = stored(&page, from)?.into_iter().unzip();
+        Ok((origin, Records { first, end, gaps, records }, headers))
+    }
+
+    /// Reads a page that reflects the command at log index `index`, which `replica` has answered.
+    /// That replica needs no majority for it. If it cannot serve the page, this is an ordinary read.
+    pub(super) async fn page_after(
+        &self,
+        (replica, index): (&NodeId, u64),
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<(Origin, Page), Error> {
+        let client = self.client_of(None, self.clock().now()).await?;
+        let read = self.read_query(&client, None, from, limits);
+        let answer = client.query_unless_suspect(replica, read).await.ok();
+        match answer.filter(|(_, applied)| applied.index >= index).map(page) {
+            Some(Ok(page)) => Ok((origin(&client, page.id), page)),
+            Some(Err(_)) | None => self.page_of(None, from, limits).await,
+        }
+    }
+
+    async fn page_of(
+        &self,
+        of: Option<Origin>,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<(Origin, Page), Error> {
         let began = self.clock().now();
         let client = self.client_of(of, began).await?;
         let read = self.read_query(&client, of, from, limits);
@@ -107,9 +136,7 @@ impl Topic {
             }
             (page, _) => page?,
         };
-        let Page { id, first, next: end, gaps, .. } = page;
-        let (records, headers) = stored(&page, from)?.into_iter().unzip();
-        Ok((origin(&client, id), Records { first, end, gaps, records }, headers))
+        Ok((origin(&client, page.id), page))
     }
 
     pub(super) async fn find(

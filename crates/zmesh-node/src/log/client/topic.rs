@@ -95,8 +95,8 @@ impl Default for ReadLimits {
 }
 
 impl Appender for Topic {
-    async fn append_together(&self, records: &[WithHeaders]) -> Result<Appended, Error> {
-        let append = Append::with_headers(self.name_bytes(), self.unix_ms(), records)?;
+    async fn append_together(&self, records: &[&WithHeaders]) -> Result<Appended, Error> {
+        let append = Append::of(self.name_bytes(), self.unix_ms(), records)?;
         let append = Append { must_exist: self.must_exist, ..append };
         let count = u64::from(append.count);
         let command = Command::Append(append).encode()?;
@@ -137,8 +137,7 @@ impl Topic {
         let node = &self.log.node;
         let pending = node.admit_write().ok_or(ClientError::Stopped { effect: Effect::None })?;
         let bytes = self.check_records(&records).await?;
-        let permit = tokio::time::timeout(self.log.timeout, self.batcher.reserve(bytes)).await;
-        let Ok(permit) = permit else { return Err(full().into()) };
+        let permit = self.batcher.reserve(bytes, self.log.timeout).await.ok_or_else(full)?;
         let put = |departure| self.batcher.put(node, self, records, departure, (permit, pending));
         let appended = delegate(put).await;
         appended.map_err(|_| ClientError::Stopped { effect: Effect::Unknown })?

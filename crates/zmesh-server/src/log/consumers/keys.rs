@@ -32,13 +32,16 @@ impl Keys {
         let mut keys = Self { from, until: from, records: Vec::new() };
         for batch in batches {
             let mut offset = batch.base;
-            record::walk(&batch.records, batch.count, HEADERS_LEVEL, |found| {
+            let skimmed = record::skim(&batch.records, batch.count, HEADERS_LEVEL, |key| {
                 if offset >= from && keys.records.len() < SCAN_RECORDS_MAX {
-                    keys.records.push((offset, found.record.key.as_deref().map_or(NO_KEY, hash)));
+                    keys.records.push((offset, if key.is_empty() { NO_KEY } else { hash(key) }));
                     keys.until = offset + 1;
                 }
                 offset += 1;
-            })?;
+            });
+            skimmed
+                .filter(|(bytes, _)| *bytes == batch.records.len())
+                .ok_or(InvalidRecord::Damaged)?;
         }
         Ok(keys)
     }

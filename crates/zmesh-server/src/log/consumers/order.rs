@@ -12,7 +12,8 @@
 //! without a head has an overflow and an empty queue; `heads`, `hungry` and `behind` agree with the
 //! lanes.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
@@ -35,8 +36,9 @@ const QUEUE_LOW: usize = 2;
 /// The records that an ordered consumer group has read and not finished.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Order {
-    /// By key hash. Keys with equal hashes are ordered as one key.
-    lanes: BTreeMap<u64, Lane>,
+    /// By key hash. Keys with equal hashes are ordered as one key. The order of iteration
+    /// differs between replicas, so output uses [`sorted_lanes`](Self::sorted_lanes).
+    lanes: HashMap<u64, Lane>,
     /// The records that can be delivered and never were: heads, and records without a key.
     ready: BTreeSet<u64>,
     /// The dead letters that a mirror has copied or that compaction may have removed, until a scan
@@ -108,7 +110,7 @@ impl Order {
                 count: lane.behind() + u64::from(head.is_some()),
             }
         };
-        (open.collect(), self.lanes.iter().map(backlog).collect())
+        (open.collect(), self.sorted_lanes().into_iter().map(backlog).collect())
     }
 
     /// Takes in the keys of a range, for a consumer group that has read up to `next`, and advances
@@ -293,18 +295,28 @@ impl Order {
         true
     }
 
+    fn sorted_lanes(&self) -> Vec<(&u64, &Lane)> {
+        let mut lanes = Vec::from_iter(&self.lanes);
+        lanes.sort_unstable_by_key(|(key, _)| **key);
+        lanes
+    }
+
     fn queue_capacity(&self) -> usize {
         (QUEUED_SHARED / self.lanes.len().max(1)).clamp(QUEUE_MIN, QUEUE_MAX)
     }
 
     /// Changes a lane, gives it a head if it can have one, and updates the derived fields.
     fn change(&mut self, key: u64, change: impl FnOnce(&mut Lane)) {
-        let lane = self.lanes.entry(key).or_default();
+        let mut entry = match self.lanes.entry(key) {
+            Entry::Occupied(entry) => entry,
+            Entry::Vacant(entry) => entry.insert_entry(Lane::default()),
+        };
+        let lane = entry.get_mut();
         let (head, hunger, behind) = (lane.head, lane.hunger(), lane.behind());
         change(lane);
         if lane.head.is_none() {
             lane.head = lane.queue.pop_front();
-            self.ready.extend(lane.head);
+            lane.head.map(|head| self.ready.insert(head));
             // A queue that was long once must not keep its memory.
             if lane.queue.capacity() > 4 * lane.queue.len().max(QUEUE_MIN) {
                 lane.queue.shrink_to_fit();
@@ -312,15 +324,18 @@ impl Order {
         }
         if head != lane.head {
             head.map(|head| self.heads.remove(&head));
-            self.heads.extend(lane.head.map(|head| (head, key)));
+            lane.head.map(|head| self.heads.insert(head, key));
         }
         if hunger != lane.hunger() {
             hunger.map(|from| self.hungry.remove(&(from, key)));
-            self.hungry.extend(lane.hunger().map(|from| (from, key)));
+            lane.hunger().map(|from| self.hungry.insert((from, key)));
         }
         self.behind = self.behind - behind + lane.behind();
         if lane.head.is_none() && lane.overflow.is_none() {
-            self.lanes.remove(&key);
+            entry.remove();
+            if self.lanes.capacity() > 4 * self.lanes.len().max(READY_MAX) {
+                self.lanes.shrink_to_fit();
+            }
         }
     }
 
@@ -328,7 +343,7 @@ impl Order {
     pub(super) fn put(&self, out: &mut BytesMut) {
         put_offsets(out, self.ready.iter());
         put_offsets(out, self.unknown.iter());
-        out.put_list(&Vec::from_iter(&self.lanes), |out, (key, lane)| {
+        out.put_list(&self.sorted_lanes(), |out, (key, lane)| {
             out.put_u64_le(**key);
             put_offsets(out, lane.head.iter().chain(&lane.queue));
             out.put_u8(u8::from(lane.overflow.is_some()));
@@ -346,9 +361,10 @@ impl Order {
         let (ready, unknown) = (read_offsets(input, next)?, read_offsets(input, next)?);
         require(!ready.iter().any(is_delivered) && unknown.iter().all(is_delivered))?;
         let mut order = Self::placed(unknown.into_iter(), ready, &[]);
+        let mut last = NO_KEY;
         for _ in 0..input.u32()? {
             let key = input.u64()?;
-            require(order.lanes.last_key_value().map_or(NO_KEY, |(last, _)| *last) < key)?;
+            require(std::mem::replace(&mut last, key) < key)?;
             let mut queue = VecDeque::from(read_offsets(input, next)?);
             let mut overflow = None;
             if input.flag()? {

@@ -14,6 +14,7 @@ use crate::error::Effect;
 use crate::log::consumers::{GroupCommand, GroupOptions, GroupResponse};
 use crate::node::lifecycle::{Draining, Item, Participant, Stage};
 use crate::node::{Counted, Node};
+use crate::time::Time;
 
 /// A consumer that has joined.
 #[derive(Debug)]
@@ -55,9 +56,8 @@ impl Consumer {
     /// expired. Otherwise another consumer may already hold the record or have processed it.
     ///
     /// The buffer must be locked, so that a drain that closes it also counts this delivery.
-    pub(super) fn hand_out(&self, delivery: Delivery) -> Option<Delivery> {
-        let is_current =
-            delivery.member() == self.member() && self.node.clock().now() < delivery.expires();
+    pub(super) fn hand_out(&self, delivery: Delivery, now: Time) -> Option<Delivery> {
+        let is_current = delivery.member() == self.member() && now < delivery.expires();
         is_current.then(|| delivery.seen(self.node.hold(Item::Delivery)))
     }
 

@@ -7,8 +7,10 @@
 //! Invariant: every delivery is settled exactly once, either explicitly or on drop.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -81,6 +83,27 @@ pub(crate) struct SettleRequest {
     _counted: Option<Counted>,
 }
 
+/// The future result of a verdict that has been queued.
+#[derive(Debug)]
+pub(super) enum Confirmation {
+    /// The verdict needs no response, or could not be queued.
+    Known(Option<GroupError>),
+    Pending(oneshot::Receiver<Result<(), GroupError>>),
+}
+
+impl Future for Confirmation {
+    type Output = Result<(), GroupError>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.get_mut() {
+            Self::Known(error) => Poll::Ready(error.take().map_or(Ok(()), Err)),
+            Self::Pending(answer) => Pin::new(answer)
+                .poll(cx)
+                .map(|answer| answer.map_err(|_| GroupError::stopped(Effect::Unknown))?),
+        }
+    }
+}
+
 impl Delivery {
     pub(super) fn new(
         stored: Stored,
@@ -111,7 +134,12 @@ impl Delivery {
     ///
     /// Once the future has been polled, dropping it does not cancel the acknowledgement.
     pub async fn ack(self) -> Result<(), GroupError> {
-        self.ticket.settle(Report::Verdict(Verdict::Ack)).await
+        self.start_ack().await
+    }
+
+    /// Queues the acknowledgement.
+    pub(super) fn start_ack(self) -> Confirmation {
+        self.ticket.settle(Report::Verdict(Verdict::Ack))
     }
 
     /// Reports a failure and requests redelivery after the delay `after`, which may be zero. If the
@@ -247,36 +275,37 @@ impl Ticket {
         self.is_processed.get().is_some_and(|it| it.load(Ordering::Relaxed))
     }
 
-    /// Queues the report on the first poll, then waits for the response.
-    async fn settle(mut self, report: Report) -> Result<(), GroupError> {
+    /// Queues the final report.
+    fn settle(mut self, report: Report) -> Confirmation {
         if self.is_processed() {
-            return Ok(());
+            return Confirmation::Known(None);
         }
-        let settler = self.settler.take().ok_or(GroupError::Left)?;
-        let counted = self.counted.take();
-        self.submit(&settler, report, counted).await
+        let (settler, counted) = (self.settler.take(), self.counted.take());
+        self.submit(settler.as_ref(), report, counted)
     }
 
-    async fn extend(&self) -> Result<(), GroupError> {
+    fn extend(&self) -> Confirmation {
         if self.is_processed() {
-            return Ok(());
+            return Confirmation::Known(None);
         }
-        let settler = self.settler.as_ref().ok_or(GroupError::Left)?;
-        self.submit(settler, Report::Verdict(Verdict::Extend), None).await
+        self.submit(self.settler.as_ref(), Report::Verdict(Verdict::Extend), None)
     }
 
-    async fn submit(
+    fn submit(
         &self,
-        settler: &Settler,
+        settler: Option<&Settler>,
         report: Report,
         _counted: Option<Counted>,
-    ) -> Result<(), GroupError> {
+    ) -> Confirmation {
+        let Some(settler) = settler else { return Confirmation::Known(Some(GroupError::Left)) };
         let (reply, answer) = oneshot::channel();
         let (settlement, member) = (self.settlement, self.member);
         let request = SettleRequest { settlement, member, report, reply: Some(reply), _counted };
-        // Only a stop of the node ends the queue while a delivery exists.
-        settler.send(request).map_err(|_| GroupError::stopped(Effect::None))?;
-        answer.await.map_err(|_| GroupError::stopped(Effect::Unknown))?
+        match settler.send(request) {
+            Ok(()) => Confirmation::Pending(answer),
+            // Only a stop of the node ends the queue while a delivery exists.
+            Err(_) => Confirmation::Known(Some(GroupError::stopped(Effect::None))),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! application is still processing stay assigned to it.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,12 +16,15 @@ use super::consumer::{Consumer, join};
 use super::delivery::{Delivery, Settler, Ticket, send_settlements};
 use super::error::GroupError;
 use super::group::{Group, decode_answer, invalid};
+use super::recent::{DecodedPage, LIFETIME, Recent};
 use crate::id::NodeId;
+use crate::log::bookmark::Origin;
 use crate::log::consumers::{
     Delivered, GroupCommand, GroupOptions, GroupResponse, Refusal, Settlement,
 };
-use crate::log::{self, Error, ReadLimits};
+use crate::log::{self, Error, ReadLimits, Stored};
 use crate::node::lifecycle::Phase;
+use crate::protocol::headers::Headers;
 
 /// The pause after a failed fetch, or an empty one that a replica had reported records for. While
 /// fetches fail or that replica lags, it doubles up to [`PAUSE_MAX`].
@@ -77,6 +81,15 @@ enum Found {
     Part,
 }
 
+/// The response to a fetch.
+struct Assigned {
+    /// The replica that responded, and the log index of the fetch.
+    node: NodeId,
+    index: u64,
+    /// In offset order. Dropping a ticket releases its record.
+    records: VecDeque<(Delivered, Ticket)>,
+}
+
 /// The task that fetches records until it is stopped, and then leaves the consumer group.
 struct Task {
     group: Arc<Group>,
@@ -95,6 +108,7 @@ impl Task {
         let (mut pause, mut is_likely) = (PAUSE_MIN, false);
         // The log index of the last fetch.
         let mut index = 0;
+        let mut recent = Recent::default();
         let ended = loop {
             // A stop request interrupts only the wait, never a fetch, so fetched records are not
             // lost.
@@ -102,10 +116,11 @@ impl Task {
                 biased;
                 () = self.consumer.closed.notified() => break Ok(()),
                 waited = self.wait(is_likely) => waited,
+                never = free_when_idle(&mut recent) => match never {},
             };
             let is_current = waited.as_ref().is_ok_and(|seen| *seen > Some(index));
             let fetched = match (waited, self.unmet_demand()) {
-                (Ok(Some(_)), max @ 1..) => self.fetch(max, &mut index).await,
+                (Ok(Some(_)), max @ 1..) => self.fetch(max, &mut index, &mut recent).await,
                 // The long poll timed out, or the application no longer wants records.
                 (Ok(_), _) => continue,
                 (Err(error), _) => Err(error),
@@ -168,33 +183,32 @@ impl Task {
     ///
     /// The next records are assigned while the previous ones are read, so a busy consumer takes
     /// part in every commit.
-    async fn fetch(&self, max: u32, index: &mut u64) -> Result<Found, GroupError> {
+    async fn fetch(
+        &self,
+        max: u32,
+        index: &mut u64,
+        recent: &mut Recent,
+    ) -> Result<Found, GroupError> {
         let member = self.consumer.member();
-        let (mut node, mut assigned) = self.assign(member, max, index).await?;
-        if assigned.is_empty() {
+        let mut assigned = self.assign(member, max, index).await?;
+        if assigned.records.is_empty() {
             return Ok(Found::Nothing);
         }
-        while !assigned.is_empty() {
-            let unread = u32::try_from(assigned.len()).unwrap_or(u32::MAX);
-            let (max, read) =
-                (self.unmet_demand().saturating_sub(unread), self.read(node, member, assigned));
+        while !assigned.records.is_empty() {
+            let unread = u32::try_from(assigned.records.len()).unwrap_or(u32::MAX);
+            let max = self.unmet_demand().saturating_sub(unread);
+            let read = self.read(member, assigned, recent);
             if max == 0 || self.out.is_closed() {
                 return read.await.map(|()| Found::Part);
             }
             let (read, next) = tokio::join!(read, self.assign(member, max, index));
-            (node, assigned) = read.and(next)?;
+            assigned = read.and(next)?;
         }
         Ok(Found::All)
     }
 
-    /// Has up to `max` records assigned, and returns them in offset order with the node that
-    /// responded. Dropping their tickets releases them.
-    async fn assign(
-        &self,
-        member: u64,
-        max: u32,
-        index: &mut u64,
-    ) -> Result<(NodeId, VecDeque<(Delivered, Ticket)>), GroupError> {
+    /// Has up to `max` records assigned.
+    async fn assign(&self, member: u64, max: u32, index: &mut u64) -> Result<Assigned, GroupError> {
         let group = self.group.name().to_owned();
         // This expiry errs on the early side: the consumer group starts the ack timeout later, when
         // it assigns the records.
@@ -212,61 +226,65 @@ impl Task {
         };
         let mut fetched: Vec<_> = fetched.iter().map(|of| (*of, ticket(of))).collect();
         fetched.sort_by_key(|(delivered, _)| delivered.offset);
-        Ok((node, fetched.into()))
+        Ok(Assigned { node, index: *index, records: fetched.into() })
     }
 
-    /// Reads the assigned records from the topic and buffers them.
+    /// Buffers the assigned records, and reads those that are not `recent` from the topic.
     async fn read(
         &self,
-        node: NodeId,
         member: u64,
-        mut fetched: VecDeque<(Delivered, Ticket)>,
+        assigned: Assigned,
+        recent: &mut Recent,
     ) -> Result<(), GroupError> {
+        let Assigned { node, index, records: mut fetched } = assigned;
         let (mut gap, mut gone, mut compacted) = (GAP_MIN, Vec::new(), 0..0);
+        let (topic, clock) = (self.group.topic(), self.consumer.node.clock());
+        recent.refresh(member, clock.now());
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
+            if let Some((origin, record)) = recent.take(from) {
+                self.deliver(&mut fetched, origin, record).await;
+                continue;
+            }
             let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset), gap);
             let limits = ReadLimits { records, ..ReadLimits::default() };
-            let (origin, records, headers, gaps) =
-                match self.group.topic().read_of(None, from, limits).await {
-                    // The topic, and so the consumer group, was recreated after this consumer
-                    // joined.
-                    Ok((origin, ..)) if origin.id > member => return Err(Refusal::NotMember.into()),
-                    Ok((origin, found, headers)) => (origin, found.records, headers, found.gaps),
-                    Err(Error::Refused(log::Refusal::OffsetTooOld { first })) if first > from => {
-                        // Retention removed these records; the consumer group will drop them too.
-                        fetched.retain(|(delivered, _)| delivered.offset >= first);
-                        continue;
-                    }
-                    Err(error) => return Err(error.into()),
-                };
-            if records.first().is_none_or(|first| first.offset != from && !gaps) {
+            let (origin, read) = match topic.page_after((&node, index), from, limits).await {
+                // The topic, and so the consumer group, was recreated after this consumer joined.
+                Ok((origin, _)) if origin.id > member => return Err(Refusal::NotMember.into()),
+                Ok(found) => found,
+                Err(Error::Refused(log::Refusal::OffsetTooOld { first })) if first > from => {
+                    // Retention removed these records; the consumer group will drop them too.
+                    fetched.retain(|(delivered, _)| delivered.offset >= first);
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            let mut page = DecodedPage::new(origin, &read.batches).map_err(Error::from)?;
+            if page.batch_from(from).is_none_or(|batch| batch.start > from && !read.gaps) {
                 return Err(invalid(node));
             }
             // The records of an ordered consumer group are scattered.
-            let bytes: usize = records.iter().map(|stored| stored.record.bytes()).sum();
-            gap = ((GAP_BYTES * records.len() / bytes.max(1)) as u64).clamp(GAP_MIN, GAP_MAX);
-            for (stored, headers) in records.into_iter().zip(headers) {
-                // Missing records were compacted away.
-                let missing = fetched.partition_point(|(it, _)| it.offset < stored.offset);
-                if missing > 0 {
-                    compacted = fetched[0].0.offset..stored.offset;
-                    gone.extend(fetched.drain(..missing));
-                }
-                let is_next = |(delivered, _): &(Delivered, _)| delivered.offset == stored.offset;
-                if fetched.front().is_some_and(is_next)
-                    && let Some((delivered, ticket)) = fetched.pop_front()
-                {
-                    let delivery = Delivery::new(
-                        stored,
-                        headers,
-                        delivered.tries,
-                        ticket,
-                        (Arc::clone(&self.group), origin),
-                    );
-                    // If the consumer was dropped, this releases the record.
-                    self.buffer(Ok(delivery)).await;
+            let bytes: usize = read.batches.iter().map(|batch| batch.records.len()).sum();
+            let count: usize = read.batches.iter().map(|batch| batch.count as usize).sum();
+            gap = ((GAP_BYTES * count / bytes.max(1)) as u64).clamp(GAP_MIN, GAP_MAX);
+            while let Some(offset) = fetched.front().map(|(delivered, _)| delivered.offset)
+                && let Some(batch) = page.batch_from(offset)
+            {
+                match page.take(offset) {
+                    Some(record) => self.deliver(&mut fetched, origin, record).await,
+                    // Missing records were compacted away.
+                    None if offset < batch.start => {
+                        compacted = offset..batch.start;
+                        gone.extend(
+                            fetched.drain(
+                                ..fetched.partition_point(|(it, _)| it.offset < batch.start),
+                            ),
+                        );
+                    }
+                    // The record was assigned twice.
+                    None => return Err(invalid(node)),
                 }
             }
+            recent.insert(page, clock.now());
         }
         if !gone.is_empty() {
             let of =
@@ -277,6 +295,19 @@ impl Task {
             gone.into_iter().for_each(|(_, ticket)| ticket.gone());
         }
         Ok(())
+    }
+
+    /// Buffers the first of the assigned records.
+    async fn deliver(
+        &self,
+        fetched: &mut VecDeque<(Delivered, Ticket)>,
+        origin: Origin,
+        (stored, headers): (Stored, Headers),
+    ) {
+        let Some((Delivered { tries, .. }, ticket)) = fetched.pop_front() else { return };
+        let source = (Arc::clone(&self.group), origin);
+        // If the consumer was dropped, this releases the record.
+        self.buffer(Ok(Delivery::new(stored, headers, tries, ticket, source))).await;
     }
 
     async fn buffer(&self, item: Result<Delivery, GroupError>) {
@@ -362,6 +393,15 @@ impl Task {
         let goodbye = group.done(&GroupCommand::Leave { group: group_name, member }).await;
         ended.and(goodbye)
     }
+}
+
+/// Frees the cached pages once they have expired.
+async fn free_when_idle(recent: &mut Recent) -> Infallible {
+    if !recent.is_empty() {
+        tokio::time::sleep(LIFETIME).await;
+        *recent = Recent::default();
+    }
+    std::future::pending().await
 }
 
 /// Whether the error means that the replica does not know the consumer.

@@ -185,9 +185,11 @@ impl Member {
         let _waits = self.consumer.want(u32::try_from(wanted.min(BATCH_MAX)).unwrap_or(1));
         let mut fetched = vec![poll_fn(|cx| self.poll_receive(cx)).await?];
         let mut buffer = self.consumer.buffer.lock();
+        let now = self.consumer.node.clock().now();
+        fetched.reserve(buffer.len().min(max));
         while fetched.len() < max && self.error.is_none() {
             match buffer.try_recv() {
-                Ok(Ok(delivery)) => fetched.extend(self.consumer.hand_out(delivery)),
+                Ok(Ok(delivery)) => fetched.extend(self.consumer.hand_out(delivery, now)),
                 Ok(Err(error)) => self.error = Some(error),
                 Err(_empty) => break,
             }
@@ -224,7 +226,7 @@ impl Member {
             let delivery = ready!(buffer.poll_recv(cx)).ok_or_else(|| consumer.why_ended())??;
             // A buffer slot is free.
             consumer.changed.notify_one();
-            if let Some(delivery) = consumer.hand_out(delivery) {
+            if let Some(delivery) = consumer.hand_out(delivery, consumer.node.clock().now()) {
                 consumer.wanted.store(0, Ordering::Relaxed);
                 return Poll::Ready(Ok(delivery));
             }

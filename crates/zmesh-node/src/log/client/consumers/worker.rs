@@ -3,8 +3,10 @@
 //! This file has the options and the handle. The [`pool`] does the work.
 
 pub(in crate::log) mod job;
+mod lease;
 mod pool;
 mod prefetch;
+mod queue;
 
 use std::sync::Arc;
 
@@ -16,7 +18,8 @@ use crate::error::Effect;
 use crate::log::consumers::BATCH_MAX;
 use crate::node::lifecycle::{Draining, Participant, Stage};
 use job::{Job, JobError};
-use pool::{Limits, Mode, Pool};
+use pool::{Mode, Pool};
+use queue::Limits;
 
 /// A consumer that runs a handler for each record, created by [`Group::worker`].
 ///
@@ -95,7 +98,7 @@ impl WorkerBuilder {
         self
     }
 
-    /// Joins the consumer group and starts the worker. Each job is a task on the node's runtime.
+    /// Joins the consumer group and starts the worker. Handlers run on the node's runtime.
     ///
     /// # Errors
     ///

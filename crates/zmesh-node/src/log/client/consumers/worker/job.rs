@@ -4,14 +4,14 @@
 //! dropped, so that the handler's result decides its verdict.
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use zmesh_base::watch;
 
+use super::lease::Lease;
 use crate::log::client::consumers::delivery::Delivery;
 use crate::log::client::consumers::error::GroupError;
-use crate::time::{Clock, Time};
 
 /// Why the handler of a [`Worker`](super::Worker) failed. `?` converts any error to it.
 pub type JobError = Box<dyn std::error::Error + Send + Sync>;
@@ -24,19 +24,16 @@ pub type JobError = Box<dyn std::error::Error + Send + Sync>;
 pub struct Job {
     /// The delivery and its way back to the worker; `None` once it is taken.
     lent: Option<(Delivery, oneshot::Sender<Delivery>)>,
-    /// The time until which the record is certain to be assigned to this consumer.
-    expires: watch::Receiver<Time>,
-    clock: Clock,
+    lease: Arc<Lease>,
 }
 
 impl Job {
     pub(super) fn new(
         delivery: Delivery,
-        expires: watch::Receiver<Time>,
-        clock: Clock,
+        lease: Arc<Lease>,
     ) -> (Self, oneshot::Receiver<Delivery>) {
         let (back, returned) = oneshot::channel();
-        (Self { lent: Some((delivery, back)), expires, clock }, returned)
+        (Self { lent: Some((delivery, back)), lease }, returned)
     }
 
     /// Requests a retry after this delay instead of the consumer group's backoff.
@@ -75,7 +72,7 @@ impl Job {
     /// Whether another consumer may have received the record: the consumer group has rejected an
     /// extension, or none was confirmed in time. The handler is not cancelled, but should stop.
     pub fn is_lost(&self) -> bool {
-        *self.expires.borrow() <= self.clock.now()
+        self.lease.is_lost()
     }
 
     /// Waits until the job [is lost](Self::is_lost).
@@ -84,15 +81,7 @@ impl Job {
     ///
     /// Safe to drop and to call again.
     pub async fn lost(&self) {
-        let mut expires = self.expires.clone();
-        while !self.is_lost() {
-            let until = self.clock.instant(*expires.borrow_and_update());
-            tokio::select! {
-                biased;
-                Ok(()) = expires.changed() => {}
-                () = tokio::time::sleep_until(until) => {}
-            }
-        }
+        self.lease.lost().await;
     }
 }
 

@@ -6,31 +6,30 @@
 //!
 //! Invariant: the consumer stays in its consumer group until every handler has ended.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use tokio::task::{self, JoinError, JoinSet};
+use parking_lot::Mutex;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 use zmesh_base::watch;
 
-use super::job::{Job, JobError};
-use super::prefetch::{Prefetch, WAIT_MAX};
-use crate::log::client::consumers::delivery::Delivery;
+use super::queue::{Handler, Limits, Queue, Running, work};
+use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::client::consumers::error::GroupError;
 use crate::log::client::consumers::group::Group;
 use crate::log::client::consumers::member::Member;
-use crate::log::consumers::{BATCH_MAX, GroupOptions, Outcome, Settlement, Verdict};
+use crate::log::consumers::{BATCH_MAX, GroupOptions, Outcome, Verdict};
 use crate::node::Node;
 use crate::node::lifecycle::Phase;
-use crate::time::{Clock, Time};
+use crate::time::Clock;
 
 /// Extensions per [lease](Pool::lease).
 const EXTENSIONS: u32 = 4;
-
-pub(super) type Handler = Arc<dyn Fn(Job) -> Handling + Send + Sync>;
-type Handling = Pin<Box<dyn Future<Output = Result<(), JobError>> + Send>>;
 
 /// What a worker has been asked to do. It only advances.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -40,40 +39,20 @@ pub(super) enum Mode {
     Abort,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    pub(super) concurrency: usize,
-    pub(super) prefetch: usize,
-    /// The number of jobs that may still be started.
-    pub(super) jobs: u64,
-}
-
 /// The handlers of a worker, and the deliveries before and after them.
 pub(super) struct Pool {
     node: Node,
     clock: Clock,
     group: Group,
     handler: Handler,
-    limits: Limits,
     /// How long a confirmed extension keeps a record assigned to this consumer, at least.
     lease: Duration,
-    prefetch: Prefetch,
-    /// The deliveries that wait for a handler, with the time at which each is released.
-    waiting: VecDeque<(Time, Delivery)>,
-    /// Each task returns the delivery to acknowledge, if any.
-    handlers: JoinSet<Option<Delivery>>,
-    running: BTreeMap<task::Id, Running>,
-    acks: JoinSet<()>,
+    queue: Arc<Mutex<Queue>>,
+    /// The tasks that run handlers.
+    tasks: JoinSet<()>,
+    /// The unconfirmed acknowledgements, oldest first, with their offsets.
+    acks: VecDeque<(u64, Confirmation)>,
     extensions: JoinSet<Option<()>>,
-}
-
-/// The delivery of a running handler.
-#[derive(Clone)]
-struct Running {
-    member: u64,
-    settlement: Settlement,
-    started: Time,
-    expires: watch::Sender<Time>,
 }
 
 impl Pool {
@@ -86,18 +65,16 @@ impl Pool {
         let node = group.topic().log().node.clone();
         // The other half is being acknowledged while a batch is fetched.
         let prefetch = limits.prefetch.min(options.member_pending_max as usize / 2);
+        let (clock, lease) = (node.clock(), options.ack_timeout.min(options.session_timeout));
         Self {
-            clock: node.clock(),
             node,
+            clock,
             group,
             handler,
-            limits: Limits { prefetch, ..limits },
-            lease: options.ack_timeout.min(options.session_timeout),
-            prefetch: Prefetch::default(),
-            waiting: VecDeque::new(),
-            handlers: JoinSet::new(),
-            running: BTreeMap::new(),
-            acks: JoinSet::new(),
+            lease,
+            queue: Arc::new(Mutex::new(Queue::new(clock, Limits { prefetch, ..limits }, lease))),
+            tasks: JoinSet::new(),
+            acks: VecDeque::new(),
             extensions: JoinSet::new(),
         }
     }
@@ -113,12 +90,16 @@ impl Pool {
         // Set when the consumer receives no more records.
         let mut ended = None;
         loop {
-            self.dispatch();
-            if self.limits.jobs == 0 && self.handlers.is_empty() && self.acks.is_empty() {
-                return ended.unwrap_or(Ok(()));
-            }
-            let demand = self.demand();
-            let release = self.waiting.front().map(|(until, _)| self.clock.instant(*until));
+            let (demand, release) = {
+                let mut queue = self.queue.lock();
+                let release = queue.release_overdue(self.clock.now());
+                self.acks.extend(queue.acks.drain(..));
+                if queue.is_closed() && self.tasks.is_empty() && self.acks.is_empty() {
+                    return ended.unwrap_or(Ok(()));
+                }
+                (queue.demand(), release.map(|until| self.clock.instant(until)))
+            };
+            self.spawn_tasks();
             let overdue = async move {
                 tokio::time::sleep_until(release?).await;
                 Some(())
@@ -126,14 +107,14 @@ impl Pool {
             tokio::select! {
                 biased;
                 Ok(()) = mode.changed() => {
-                    self.limits.jobs = 0;
+                    self.queue.lock().close();
                     if *mode.borrow() == Mode::Abort {
-                        self.handlers.abort_all();
+                        self.tasks.abort_all();
                     }
                 }
                 _ = extend.tick() => self.extend(),
-                Some(handled) = self.handlers.join_next_with_id() => self.finish(handled),
-                Some(_) = self.acks.join_next() => while self.acks.try_join_next().is_some() {},
+                Some(joined) = self.tasks.join_next() => self.reap(joined),
+                () = confirm(&mut self.acks), if !self.acks.is_empty() => {}
                 // Also without demand: what an earlier demand fetched must not expire unseen.
                 received = member.receive(demand, BATCH_MAX), if ended.is_none() => {
                     ended = self.accept(received);
@@ -143,12 +124,12 @@ impl Pool {
         }
     }
 
-    /// The number of records to fetch.
-    fn demand(&self) -> usize {
-        let Limits { concurrency, prefetch, jobs } = self.limits;
-        let ahead = self.prefetch.records(concurrency).min(prefetch);
-        let wanted = (concurrency - self.handlers.len()).saturating_add(ahead);
-        wanted.min(usize::try_from(jobs).unwrap_or(usize::MAX)).saturating_sub(self.waiting.len())
+    /// Starts tasks for the waiting deliveries, up to the concurrency limit.
+    fn spawn_tasks(&mut self) {
+        let needed = self.queue.lock().tasks_needed(self.tasks.len());
+        for _ in 0..needed {
+            self.tasks.spawn(work(Arc::clone(&self.queue), Arc::clone(&self.handler), self.clock));
+        }
     }
 
     /// Queues fetched records. Returns the worker's result if no more will arrive.
@@ -158,8 +139,7 @@ impl Pool {
     ) -> Option<Result<(), GroupError>> {
         let result = match received {
             Ok(deliveries) => {
-                let until = self.clock.now() + WAIT_MAX;
-                self.waiting.extend(deliveries.into_iter().map(|it| (until.min(it.expires()), it)));
+                self.queue.lock().extend(deliveries);
                 return None;
             }
             Err(_) if self.node.has_reached(Phase::Leaving) => Ok(()),
@@ -168,63 +148,22 @@ impl Pool {
                 return None;
             }
             Err(error) => {
-                self.running.values().for_each(Running::lose);
+                self.queue.lock().running().for_each(|running| running.lease.lose());
                 Err(error)
             }
         };
-        self.limits.jobs = 0;
+        self.queue.lock().close();
         Some(result)
     }
 
-    /// Starts handlers for the waiting deliveries, and releases those that cannot start in time.
-    fn dispatch(&mut self) {
-        let now = self.clock.now();
-        while let Some((until, delivery)) = self.waiting.pop_front() {
-            if self.limits.jobs == 0 || until <= now {
-                // The estimate was wrong, and would fetch the same records again.
-                self.prefetch = Prefetch::default();
-                delivery.release();
-            } else if self.handlers.len() < self.limits.concurrency {
-                self.start(delivery, now);
-            } else {
-                return self.waiting.push_front((until, delivery));
+    /// Frees the slots of this task and of all others that have ended.
+    fn reap(&mut self, first: Result<(), JoinError>) {
+        let others = std::iter::from_fn(|| self.tasks.try_join_next());
+        for error in std::iter::once(first).chain(others).filter_map(Result::err) {
+            if error.is_panic() {
+                tracing::warn!(group = self.group.name(), %error, "the job failed");
             }
-        }
-    }
-
-    fn start(&mut self, delivery: Delivery, now: Time) {
-        self.limits.jobs -= 1;
-        let (expires, watched) = watch::channel(delivery.expires().min(now + self.lease));
-        let (member, settlement) = (delivery.member(), delivery.settlement());
-        let (offset, tries, handler) = (delivery.offset, delivery.tries, Arc::clone(&self.handler));
-        let (job, returned) = Job::new(delivery, watched, self.clock);
-        let task = self.handlers.spawn(async move {
-            if let Err(error) = handler(job).await {
-                tracing::warn!(offset, tries, %error, "the job failed");
-                return None;
-            }
-            returned.await.ok()
-        });
-        self.running.insert(task.id(), Running { member, settlement, started: now, expires });
-    }
-
-    /// Frees the slots of this handler and of all others that have ended.
-    fn finish(&mut self, first: Result<(task::Id, Option<Delivery>), JoinError>) {
-        let (now, mut next) = (self.clock.now(), Some(first));
-        while let Some(handled) = next {
-            let (id, succeeded) = handled.unwrap_or_else(|error| {
-                if error.is_panic() {
-                    tracing::warn!(group = self.group.name(), %error, "the job failed");
-                }
-                (error.id(), None)
-            });
-            if let Some(running) = self.running.remove(&id) {
-                self.prefetch.observe(now - running.started);
-            }
-            if let Some(delivery) = succeeded {
-                self.acks.spawn(acknowledge(delivery));
-            }
-            next = self.handlers.try_join_next_with_id();
+            self.queue.lock().finish(error.id(), self.clock.now());
         }
     }
 
@@ -235,7 +174,7 @@ impl Pool {
             return;
         }
         // After a rejoin, the deliveries belong to several consumer ids.
-        let mut all: Vec<Running> = self.running.values().cloned().collect();
+        let mut all: Vec<Running> = self.queue.lock().running().cloned().collect();
         all.sort_by_key(|running| (running.member, running.settlement.offset));
         let members = all.chunk_by(|one, other| one.member == other.member);
         for batch in members.flat_map(|of_member| of_member.chunks(BATCH_MAX)) {
@@ -245,36 +184,42 @@ impl Pool {
     }
 }
 
-impl Running {
-    fn lose(&self) {
-        self.expires.send_replace(Time::ZERO);
-    }
-}
-
-async fn acknowledge(delivery: Delivery) {
-    let offset = delivery.offset;
-    match delivery.ack().await {
-        Ok(()) => {}
-        // A transaction of the handler may have acknowledged it already.
-        Err(error @ GroupError::Stale { .. }) => tracing::debug!(%error, "not acknowledged"),
-        Err(error) => tracing::warn!(offset, %error, "not acknowledged: the job may be repeated"),
-    }
+/// Waits until the oldest acknowledgement has a result, and removes all that have one. Cancel safe.
+async fn confirm(acks: &mut VecDeque<(u64, Confirmation)>) {
+    let before = acks.len();
+    poll_fn(|cx| {
+        while let Some((offset, confirmation)) = acks.front_mut()
+            && let Poll::Ready(result) = Pin::new(confirmation).poll(cx)
+        {
+            match result {
+                Ok(()) => {}
+                // A transaction of the handler may have acknowledged it already.
+                Err(error @ GroupError::Stale { .. }) => {
+                    tracing::debug!(%error, "not acknowledged")
+                }
+                Err(error) => {
+                    tracing::warn!(offset, %error, "not acknowledged: the job may be repeated");
+                }
+            }
+            acks.pop_front();
+        }
+        if acks.len() < before { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
 }
 
 /// Extends the deliveries of one consumer id, and notifies their jobs of the outcome.
 async fn extend(group: Group, batch: Vec<Running>, lease: Duration) {
-    let clock = group.topic().clock();
-    let (sent, settlements) = (clock.now(), batch.iter().map(|it| it.settlement).collect());
+    let sent = group.topic().clock().now();
+    let settlements = batch.iter().map(|it| it.settlement).collect();
     let outcomes = match group.settle_all(batch[0].member, Verdict::Extend, settlements).await {
         Ok(outcomes) => outcomes,
         Err(error) => return tracing::warn!(%error, "failed to extend the running jobs"),
     };
     for (running, outcome) in batch.iter().zip(outcomes) {
-        if outcome != Outcome::Done {
-            running.lose();
-        } else if clock.now() < *running.expires.borrow() {
-            // A job that was reported as lost stays lost.
-            running.expires.send_replace(sent + lease);
+        match outcome {
+            Outcome::Done => running.lease.set(sent + lease),
+            _ => running.lease.lose(),
         }
     }
 }

@@ -1,0 +1,155 @@
+//! Shell: The deliveries of a worker that wait for a handler or have one, and the tasks that run
+//! the handlers.
+//!
+//! A task costs more than a short job does, so one task runs jobs in sequence for up to a [`TURN`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task;
+
+use super::job::{Job, JobError};
+use super::lease::Lease;
+use super::prefetch::{Prefetch, WAIT_MAX};
+use crate::log::client::consumers::delivery::{Confirmation, Delivery};
+use crate::log::consumers::Settlement;
+use crate::time::{Clock, Time};
+
+/// A task starts no job after this time. Its end makes the worker fetch more records.
+const TURN: Duration = Duration::from_millis(1);
+
+pub(super) type Handler = Arc<dyn Fn(Job) -> Handling + Send + Sync>;
+type Handling = Pin<Box<dyn Future<Output = Result<(), JobError>> + Send>>;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) concurrency: usize,
+    pub(super) prefetch: usize,
+    /// The number of jobs that may still be started.
+    pub(super) jobs: u64,
+}
+
+/// The state that a worker shares with its tasks.
+pub(super) struct Queue {
+    clock: Clock,
+    limits: Limits,
+    /// How long a record stays assigned to this consumer without an extension, at most.
+    lease: Duration,
+    prefetch: Prefetch,
+    /// The deliveries that wait for a handler, with the time at which each is released.
+    waiting: VecDeque<(Time, Delivery)>,
+    running: BTreeMap<task::Id, Running>,
+    /// The acknowledgements that were sent, with their offsets.
+    pub(super) acks: Vec<(u64, Confirmation)>,
+}
+
+/// The delivery of a running handler.
+#[derive(Clone)]
+pub(super) struct Running {
+    pub(super) member: u64,
+    pub(super) settlement: Settlement,
+    pub(super) lease: Arc<Lease>,
+    started: Time,
+}
+
+impl Queue {
+    pub(super) fn new(clock: Clock, limits: Limits, lease: Duration) -> Self {
+        Self {
+            clock,
+            limits,
+            lease,
+            prefetch: Prefetch::default(),
+            waiting: VecDeque::new(),
+            running: BTreeMap::new(),
+            acks: Vec::new(),
+        }
+    }
+
+    pub(super) fn extend(&mut self, deliveries: Vec<Delivery>) {
+        let until = self.clock.now() + WAIT_MAX;
+        self.waiting.extend(deliveries.into_iter().map(|it| (until.min(it.expires()), it)));
+    }
+
+    /// Lets no further job start.
+    pub(super) fn close(&mut self) {
+        self.limits.jobs = 0;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.limits.jobs == 0
+    }
+
+    pub(super) fn running(&self) -> impl Iterator<Item = &Running> {
+        self.running.values()
+    }
+
+    /// The number of records to fetch.
+    pub(super) fn demand(&self) -> usize {
+        let Limits { concurrency, prefetch, jobs } = self.limits;
+        let ahead = self.prefetch.records(concurrency).min(prefetch);
+        let wanted = (concurrency - self.running.len()).saturating_add(ahead);
+        wanted.min(usize::try_from(jobs).unwrap_or(usize::MAX)).saturating_sub(self.waiting.len())
+    }
+
+    /// The number of tasks to add to the `tasks` that exist.
+    pub(super) fn tasks_needed(&self, tasks: usize) -> usize {
+        let starting = tasks - self.running.len();
+        (self.limits.concurrency - tasks).min(self.waiting.len().saturating_sub(starting))
+    }
+
+    /// Releases the deliveries that cannot start in time. Returns when the next one will be due.
+    pub(super) fn release_overdue(&mut self, now: Time) -> Option<Time> {
+        loop {
+            let (until, _) = self.waiting.front()?;
+            if now < *until && !self.is_closed() {
+                return Some(*until);
+            }
+            // The estimate was wrong, and would fetch the same records again.
+            self.prefetch = Prefetch::default();
+            self.waiting.pop_front()?.1.release();
+        }
+    }
+
+    /// Records that the job of this task, if it has one, has ended.
+    pub(super) fn finish(&mut self, task: task::Id, now: Time) {
+        if let Some(running) = self.running.remove(&task) {
+            self.prefetch.observe(now.saturating_since(running.started));
+        }
+    }
+
+    /// Assigns the next delivery to this task.
+    fn start(&mut self, task: task::Id, now: Time) -> Option<(Delivery, Arc<Lease>)> {
+        self.release_overdue(now)?;
+        let (_, delivery) = self.waiting.pop_front()?;
+        self.limits.jobs -= 1;
+        let lease = Arc::new(Lease::new(delivery.expires().min(now + self.lease), self.clock));
+        let (member, settlement) = (delivery.member(), delivery.settlement());
+        let running = Running { member, settlement, lease: Arc::clone(&lease), started: now };
+        self.running.insert(task, running);
+        Some((delivery, lease))
+    }
+}
+
+/// The task that runs jobs until its turn is over or none is waiting.
+pub(super) async fn work(queue: Arc<Mutex<Queue>>, handler: Handler, clock: Clock) {
+    let (task, began) = (task::id(), clock.now());
+    let mut ack = None;
+    loop {
+        let next = {
+            let (now, mut queue) = (clock.now(), queue.lock());
+            queue.finish(task, now);
+            queue.acks.extend(ack.take());
+            if now < began + TURN { queue.start(task, now) } else { None }
+        };
+        let Some((delivery, lease)) = next else { return };
+        let (offset, tries) = (delivery.offset, delivery.tries);
+        let (job, returned) = Job::new(delivery, lease);
+        match handler(job).await {
+            Ok(()) => ack = returned.await.ok().map(|delivery| (offset, delivery.start_ack())),
+            Err(error) => tracing::warn!(offset, tries, %error, "the job failed"),
+        }
+    }
+}
