@@ -219,7 +219,7 @@ async fn extend(group: Group, batch: Vec<Running>, lease: Duration) {
     for (running, outcome) in batch.iter().zip(outcomes) {
         match outcome {
             Outcome::Done => running.lease.set(sent + lease),
-            _ => running.lease.lose(),
+            Outcome::Full | Outcome::Stale => running.lease.lose(),
         }
     }
 }
