@@ -43,7 +43,6 @@ enum Queue {
 struct Pending(Mutex<(u64, HashMap<u64, oneshot::Sender<Handled>>)>);
 
 /// A job that a worker has handled, and that is not acknowledged yet.
-#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to the measurement")]
 enum Handled {
     /// The connection for acknowledgements, and the reply subject.
     Jetstream(nats::Slot, String),
