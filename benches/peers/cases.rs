@@ -7,7 +7,7 @@ use Peer::{
 };
 
 /// Each has a name, an operation, (operations in flight, connections), and systems.
-pub(crate) const CASES: [Case; 24] = [
+pub(crate) const CASES: [Case; 25] = [
     case("request", SMALL, (1, 1), &[Zmesh, Nats, Unencrypted, Floor]),
     case("request, 64 clients", SMALL, (64, 64), &[Zmesh, Nats]),
     case("request, 64 in flight", SMALL, (64, 1), &[Zmesh, Nats]),
@@ -21,6 +21,7 @@ pub(crate) const CASES: [Case; 24] = [
     case("append", Append, (1, 1), &[Zmesh, JetstreamSynced, Jetstream]),
     case("append, 256 in flight", Append, (256, 8), &[Zmesh, JetstreamSynced, Jetstream]),
     case("jobs, 256 in flight", Job, (256, 1), &[Zmesh, JetstreamSynced, Ordered]),
+    case("jobs, 1,024 in flight", Job, (1_024, 1), &[Zmesh, JetstreamSynced, Ordered]),
     case("jobs, 2,048 in flight", Job, (2_048, 1), &[Zmesh, JetstreamSynced, Ordered]),
     case("redis set, 50 x 1", Set, (50, 50), REDIS),
     case("redis get, 50 x 1", Get, (50, 50), REDIS),

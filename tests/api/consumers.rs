@@ -312,3 +312,21 @@ async fn delivery_of_a_deleted_topic_settles_nothing_in_the_recreated_one() {
     assert_eq!(former.ack().await.unwrap_err().code(), ErrorCode::StaleDelivery);
     present.ack().await.unwrap();
 }
+
+/// A read returns a whole batch. Its records share the buffer of that response.
+#[tokio::test]
+async fn batch_is_not_read_again_for_each_of_its_records() {
+    let cluster = cluster().await;
+    let group = group(&cluster, 0, GroupOptions::default()).await;
+    let records = Vec::from_iter((10..50).map(|number: u64| Record::new(number.to_string())));
+    group.topic().append_batch(records.clone()).await.unwrap();
+    let mut member = group.member("w").join().await.unwrap();
+    let mut received = Vec::new();
+    for _ in &records {
+        received.push(member.next().await.unwrap());
+    }
+    assert_eq!(Vec::from_iter(received.iter().map(|it| it.record.clone())), records);
+    let addresses = Vec::from_iter(received.iter().map(|it| it.record.value.as_ptr().addr()));
+    let shared = addresses.windows(2).filter(|pair| pair[0].abs_diff(pair[1]) < 16).count();
+    assert!(shared > 0, "every record came in a response of its own");
+}
