@@ -18,6 +18,7 @@ use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode, Headers, Node};
 use zmesh_testkit::files::bytes_of;
 use zmesh_testkit::scale;
+use zmesh_testkit::waiting::until;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -104,6 +105,36 @@ async fn headers_stay_with_their_record() {
     let Ok(Answer::Records(page)) = Answer::decode(&answer.response) else { panic!("{answer:?}") };
     let plain = Append::new("orders", 0, &[record(1)]).unwrap();
     assert_eq!(page.batches[1].records, plain.records);
+}
+
+/// The reads start while no replica announces a feature level. The tail has never seen one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_that_wait_for_a_restart_return_headers() {
+    let mut cluster = cluster(1).await;
+    let topic = log(&cluster).topic("orders");
+    let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
+    topic.append(record(0)).await.unwrap();
+    topic.append(record(1).with_headers(headers.clone())).await.unwrap();
+    // At offset 0, a lookup of the topic would wait for the restart instead.
+    let start = topic.bookmark(1).unwrap();
+    let other = log(&cluster).topic("orders");
+    other.client().await.unwrap();
+    let mut tail = other.tail_at(&start);
+    (0..3).for_each(|node| cluster.kill(node));
+    let client = replica::Client::new(cluster.client(), "log0");
+    until("no replica", async || client.replicas().is_empty().then_some(())).await;
+
+    let restart = async {
+        // Lets the reads start.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        for node in 0..3 {
+            cluster.restart(node).await.unwrap();
+        }
+    };
+    let read = topic.read_with_headers(1, ReadLimits::default());
+    let (read, followed, ()) = tokio::join!(read, tail.next(), restart);
+    assert_eq!(number(&followed.unwrap()), 1);
+    assert_eq!([&read.unwrap().1[0], tail.headers()], [&headers; 2]);
 }
 
 /// No record is lost, duplicated or reordered while leaders are killed, neither for the writer nor
@@ -458,7 +489,7 @@ async fn topic_is_read_through_its_paged_index() {
     let appended: Vec<(u64, u64)> = appends.collect().await;
     let upkeep = Upkeep { every: Duration::from_millis(20), ..Upkeep::default() };
     zmesh::log::keep(&cluster.log_replicas(0)[0], upkeep);
-    zmesh_testkit::waiting::until("no paging is due", async || {
+    until("no paging is due", async || {
         let due = cluster.log_replicas(0)[0].read_stale(vec![23].into()).await.ok()?;
         due.response.is_empty().then_some(())
     })

@@ -548,7 +548,7 @@ impl Kv {
     /// [`Failure::Outdated`] if a member holds the level back.
     #[doc(hidden)]
     pub async fn require_level(&self) -> Result<(), Error> {
-        if self.client.agreed_level() >= LEVEL {
+        if self.client.is_connected_at(LEVEL) {
             return Ok(());
         }
         // The level is unknown until a replica has answered.

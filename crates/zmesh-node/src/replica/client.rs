@@ -23,7 +23,6 @@ use zmesh_protocol::access::Identity;
 use super::ack::{Acknowledged, Acks};
 use super::error::ClientError;
 use crate::id::NodeId;
-use crate::member::LEVEL_MIN;
 use crate::node::Node;
 use crate::node::mark::Kind;
 use crate::replica::Replica;
@@ -477,10 +476,25 @@ impl Client {
     /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). The level never decreases, so all replicas support
     /// every feature up to it. Callers must fall back to older commands for features above it.
     pub fn agreed_level(&self) -> u32 {
-        match &self.local {
-            Some(replica) => replica.agreed_level(),
-            None => self.current_route().map_or(LEVEL_MIN, |route| route.level),
+        if let Some(replica) = &self.local {
+            return replica.agreed_level();
         }
+        match self.current_route() {
+            Ok(route) => route.level,
+            Err(_) => self.shared.binding.lock().level(),
+        }
+    }
+
+    /// Whether the connected replicas have agreed on this feature level. While none is connected,
+    /// the next cluster may be a new one, which has not.
+    pub(crate) fn is_connected_at(&self, level: u32) -> bool {
+        self.known().is_some_and(|cluster| cluster.level >= level)
+    }
+
+    /// Whether a replica is connected whose build does not support this feature level. Only that
+    /// shows that the level is not agreed: [`agreed_level`](Self::agreed_level) may lag.
+    pub(crate) fn has_replica_below(&self, level: u32) -> bool {
+        self.current_route().is_ok_and(|route| route.supported < level)
     }
 
     /// Makes the replicas assign only numbers above `number` from now on: revisions, leases,

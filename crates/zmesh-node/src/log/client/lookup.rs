@@ -108,11 +108,13 @@ impl Topic {
         limits: ReadLimits,
     ) -> Result<(Origin, Page), Error> {
         let client = self.client_of(None, self.clock().now()).await?;
-        let read = self.read_query(&client, None, from, limits);
-        let answer = client.query_unless_suspect(replica, read).await.ok();
-        match answer.filter(|(_, applied)| applied.index >= index).map(page) {
-            Some(Ok(page)) => Ok((origin(&client, page.id), page)),
-            Some(Err(_)) | None => self.page_of(None, from, limits).await,
+        let send = |read| async {
+            let answer = client.query_unless_suspect(replica, read).await?;
+            (answer.1.index >= index).then(|| page(answer)).transpose()
+        };
+        match read_with(&client, &self.read_query(None, from, limits), send).await {
+            Ok(Some(page)) => Ok((origin(&client, page.id), page)),
+            Ok(None) | Err(_) => self.page_of(None, from, limits).await,
         }
     }
 
@@ -124,12 +126,9 @@ impl Topic {
     ) -> Result<(Origin, Page), Error> {
         let began = self.clock().now();
         let client = self.client_of(of, began).await?;
-        let read = self.read_query(&client, of, from, limits);
-        let page = match (page(client.query(read.clone()).await?), of) {
-            (Err(behind @ Error::Refused(Refusal::Behind { .. })), _) => {
-                let is_current = |page: Page| (page.next > from).then_some(page);
-                read_elsewhere(&client, &read, is_current).await.ok_or(behind)?
-            }
+        let query = self.read_query(of, from, limits);
+        let send = |read| current_page(&client, read, from);
+        let page = match (read_with(&client, &query, send).await, of) {
             (Err(Error::Refused(Refusal::TopicUnknown)), Some(origin)) => {
                 self.check(origin, began).await?;
                 return Err(Refusal::TopicUnknown.into());
@@ -172,23 +171,48 @@ impl Topic {
         Ok(self.client_of(of, began).await?.command(command.encode()?).await?)
     }
 
-    pub(super) fn read_query(
-        &self,
-        client: &Client,
-        of: Option<Origin>,
-        from: u64,
-        limits: ReadLimits,
-    ) -> Bytes {
+    pub(super) fn read_query(&self, of: Option<Origin>, from: u64, limits: ReadLimits) -> Query {
         let ReadLimits { bytes: bytes_max, records: records_max } = limits;
         let id = of.map_or(0, |origin| origin.id);
-        let query =
-            Query::Read(Read { topic: self.name_bytes(), id, from, bytes_max, records_max });
-        let query = match client.agreed_level() {
-            ..HEADERS_LEVEL => query.encode(),
-            HEADERS_LEVEL.. => query.encode_with_headers(),
-        };
-        // An invalid name yields an empty query, which every replica rejects.
-        query.unwrap_or_default()
+        Query::Read(Read { topic: self.name_bytes(), id, from, bytes_max, records_max })
+    }
+}
+
+/// Encodes a read for `send`, so that it returns the headers of every record that has any.
+///
+/// Older replicas reject a request for headers. But a client may not know the agreed level yet, or
+/// the level may rise while the read waits, so a read without headers is checked afterwards.
+pub(super) async fn read_with<T, F>(
+    client: &Client,
+    read: &Query,
+    send: impl Fn(Bytes) -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    // An invalid name yields an empty query, which every replica rejects.
+    let with_headers = read.encode_with_headers().unwrap_or_default();
+    if client.agreed_level() >= HEADERS_LEVEL {
+        return send(with_headers).await;
+    }
+    let found = send(read.encode().unwrap_or_default()).await?;
+    if client.agreed_level() < HEADERS_LEVEL && client.has_replica_below(HEADERS_LEVEL) {
+        return Ok(found);
+    }
+    match send(with_headers).await {
+        Err(Error::Refused(Refusal::Invalid)) => Ok(found),
+        repeated => repeated,
+    }
+}
+
+/// Reads the page at offset `from`, from another replica if the chosen one lacks it.
+async fn current_page(client: &Client, read: Bytes, from: u64) -> Result<Page, Error> {
+    match page(client.query(read.clone()).await?) {
+        Err(behind @ Error::Refused(Refusal::Behind { .. })) => {
+            let is_current = |page: Page| (page.next > from).then_some(page);
+            read_elsewhere(client, &read, is_current).await.ok_or(behind)
+        }
+        page => page,
     }
 }
 

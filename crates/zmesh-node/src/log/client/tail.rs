@@ -11,10 +11,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::task::JoinHandle;
 
 use super::lag::{OnLag, Position};
-use super::lookup::{origin, page, read_elsewhere, stored};
+use super::lookup::{origin, page, read_elsewhere, read_with, stored};
 use super::topic::{ReadLimits, Stored, Topic};
 use crate::error::{Effect, ErrorCode};
 use crate::log::bookmark::{Bookmark, Origin};
@@ -24,7 +25,7 @@ use crate::log::consumers::Start;
 use crate::log::error::Error;
 use crate::node::lifecycle::Phase;
 use crate::protocol::headers::Headers;
-use crate::replica::ClientError;
+use crate::replica::{Client, ClientError};
 use crate::time::{Clock, Time};
 
 /// Delay before asking again after a refusal.
@@ -399,11 +400,21 @@ impl Source {
         }
     }
 
-    /// Long-polls for records. If the replica lacks them or has a damaged copy, asks the others.
+    /// Long-polls for records.
     async fn long_poll(&self, from: u64, limits: ReadLimits) -> Result<(Origin, Found), Error> {
         let client = self.topic.client_of(self.origin, self.clock.now()).await?;
-        let query = self.topic.read_query(&client, self.origin, from, limits);
-        let decode = |page: Page| Ok((origin(&client, page.id), records(&page, from)?));
+        let query = self.topic.read_query(self.origin, from, limits);
+        read_with(&client, &query, |query| self.wait(&client, query, from)).await
+    }
+
+    /// Sends a waiting read. If the replica lacks the records or has a damaged copy, asks the others.
+    async fn wait(
+        &self,
+        client: &Client,
+        query: Bytes,
+        from: u64,
+    ) -> Result<(Origin, Found), Error> {
+        let decode = |page: Page| Ok((origin(client, page.id), records(&page, from)?));
         let answer = client.wait(query.clone()).await.map_err(Error::from);
         let error = match answer.and_then(page).and_then(decode) {
             Ok(found) => return Ok(found),
@@ -415,7 +426,7 @@ impl Source {
             return Err(error);
         }
         let has_records = |page| decode(page).ok().filter(|(_, found)| !found.0.is_empty());
-        read_elsewhere(&client, &query, has_records).await.ok_or(error)
+        read_elsewhere(client, &query, has_records).await.ok_or(error)
     }
 
     /// Fails if the topic no longer exists. Queries the leader, because a lagging replica may not

@@ -77,6 +77,15 @@ struct Current {
     cluster: Uuid,
     /// All nodes that have hosted a replica of the cluster.
     nodes: BTreeSet<NodeId>,
+    /// The highest agreed feature level that a replica has announced. One that has just restarted
+    /// announces less.
+    level: u32,
+}
+
+impl Current {
+    fn new(cluster: Uuid) -> Self {
+        Self { cluster, nodes: BTreeSet::new(), level: LEVEL_MIN }
+    }
 }
 
 /// The replicas that requests may be sent to.
@@ -86,7 +95,7 @@ pub(super) struct Route {
     /// error.
     pub(super) cluster: Option<Uuid>,
     pub(super) locator: Arc<Locator>,
-    /// The highest agreed feature level that any of the replicas announces.
+    /// The highest agreed feature level that any of the replicas has announced.
     pub(super) level: u32,
     /// The newest feature level that all of these replicas support. Disconnected members may not
     /// support it.
@@ -144,13 +153,17 @@ impl LabelNames {
 impl ClusterBinding {
     /// Creates a binding to a known cluster.
     pub(super) fn in_cluster(cluster: Uuid) -> Self {
-        let current = Current { cluster, nodes: BTreeSet::new() };
-        Self { current: Some(current), ..Self::default() }
+        Self { current: Some(Current::new(cluster)), ..Self::default() }
     }
 
     /// The bound cluster, if any.
     pub(super) fn cluster(&self) -> Option<Uuid> {
         self.current.as_ref().map(|current| current.cluster)
+    }
+
+    /// The agreed feature level of the bound cluster, also while no replica is connected.
+    pub(super) fn level(&self) -> u32 {
+        self.current.as_ref().map_or(LEVEL_MIN, |current| current.level)
     }
 
     /// The cached route, if the peer table still has this revision.
@@ -171,7 +184,7 @@ impl ClusterBinding {
         self.undecided = None;
         let is_of = |it: &&ReplicaInfo| it.cluster == cluster;
         let replicas: Vec<_> = seen.iter().filter(is_of).map(|it| it.node.clone()).collect();
-        let level = seen.iter().filter(is_of).map(|it| it.level).max().unwrap_or(LEVEL_MIN);
+        let mut level = seen.iter().filter(is_of).map(|it| it.level).max().unwrap_or(LEVEL_MIN);
         let supported = seen.iter().filter(is_of).map(|it| it.supported).min();
         let supported = supported.unwrap_or(LEVEL_MIN);
         let applied = seen.iter().filter(is_of).map(|it| it.applied).max().unwrap_or(0);
@@ -181,6 +194,8 @@ impl ClusterBinding {
         let followers = followers.map(|it| (it.node.clone(), it.raft_id)).collect();
         if let (Some(current), Some(_)) = (&mut self.current, cluster) {
             current.nodes.extend(replicas.iter().cloned());
+            current.level = current.level.max(level);
+            level = current.level;
         }
         if replicas.is_empty() {
             return Err(Undecided { error: ClientError::NoReplica, until: now });
@@ -239,8 +254,7 @@ impl ClusterBinding {
     }
 
     fn move_to(&mut self, cluster: Uuid) {
-        let current = Current { cluster, nodes: BTreeSet::new() };
-        if let Some(former) = self.current.replace(current) {
+        if let Some(former) = self.current.replace(Current::new(cluster)) {
             tracing::info!(was = %former.cluster, is = %cluster, "switched to a different cluster");
             self.left.push(former.cluster);
         }

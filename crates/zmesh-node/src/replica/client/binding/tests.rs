@@ -142,3 +142,18 @@ fn leader_is_taken_from_the_labels_only_without_a_rival() {
     client.at(1, &[("a", &follower), ("b", &follower), ("c", &leader)]).unwrap();
     assert_eq!(client.binding.route(2).unwrap().leader().unwrap().as_str(), "c");
 }
+
+/// A lower level would make the client fall back to older commands, which do less.
+#[test]
+fn agreed_level_outlasts_an_outage_but_not_the_cluster() {
+    let [raft, cluster] = of(OLD);
+    let agreed = [raft, cluster, ("_agreed", "kv:3".to_owned())];
+    let mut client = Harness::new();
+    client.at(0, &[("a", &agreed)]).unwrap();
+    client.at(100, &[]).unwrap_err();
+    assert_eq!(client.binding.level(), 3);
+    client.at(200, &[("a", &of(OLD))]).unwrap();
+    assert_eq!(client.binding.route(client.revision).unwrap().level, 3);
+    client.at(300, &[("a", &of(NEW))]).unwrap();
+    assert_eq!(client.binding.level(), LEVEL_MIN);
+}
