@@ -71,6 +71,22 @@ async fn workers_share_a_topic() {
 }
 
 #[tokio::test]
+async fn waiting_fetch_does_not_recreate_a_deleted_group() {
+    const GROUP: &str = "/v1/topics/t/groups/g";
+    let served = serve(None).await;
+    request(&served, "POST", "/v1/topics/t/records", &[], b"old").await;
+    call(&served, "PUT", &format!("{GROUP}?from=end")).await;
+    let delete = async {
+        while get(&served, GROUP).await.json()["members"] == 0 {}
+        call(&served, "DELETE", GROUP).await
+    };
+    let path = format!("{GROUP}/deliveries?member=a&wait=30s");
+    let (fetched, _) = tokio::join!(call(&served, "POST", &path), delete);
+    assert_eq!(fetched.json()["code"], "GROUP_NOT_FOUND");
+    assert_eq!(get(&served, GROUP).await.status, 404);
+}
+
+#[tokio::test]
 async fn dead_letters_are_read_requeued_and_discarded() {
     const GROUP: &str = "/v1/topics/t/groups/g";
     let served = serve(None).await;

@@ -59,8 +59,11 @@ impl Group {
         wait: Duration,
     ) -> Result<Vec<Fetched>, GroupError> {
         let (clock, group) = (Clock::start(), self.pinned().await?);
+        let mut member = match group.member_named(name).await {
+            Err(GroupError::Refused(Refusal::NoGroup)) => join(&group, name).await?.0,
+            member => member?,
+        };
         loop {
-            let member = group.member_named(name).await?;
             let fetch = GroupCommand::Fetch { group: self.name().to_owned(), member, max };
             let answer = group.propose(fetch.encode()).await?;
             let index = answer.1.index;
@@ -81,6 +84,8 @@ impl Group {
                 Ok(_) => tokio::time::sleep(PAUSE).await,
                 Err(_) => return Ok(fetched),
             }
+            // A consumer group that was deleted meanwhile must not be recreated.
+            member = group.member_named(name).await?;
         }
     }
 
@@ -117,14 +122,10 @@ impl Group {
         self.report(member, Report::Verdict(verdict), deliveries).await
     }
 
-    /// Returns the id of the consumer called `name`. Joins only if there is no such consumer,
-    /// because rejoining would release the records assigned to it.
+    /// Returns the id of the consumer called `name` in an existing consumer group. Joins only if
+    /// there is no such consumer, because rejoining would release the records assigned to it.
     async fn member_named(&self, name: &str) -> Result<u64, GroupError> {
-        let members = match self.members().await {
-            Err(GroupError::Refused(Refusal::NoGroup)) => Vec::new(),
-            members => members?,
-        };
-        match members.iter().find(|member| member.name == name) {
+        match self.members().await?.iter().find(|member| member.name == name) {
             Some(member) => Ok(member.id),
             None => Ok(join(self, name).await?.0),
         }
