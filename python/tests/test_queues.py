@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import itertools
 import queue
 import threading
 import time
@@ -81,6 +83,81 @@ def test_generator_is_no_handler(node: zmesh.Node) -> None:
     node.log.append("lazy", "job")
     with node.log.worker("lazy", "g", lambda job: (yield job)):
         wait_until(lambda: node.log.dead_letters("lazy", "g") == [0])
+
+
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt, asyncio.CancelledError])
+def test_no_exception_ends_a_thread_of_a_worker(node: zmesh.Node, kind: type[BaseException]) -> None:
+    node.log.create_group(kind.__name__, "g", backoff=QUICK)
+    node.log.append(kind.__name__, "job")
+    tries: queue.Queue[int] = queue.Queue()
+
+    def handle(job: zmesh.Delivery) -> None:
+        tries.put(job.tries)
+        if job.tries == 1:
+            raise kind
+
+    with node.log.worker(kind.__name__, "g", handle):
+        assert [tries.get(timeout=20), tries.get(timeout=20)] == [1, 2]
+
+
+def test_handler_that_cancels_its_task_fails_only_its_job(cluster: Cluster) -> None:
+    async def scenario() -> list[int]:
+        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+            tries: asyncio.Queue[int] = asyncio.Queue()
+
+            async def handle(job: zmesh.aio.Delivery) -> None:
+                tries.put_nowait(job.tries)
+                if job.tries == 1 and (task := asyncio.current_task()):
+                    task.cancel()
+                    await asyncio.sleep(60)
+                if job.tries == 2:
+                    raise SystemExit
+
+            await node.log.create_group("cancelled", "g", backoff=QUICK)
+            await node.log.append("cancelled", "job")
+            async with node.log.worker("cancelled", "g", handle):
+                return [await tries.get() for _ in range(3)]
+
+    assert asyncio.run(asyncio.wait_for(scenario(), 25)) == [1, 2, 3]
+
+
+def test_closed_node_returns_the_running_jobs(cluster: Cluster, node: zmesh.Node) -> None:
+    node.log.create_group("returned", "g", zmesh.GroupOptions(record_time=600, silence=600))
+    node.log.append("returned", "job")
+    started, end = threading.Event(), threading.Event()
+
+    def handle(_: zmesh.Delivery) -> None:
+        started.set()
+        end.wait()
+
+    other = zmesh.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20)
+    with contextlib.suppress(zmesh.Error), other.log.worker("returned", "g", handle):
+        assert started.wait(20)
+        other.close()
+    with node.log.join("returned", "g", timeout=5) as member:
+        tries = [job.tries for job in itertools.islice(member, 1)]
+    end.set()
+    assert tries == [2]
+
+
+def test_interrupt_ends_the_wait_for_a_drain(cluster: Cluster, node: zmesh.Node) -> None:
+    """The second Ctrl-C of a program that drains at the first."""
+    node.log.append("interrupted", "job")
+    started, finished, end = threading.Event(), threading.Event(), threading.Event()
+
+    def handle(_: zmesh.Delivery) -> None:
+        started.set()
+        end.wait(20)
+        finished.set()
+
+    other = zmesh.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20)
+    with pytest.raises(KeyboardInterrupt), other, other.log.worker("interrupted", "g", handle):
+        assert started.wait(20)
+        threading.Thread(target=other.drain, args=(60,)).start()
+        wait_until(lambda: other.draining)
+        raise KeyboardInterrupt
+    assert not finished.is_set()
+    end.set()
 
 
 def test_dead_letters_that_do_not_fit_are_reported(node: zmesh.Node) -> None:

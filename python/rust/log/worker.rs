@@ -3,7 +3,7 @@
 //! Each handler of the library lends its delivery to one of Python's threads or tasks, and runs
 //! until that has finished, so the library extends the delivery and counts it in a drain.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -29,6 +29,20 @@ struct Started {
 #[pyclass(frozen, module = "zmesh._native")]
 pub(super) struct Loan(Owned<watch::Sender<bool>>);
 
+/// Returns an unsettled job when the library's handler ends. An abort cannot stop Python's.
+struct Recall {
+    node: zmesh::Node,
+    job: Weak<Job>,
+}
+
+impl Drop for Recall {
+    fn drop(&mut self) {
+        if let Some(job) = self.job.upgrade().filter(|job| !job.is_settled()) {
+            self.node.spawn(job.give_back());
+        }
+    }
+}
+
 impl Worker {
     pub(super) async fn start(
         engine: &'static Engine,
@@ -43,9 +57,12 @@ impl Worker {
             let (end, mut left) = watch::channel(false);
             let record_time = groups::TIMEOUT_MAX;
             let membership = Membership { node: node.clone(), record_time, left: left.clone() };
-            let delivery = Delivery::new(engine, Job::new(job.into_delivery()), membership);
+            let job = Job::new(job.into_delivery());
+            let recall = Recall { node: node.clone(), job: Arc::downgrade(&job) };
+            let delivery = Delivery::new(engine, job, membership);
             drop(lend.send((delivery, Loan(Owned::new(engine, end)))));
             async move {
+                let _recall = recall;
                 drop(left.wait_for(|has_ended| *has_ended).await);
                 Ok(())
             }

@@ -310,7 +310,8 @@ class Log:
 
         A job is acknowledged when its handler returns, and retried with the backoff after an exception,
         unless the handler has settled it. Its time is extended while the handler runs. Leaving the block
-        drains the worker, and so does a drain of the node.
+        drains the worker, and so does a drain of the node. :attr:`GroupOptions.pending_of_member` also limits
+        the concurrency.
 
         >>> async def send(job): print(job.record.text)
         >>> async with log.worker("jobs", "mailers", send, concurrency=8) as worker:

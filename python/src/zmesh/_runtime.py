@@ -41,6 +41,9 @@ class Runtime(Protocol):
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> object:
         """Runs a coroutine in a new thread or task, and returns that."""
 
+    async def isolate(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Runs a coroutine to its end. If it cancels itself, the caller continues."""
+
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that uses `Threads`, and therefore never suspends."""
@@ -71,6 +74,10 @@ class Threads:
         thread = threading.Thread(target=run, args=(coroutine,), daemon=True)
         thread.start()
         return thread
+
+    async def isolate(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Runs it on this thread, which cannot be cancelled."""
+        await coroutine
 
 
 class Loop:
@@ -103,6 +110,10 @@ class Loop:
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> object:
         """Starts a task."""
         return asyncio.ensure_future(coroutine)
+
+    async def isolate(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Runs it in a task of its own."""
+        await asyncio.wait([asyncio.ensure_future(coroutine)])
 
 
 class _Waiters:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
 from typing import TYPE_CHECKING, Any, Callable
@@ -47,9 +48,12 @@ class Worker:
         self._servers = [self._runtime.spawn(self._serve(native)) for _ in range(self._concurrency)]
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        # A second Ctrl-C, which asyncio turns into a cancellation, ends the drain that the first started.
+        is_interrupt = isinstance(error, (KeyboardInterrupt, asyncio.CancelledError))
         try:
-            await self.drain()
+            if not (is_interrupt and self._log._node.draining):
+                await self.drain()
         finally:
             self._started().leave(0).cancel()
             self._native = None
@@ -78,15 +82,15 @@ class Worker:
     async def _serve(self, native: _native.Worker) -> None:
         while lent := await self._runtime.wait(native.next()):
             delivery, loan = lent
-            self._handling.add(self._runtime.caller())
             try:
-                await self._handle(Delivery(self._runtime, delivery))
+                await self._runtime.isolate(self._handle(delivery))
             finally:
-                self._handling.discard(self._runtime.caller())
                 loan.end()
 
-    async def _handle(self, job: Delivery) -> None:
-        has_run = False
+    async def _handle(self, delivery: _native.Delivery) -> None:
+        """Runs the handler. Whatever it raises fails only this job."""
+        job, caller, has_run = Delivery(self._runtime, delivery), self._runtime.caller(), False
+        self._handling.add(caller)
         try:
             async with job:
                 result = self._handler(job)
@@ -97,8 +101,12 @@ class Worker:
                         "the handler of a worker must not be a generator, whose body would not run"
                     )
                 has_run = True
-        except Exception as error:
+        except BaseException as error:
+            if self._runtime.is_async and isinstance(error, (KeyboardInterrupt, GeneratorExit)):
+                raise  # It is meant for the event loop.
             if has_run and isinstance(error, Error):
                 _LOG.warning("job %d was not acknowledged, and may be repeated: %s", job.record.offset, error)
             else:
                 _LOG.exception("job %d failed in attempt %d", job.record.offset, job.tries)
+        finally:
+            self._handling.discard(caller)
