@@ -14,6 +14,7 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::mpsc;
+use zmesh::ErrorCode;
 use zmesh::config::Period;
 use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
@@ -82,7 +83,15 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Failure> {
     let within = session.client.timeout();
-    let failed = |error: GroupError| LogError::from(error).failure(Effect::None, within);
+    let failed = |error: GroupError| {
+        let is_replaced = [ErrorCode::OtherCluster, ErrorCode::TopicRemade].contains(&error.code());
+        let failure = LogError::from(error).failure(Effect::None, within);
+        if is_replaced {
+            failure.next("run the command again to consume the new topic")
+        } else {
+            failure
+        }
+    };
     let group = session.long_running().topic(args.topic.clone()).group(args.group.clone());
     let name = args.member.clone().unwrap_or_else(|| session.client.node.id().to_string());
     let (fatal, mut failures) = mpsc::channel(1);
@@ -193,6 +202,7 @@ impl Handler {
     async fn handle(self: Arc<Self>, job: Job) -> Result<(), JobError> {
         self.started.fetch_add(1, Ordering::Relaxed);
         let delivery = job.into_delivery();
+        let offset = delivery.offset;
         let processed = match self.command.split_first() {
             Some((program, arguments)) => self.execute(program, arguments, &delivery).await,
             None => self.print(&delivery).map(|()| true),
@@ -208,7 +218,10 @@ impl Handler {
                 delivery.nack(Duration::ZERO).await
             }
         };
-        settled.map_err(|error| format!("the record may be redelivered: {error}").into())
+        if let Err(error) = settled {
+            tracing::warn!(offset, %error, "not settled: the record may be redelivered");
+        }
+        Ok(())
     }
 
     /// Acknowledges a record, unless a transaction of the command has done that.

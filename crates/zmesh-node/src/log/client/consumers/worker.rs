@@ -116,6 +116,10 @@ impl WorkerBuilder {
         let group = self.group.pinned().await?;
         let mut member = group.member(self.name).join().await?;
         let options = group.status().await?.options;
+        let (concurrency, limit) = (self.limits.concurrency, options.member_pending_max);
+        if concurrency > limit as usize {
+            tracing::warn!(concurrency, limit, "the consumer group limits the concurrency");
+        }
         let ((mode, modes), (ends, ended)) = (watch::channel(Mode::Run), watch::channel(None));
         let control = Arc::new(Control { mode, ended });
         node.take_part(&control);
