@@ -59,6 +59,22 @@ async fn leader_of_the_store_relays_although_the_log_has_not_added_it() {
     assert_eq!(site.values("receipts").await, ["first"]);
 }
 
+/// Removing a member may be interrupted in the same way.
+#[tokio::test]
+async fn leader_of_the_store_relays_although_the_log_has_removed_it() {
+    let cluster = TestCluster::builder(3).memory_disks().log_groups(1).start().await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let (log, id) = (Admin::new(cluster.client(), "log0"), cluster.id(leader));
+    until("a removal", async || log.remove(id, DEADLINE).await.ok()).await;
+
+    let site = Site::of(cluster.client());
+    let txn = site.kv.txn().then(Operation::add("count", 1));
+    txn.then_append(&site.log.topic("receipts"), Record::new("first")).await.unwrap();
+    site.drained().await;
+    assert_eq!(site.values("receipts").await, ["first"]);
+    assert_eq!(cluster.leader().await.unwrap(), leader);
+}
+
 /// Returns the topic after a deposed relay has repeated an append, before and after the topic was
 /// recreated, and another store has used the same sequence number.
 async fn after_repeated_appends() -> Vec<String> {
