@@ -2,8 +2,8 @@
 
 use Operation::{Append, Get, GetMany, Job, Pipeline, Request, Set, SetMany};
 use Peer::{
-    Etcd, Floor, Jetstream, JetstreamKv, JetstreamSynced, Nats, NatsPort, Ordered, RedisPort,
-    Unencrypted, Valkey, ValkeyWaiting, Zmesh,
+    Etcd, Floor, Jetstream, JetstreamKv, JetstreamSynced, Nats, NatsPort, Ordered, ReadsLast,
+    RedisPort, Unencrypted, Valkey, ValkeyWaiting, Zmesh,
 };
 
 /// Each has a name, an operation, (operations in flight, connections), and systems.
@@ -27,7 +27,7 @@ pub(crate) const CASES: [Case; 25] = [
     case("redis get, 50 x 1", Get, (50, 50), REDIS),
     case("redis set, 50 x 16", Pipeline(&[Command::Set]), (50, 50), REDIS),
     case("redis get, 50 x 16", Pipeline(&[Command::Get]), (50, 50), REDIS),
-    case("redis mixed, 50 x 16", Pipeline(&[Command::Set, Command::Get]), (50, 50), REDIS),
+    case("redis mixed, 50 x 16", MIXED, (50, 50), &[RedisPort, Valkey, ReadsLast]),
     case("redis lpush, 50 x 16", Pipeline(&[Command::Lpush]), (50, 50), REDIS),
     case("redis hset, 50 x 16", Pipeline(&[Command::Hset]), (50, 50), REDIS),
     case("redis zadd, 50 x 16", Pipeline(&[Command::Zadd]), (50, 50), REDIS),
@@ -37,6 +37,7 @@ pub(crate) const CASES: [Case; 25] = [
 
 const REDIS: &[Peer] = &[RedisPort, Valkey];
 const STORES: &[Peer] = &[Zmesh, Etcd, ValkeyWaiting, JetstreamKv, Unencrypted];
+const MIXED: Operation = Pipeline(&[Command::Set, Command::Get]);
 const SMALL: Operation = Request(&VALUE);
 static LARGE: [u8; 64_000] = [0xA5; 64_000];
 /// The value, record or payload of every other case.
@@ -119,6 +120,8 @@ pub(crate) enum Peer {
     NatsPort,
     /// zmesh with a consumer group that is ordered by key.
     Ordered,
+    /// The Redis port, with each pipeline's reads after its writes, where followers skip them.
+    ReadsLast,
     RedisPort,
     /// zmesh without keys, but with the client's runtime of the deployed setup.
     Unencrypted,
@@ -140,6 +143,7 @@ impl Peer {
             Nats => "nats",
             NatsPort => "zmesh --nats",
             Ordered => "zmesh, ordered",
+            ReadsLast => "zmesh, reads last",
             RedisPort => "zmesh --redis",
             Unencrypted => "zmesh, unencrypted",
             Valkey => "valkey",

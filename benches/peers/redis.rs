@@ -5,22 +5,21 @@ use std::io::Write as _;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
-use super::cases::{Command, Operation, VALUE};
+use super::cases::{Command, Operation, Peer, VALUE};
 use super::connection::{Connection, Endpoint, SECRET, send};
 
 pub(crate) struct Slot {
     connection: Connection,
-    /// Whether writes are followed by `WAIT 1`.
-    waits: bool,
+    peer: Peer,
     /// The commands to send, and then the latest reply.
     buffer: Vec<u8>,
 }
 
 impl Slot {
     /// Connects and authenticates. Returns `None` if the server is not ready.
-    pub(crate) async fn connect(server: &Endpoint, waits: bool) -> Option<Self> {
+    pub(crate) async fn connect(server: &Endpoint, peer: Peer) -> Option<Self> {
         let connection = server.secure(server.dial().await?, None).await?;
-        let mut slot = Self { connection, waits, buffer: Vec::new() };
+        let mut slot = Self { connection, peer, buffer: Vec::new() };
         (slot.call(&[b"AUTH", SECRET.as_bytes()]).await? == b"+OK").then_some(slot)
     }
 
@@ -36,12 +35,17 @@ impl Slot {
             | Operation::Request(_)
             | Operation::SetMany => panic!("no Redis case"),
         };
-        let commands = pattern.iter().cycle().take(operation.count());
+        let (count, peer) = (operation.count(), self.peer);
+        let commands = (0..count).map(|at| match peer == Peer::ReadsLast {
+            true => pattern[at * pattern.len() / count],
+            false => pattern[at % pattern.len()],
+        });
+        let waits = peer == Peer::ValkeyWaiting;
         self.buffer.clear();
         for command in commands.clone() {
-            self.push_command(*command, &mut number);
+            self.push_command(command, &mut number);
         }
-        if self.waits {
+        if waits {
             self.push(&[b"WAIT", b"1", b"0"]);
         }
         send(&mut self.connection, &self.buffer).await.unwrap();
@@ -54,7 +58,7 @@ impl Slot {
             };
             assert!(is_right, "{command:?}: {}", String::from_utf8_lossy(reply));
         }
-        if self.waits {
+        if waits {
             let replicas = self.reply().await.unwrap();
             assert!(replicas == b":1" || replicas == b":2", "{replicas:?}");
         }

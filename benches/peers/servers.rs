@@ -129,7 +129,7 @@ impl Servers {
         }
         let primary = Endpoint::new(ports[0], tls);
         let replicating = servers.until(async || {
-            let mut slot = redis::Slot::connect(&primary, false).await?;
+            let mut slot = redis::Slot::connect(&primary, Peer::Valkey).await?;
             // A replica is listed as online before it is sent any writes.
             slot.call(&[b"SET", b"probe", b"1"]).await?;
             (slot.call(&[b"WAIT", b"2", b"100"]).await? == b":2").then_some(())

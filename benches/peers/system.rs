@@ -55,6 +55,7 @@ fn programs(peer: Peer) -> &'static [&'static str] {
         Peer::Floor
         | Peer::NatsPort
         | Peer::Ordered
+        | Peer::ReadsLast
         | Peer::RedisPort
         | Peer::Unencrypted
         | Peer::Zmesh => &[],
@@ -81,7 +82,12 @@ impl System {
             Peer::Jetstream | Peer::JetstreamKv | Peer::JetstreamSynced | Peer::Nats => {
                 other(Servers::nats(environment.program(peer)?, tls, peer).await)
             }
-            Peer::NatsPort | Peer::Ordered | Peer::RedisPort | Peer::Unencrypted | Peer::Zmesh => {
+            Peer::NatsPort
+            | Peer::Ordered
+            | Peer::ReadsLast
+            | Peer::RedisPort
+            | Peer::Unencrypted
+            | Peer::Zmesh => {
                 let members = zmesh_peer::Cluster::start(peer, environment.transport, tls).await;
                 (members.endpoint(peer, tls), Some(members), None)
             }
@@ -151,9 +157,8 @@ impl System {
                     false => Slot::Zmesh(slot),
                 }
             }
-            Peer::RedisPort | Peer::Valkey | Peer::ValkeyWaiting => {
-                let waits = peer == Peer::ValkeyWaiting;
-                Slot::Redis(redis::Slot::connect(endpoint(), waits).await.unwrap())
+            Peer::ReadsLast | Peer::RedisPort | Peer::Valkey | Peer::ValkeyWaiting => {
+                Slot::Redis(redis::Slot::connect(endpoint(), peer).await.unwrap())
             }
         }
     }
