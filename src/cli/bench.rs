@@ -25,7 +25,7 @@ use baseline::Baseline;
 use plot::Panel;
 use report::Report;
 use schedule::Schedule;
-use work::{Plan, Work};
+use work::{Plan, STAMP_BYTES, Work};
 
 mod baseline;
 mod plot;
@@ -84,6 +84,11 @@ impl Scenario {
 
     fn writes_records(self) -> bool {
         matches!(self, Self::Append | Self::Tail)
+    }
+
+    /// Whether payloads start with their send time, because the receiver records the latency.
+    fn is_stamped(self) -> bool {
+        matches!(self, Self::Tick | Self::Tail)
     }
 
     /// Returns the baseline for this scenario.
@@ -269,6 +274,15 @@ fn plans(args: &Args, context: &Context) -> Result<Vec<(u16, Plan)>, Failure> {
     for value in values {
         for scenario in &args.scenarios {
             plans.push(plan(args, *scenario, value)?);
+        }
+    }
+    for (nodes, plan) in &mut plans {
+        if plan.scenario == Scenario::Failover && *nodes < 3 {
+            let message = format!("failover kills the leader, which leaves no majority of {nodes}");
+            return Err(Failure::new(Exit::Usage, message).next("use --nodes 3 or more"));
+        }
+        if plan.scenario.is_stamped() {
+            plan.payload = plan.payload.max(STAMP_BYTES);
         }
     }
     let links = plans.iter().map(|(nodes, plan)| u64::from(*nodes) * u64::from(plan.clients));
@@ -562,7 +576,7 @@ impl Target {
             let name = plan.scenario.name();
             let what = format!("{name} {per_second:.0}/s, p99 {:.1} ms", p99.as_secs_f64() * 1e3);
             if done > 0 {
-                progress.set(&what, now.as_secs(), plan.schedule.end.as_secs());
+                progress.set(&what, now.as_secs(), plan.schedule.end.as_secs().max(1));
             }
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
+use zmesh::keys::{AllowList, Allowed, KeyFileError, KeyPair, Role};
 use zmesh::kv::{KeyRange, Kv, Operation, StepResult};
 use zmesh::log::{Log, Record, Start, Tail, Topic, TopicOptions};
 use zmesh::replica::Acks;
@@ -34,7 +35,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Operations per transaction when preloading keys.
 const FILL: u64 = 100;
 /// Size of the timestamp at the start of tick and tail payloads.
-const STAMP_BYTES: usize = 8;
+pub(super) const STAMP_BYTES: usize = 8;
 
 /// The parameters of one measurement.
 #[derive(Clone, Debug)]
@@ -116,7 +117,7 @@ impl Work {
             && let Err(failure) = fill(&kv, &plan, &name, stop).await
         {
             // Remove the preloaded keys, because the cluster may outlive the benchmark.
-            while let Ok(true) = clear_some(&kv, &name).await {}
+            clear(&kv, &name).await;
             return Err(failure);
         }
         let defaults = TopicOptions::default();
@@ -175,7 +176,10 @@ impl Work {
     async fn sink(&mut self, cluster: &str) -> Result<NodeId, Failure> {
         let id = format!("cli-sink-{}", uuid::Uuid::new_v4().simple());
         let builder = Node::builder(&id[..25]).cluster(cluster).bind("tcp://127.0.0.1:0");
-        let builder = builder.transport_kind(self.shared.plan.transport);
+        let mut builder = builder.transport_kind(self.shared.plan.transport);
+        if let Some(clients) = self.allow_list() {
+            builder = builder.keys(KeyPair::generate().map_err(KeyFileError::New)?).allow(clients);
+        }
         let sink = builder.start().map_err(|error| Failure::from_error(Exit::Refused, &error))?;
         let shared = Arc::clone(&self.shared);
         let handler = move |call: Call| {
@@ -184,7 +188,8 @@ impl Work {
         };
         let registered = sink.on(SINK).tick_raw(handler);
         registered.map_err(|error| Failure::from_error(Exit::Refused, &error))?;
-        let address = sink.address().expect("it is bound").clone();
+        let key = sink.keys().map(KeyPair::public);
+        let address = sink.address().expect("it is bound").clone().with_key(key);
         for node in &self.nodes {
             let dialed = node.connect(address.clone());
             dialed.map_err(|error| Failure::from_error(Exit::Refused, &error))?;
@@ -197,13 +202,28 @@ impl Work {
         Ok(id)
     }
 
+    /// Lists the keys of the clients, or returns `None` if they have none.
+    fn allow_list(&self) -> Option<AllowList> {
+        let mut list = AllowList::default();
+        for node in &self.nodes {
+            let allowed = Allowed { node: node.id().clone(), role: Role::Client, until: None };
+            list.insert(node.keys()?.public(), allowed);
+        }
+        Some(list)
+    }
+
     /// Lets the tasks finish their operations and waits for in-flight messages. Operations that
     /// were scheduled but never started are counted, because they would have been the slowest.
     pub(super) async fn end(&mut self) {
         let (shared, now) = (Arc::clone(&self.shared), self.shared.elapsed());
         let not_begun = shared.plan.schedule.not_begun(shared.next.load(Ordering::Relaxed), now);
         shared.stops.store(true, Ordering::Relaxed);
-        while self.tasks.join_next().await.is_some() {}
+        while tokio::time::timeout(DRAIN_TIMEOUT, self.join()).await.is_err() {
+            tracing::warn!(
+                "still waiting for operations in flight ({}); each has {OPERATION_TIMEOUT:?}",
+                self.tasks.len()
+            );
+        }
         let drained = async {
             while shared.in_flight() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -214,6 +234,10 @@ impl Work {
         let mut recorder = shared.recorder.lock();
         recorder.missing("NOT_BEGUN", not_begun);
         recorder.missing("NOT_RECEIVED", shared.in_flight());
+    }
+
+    async fn join(&mut self) {
+        while self.tasks.join_next().await.is_some() {}
     }
 
     /// Returns the number of acknowledged writes that cannot be read back.
@@ -243,23 +267,37 @@ impl Work {
     pub(super) async fn clean_up(self, keeps: bool) {
         let kv = Kv::new(&self.nodes[0]).with_timeout(OPERATION_TIMEOUT);
         if !keeps && self.shared.plan.scenario.writes_keys() {
-            // Cleanup is best effort.
-            while let Ok(true) = clear_some(&kv, &self.shared.name).await {}
+            clear(&kv, &self.shared.name).await;
         }
         if !keeps && self.shared.plan.scenario.writes_records() {
             let log = Log::new(&self.nodes[0]).with_timeout(OPERATION_TIMEOUT);
-            drop(log.topic(self.shared.name.clone()).delete().await);
+            let name = &self.shared.name;
+            if let Err(error) = log.topic(name.clone()).delete().await
+                && error.code() != zmesh::ErrorCode::TopicUnknown
+            {
+                tracing::warn!("the benchmark's topic {name} may remain: {error}");
+            }
         }
         let stops = self.nodes.into_iter().map(|node| async move { node.stop().await });
         stops.collect::<JoinSet<()>>().join_all().await;
     }
 }
 
-/// Clears a batch of the keys of the run called `name`, and returns whether more remain.
-async fn clear_some(kv: &Kv, name: &str) -> Result<bool, zmesh::kv::Error> {
-    let range = KeyRange::prefix(format!("{name}/"));
-    let cleared = kv.txn().then(Operation::ClearRange { range }).await?;
-    Ok(matches!(cleared.results.first(), Some(StepResult::ClearedRange { has_more: true, .. })))
+/// Clears the keys of the run called `name`. A failure is only reported, so that the results are
+/// still printed.
+async fn clear(kv: &Kv, name: &str) {
+    loop {
+        let range = KeyRange::prefix(format!("{name}/"));
+        let results = match kv.txn().then(Operation::ClearRange { range }).await {
+            Ok(cleared) => cleared.results,
+            Err(error) => {
+                return tracing::warn!("the benchmark's keys under {name}/ may remain: {error}");
+            }
+        };
+        if !matches!(results.first(), Some(StepResult::ClearedRange { has_more: true, .. })) {
+            return;
+        }
+    }
 }
 
 async fn fill(kv: &Kv, plan: &Plan, name: &str, stop: &Stop) -> Result<(), Failure> {
@@ -324,11 +362,11 @@ impl Shared {
 
     /// Builds a payload, which starts with a timestamp if the receiver records the latency.
     fn payload(&self, began: Duration) -> Bytes {
-        let mut out = BytesMut::with_capacity(self.plan.payload.max(STAMP_BYTES));
-        if matches!(self.plan.scenario, Scenario::Tick | Scenario::Tail) {
+        let mut out = BytesMut::with_capacity(self.plan.payload);
+        if self.plan.scenario.is_stamped() {
             out.put_u64_le(u64::try_from(began.as_nanos()).unwrap_or(u64::MAX));
         }
-        out.resize(self.plan.payload.max(out.len()), 0xA5);
+        out.resize(self.plan.payload, 0xA5);
         out.freeze()
     }
 }

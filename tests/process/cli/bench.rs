@@ -67,6 +67,49 @@ fn cpu_time_of_members_with_keys_is_reported_at_a_fixed_rate() {
     assert!(settings.contains("node.key\""), "{settings}");
 }
 
+#[test]
+fn ticks_of_clients_with_keys_arrive() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = ["tick", "--encrypt", "--nodes", "1", "--clients", "2", "--rate", "200", "--json"];
+    let lines = lines(&bench(dir.path(), &args));
+    let errors = lines[0]["errors"].as_object().unwrap();
+    assert!(errors.keys().all(|code| code == "NOT_BEGUN"), "{errors:?}");
+}
+
+#[test]
+fn reported_payload_includes_the_timestamp() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = ["tick", "request", "--payload", "1", "--nodes", "1", "--rate", "200", "--json"];
+    let lines = lines(&bench(dir.path(), &args));
+    assert_eq!((&lines[0]["payload"], &lines[1]["payload"]), (&8.into(), &1.into()));
+}
+
+#[test]
+fn failover_without_a_remaining_majority_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    for size in [["--nodes", "2"], ["--sweep", "nodes=3,1"]] {
+        let run = bench(dir.path(), &[&["failover"], &size[..]].concat());
+        assert!(run.exit == 2 && run.stderr.contains("no majority"), "{run:?}");
+        assert_eq!(run.stdout, "");
+    }
+}
+
+#[test]
+#[ignore = "full tier: waits for two timeouts"]
+fn stopped_cluster_and_remaining_keys_are_reported() {
+    let served = Served::start(&["--data-dir", "data", "--members", "a"]);
+    let mut command = zmesh(served.dir());
+    command.args(["bench", "set", "--duration", "5s", "--connect", "ipc://socket"]);
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut stderr = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(stderr.any(|line| line.starts_with("set ")));
+    drop(served);
+    let stderr = stderr.collect::<Vec<_>>().join("\n");
+    child.wait().unwrap();
+    assert!(stderr.contains("still waiting for operations in flight (1)"), "{stderr}");
+    assert!(stderr.contains("/ may remain"), "{stderr}");
+}
+
 /// Against an existing cluster, the benchmark leaves no data behind and kills no node.
 #[test]
 fn existing_cluster_is_left_unchanged() {
