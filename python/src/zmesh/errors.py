@@ -127,7 +127,7 @@ CODES: dict[str, _Code] = {
     "INVALID_ENVELOPE": _Code(7, "none", False, "update the client, or report this"),
     "INVALID_SUBJECT": _Code(8, "none", False, "use dot-separated words, without a leading '_'"),
     "SHUTTING_DOWN": _Code(9, "none", True, "try another node, or retry after this one restarts"),
-    "REFUSED": _Code(10, "none", False, "give the key a role that allows it"),
+    "REFUSED": _Code(10, "none", False, "ask an administrator for the access rule or role that it needs"),
     "NODE_NOT_FOUND": _Code(
         11, "none", True, "check the node id and addresses, and that the node is running", Unreachable
     ),
