@@ -197,6 +197,26 @@ async fn mixed_pipelines_are_answered_in_order_through_a_failover() {
     }
 }
 
+/// The clients of a port share a session, whose cached responses are limited to 256 KiB.
+#[tokio::test]
+async fn large_replies_before_writes_do_not_block_the_port() {
+    let mesh = Mesh::start().await;
+    mesh.client(0).await.call("SETRANGE large 99999 x").await;
+    let mut clients = tokio::task::JoinSet::new();
+    for number in 0..16 {
+        let mut client = mesh.client(0).await;
+        clients.spawn(async move {
+            for count in 1..=8 {
+                client.send(&format!("GET large\r\nINCR count-{number}")).await;
+                let value = client.read().await;
+                assert!(value.len() == 100_000, "{value:.100}");
+                assert_eq!(client.read().await, count.to_string());
+            }
+        });
+    }
+    clients.join_all().await;
+}
+
 #[tokio::test]
 async fn move_notifies_its_push_first_and_an_unchanged_bit_notifies_nothing() {
     let mesh = Mesh::start().await;

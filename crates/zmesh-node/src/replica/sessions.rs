@@ -55,9 +55,10 @@ pub struct SessionLimits {
     /// new commands are rejected.
     pub results: usize,
     /// Maximum size of the cached responses per session, in bytes [default: 256 KiB]. At the limit,
-    /// the session's new commands are rejected until the client acknowledges some responses, so the
-    /// limit is exceeded by at most one response. Responses to named commands share 64 times this
-    /// budget.
+    /// the session's new commands are rejected until the client acknowledges some responses. From
+    /// feature level 4, both limits admit the command with the lowest needed sequence number, so
+    /// this one is exceeded by at most two responses. Responses to named commands share 64 times
+    /// this budget.
     pub result_bytes: usize,
 }
 
@@ -262,7 +263,11 @@ impl<M: Machine> Sessions<M> {
             };
         }
         let limits = self.limits;
-        if session.kept.len() >= limits.results || session.kept_bytes >= limits.result_bytes {
+        let is_full =
+            session.kept.len() >= limits.results || session.kept_bytes >= limits.result_bytes;
+        // The client can acknowledge nothing until its oldest command completes.
+        let is_oldest = effects.level() >= stamp::LEVEL && id.serial == session.lowest;
+        if is_full && !is_oldest {
             return Err(SessionError::Full);
         }
         let response = self.apply_inner(index, command, effects);

@@ -142,6 +142,17 @@ impl SequenceNumber {
         state.lost.remove(&lowest)
     }
 
+    /// Waits until no earlier command is in flight.
+    pub(super) async fn until_oldest(&self) {
+        loop {
+            let ended = self.sequencer.capacity.notified();
+            if self.sequencer.state.lock().in_flight.first() == Some(&self.serial) {
+                return;
+            }
+            ended.await;
+        }
+    }
+
     /// Marks the outcome as known, so that the replicas may drop it.
     pub(super) fn settle(&mut self) {
         self.is_settled = true;
@@ -199,6 +210,19 @@ mod tests {
         assert!(refused.evict_lost());
         assert!(!refused.evict_lost());
         assert_eq!(refused.lowest(), slow.serial);
+    }
+
+    #[tokio::test]
+    async fn command_becomes_the_oldest_when_earlier_ones_end() {
+        let sequencer = Arc::new(Sequencer::new(Uuid::nil(), 7));
+        let [first, second, third] =
+            [sequencer.next().await, sequencer.next().await, sequencer.next().await];
+        let mut oldest = Box::pin(third.until_oldest());
+        for earlier in [second, first] {
+            assert!(oldest.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            drop(earlier);
+        }
+        oldest.await;
     }
 
     /// Without FIFO order, some of thousands of callers would starve until their deadline.

@@ -194,7 +194,12 @@ impl Client {
                     }
                     Some(Outcome::Refused(SessionError::Full)) if self.has_time(deadline) => {
                         if !identity.evict_lost() {
-                            self.pause(&mut attempts, deadline).await;
+                            // A full session admits its oldest command, unless it has just refused
+                            // it, as it does below feature level 4.
+                            tokio::select! {
+                                () = self.pause(&mut attempts, deadline) => {}
+                                () = identity.until_oldest(), if lowest < id.serial => {}
+                            }
                         }
                         continue;
                     }

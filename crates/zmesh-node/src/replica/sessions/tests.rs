@@ -286,6 +286,24 @@ fn kept_results_are_limited_until_they_are_acknowledged() {
     assert_eq!(world.sessions.sessions[&session].kept_bytes, 3);
 }
 
+/// The responses of later commands cannot be acknowledged before the oldest command completes.
+#[test]
+fn oldest_command_is_admitted_to_a_full_session_from_level_4() {
+    for (level, is_admitted) in [(3, false), (4, true)] {
+        let mut world = World { level, ..World::new(small()) };
+        let session = world.open();
+        for serial in 3..=6 {
+            assert!(matches!(world.add(session, serial, 1, 1), Outcome::Done { .. }));
+        }
+        assert_eq!(world.add(session, 2, 1, 1), Outcome::Refused(SessionError::Full));
+        for serial in 1..=2 {
+            let outcome = world.add(session, serial, serial, 1);
+            assert_eq!(matches!(outcome, Outcome::Done { .. }), is_admitted, "level {level}");
+            assert!(world.sessions.sessions[&session].kept.len() <= small().results + 1);
+        }
+    }
+}
+
 /// The inner state machine's timer ids must not collide with those of sessions, and its timer
 /// commands must reach it.
 #[test]
