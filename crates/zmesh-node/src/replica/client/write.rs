@@ -197,6 +197,7 @@ impl Client {
                             // A full session admits its oldest command, unless it has just refused
                             // it, as it does below feature level 4.
                             tokio::select! {
+                                biased;
                                 () = self.pause(&mut attempts, deadline) => {}
                                 () = identity.until_oldest(), if lowest < id.serial => {}
                             }
