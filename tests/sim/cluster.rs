@@ -13,6 +13,7 @@
 
 mod bank;
 mod clients;
+mod clocks;
 mod copies;
 mod nemesis;
 mod rebuild;

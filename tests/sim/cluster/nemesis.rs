@@ -282,7 +282,6 @@ fn change_members(world: &mut World, id: &NodeId) {
     let trace = world.site.trace.clone();
     let (what, within) = (world.rng.u8(..4), ms(1_000));
     drop(world.clients.spawn(async move {
-        // Created inside the task, so that it uses virtual time.
         let admin = Admin::new(&node, service);
         let changed = match what {
             0 => admin.add_learner(&joiner, within).await,

@@ -481,7 +481,6 @@ impl World {
                 let (node, id) = (node.clone(), id.clone());
                 let what = format!("{id} is removed from {service}");
                 self.until(&what, async move {
-                    // Created inside the task, so that it uses virtual time.
                     let admin = Admin::new(&node, service);
                     while let Err(error) = admin.remove(&id, timeout).await {
                         if error.code() == zmesh::ErrorCode::MemberUnknown {

@@ -51,7 +51,7 @@ pub struct Admin {
 impl Admin {
     /// Manages the members of `service`, such as `kv`.
     pub fn new(node: &Node, service: &str) -> Self {
-        Self { node: node.clone(), service: service.to_owned(), clock: Clock::start() }
+        Self { node: node.clone(), service: service.to_owned(), clock: node.clock() }
     }
 
     /// The replicated services that this node and its peers run, sorted by name. A node that has

@@ -151,7 +151,7 @@ impl Client {
             key: None,
             cluster: None,
             labels: Arc::new(LabelNames::new(name)),
-            clock: Clock::start(),
+            clock: node.clock(),
             shared: Arc::default(),
         }
     }
