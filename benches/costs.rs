@@ -302,9 +302,10 @@ impl Counter {
 /// The allocation probe for a process: jemalloc for members, and libc otherwise.
 fn allocations(process: u32) -> &'static str {
     let program = std::fs::read_link(format!("/proc/{process}/exe"));
-    match program.is_ok_and(|program| program.ends_with("zmesh")) {
-        true => "probe_zmesh:_rjem_malloc",
-        false => "probe_libc:malloc",
+    if program.is_ok_and(|program| program.ends_with("zmesh")) {
+        "probe_zmesh:_rjem_malloc"
+    } else {
+        "probe_libc:malloc"
     }
 }
 

@@ -93,13 +93,12 @@ fn main() {
     }
     let bytes_per_topic = bytes_per_topic();
     let medians = medians(runtime.block_on(measure(rounds, period)));
-    match bench::has_flag("--json") {
-        true => print_json(&medians, bytes_per_topic),
-        false => {
-            print_table(&medians, rounds, period);
-            if let Some(bytes) = bytes_per_topic {
-                println!("{:<36}{bytes:>8}", "bytes of memory per topic");
-            }
+    if bench::has_flag("--json") {
+        print_json(&medians, bytes_per_topic)
+    } else {
+        print_table(&medians, rounds, period);
+        if let Some(bytes) = bytes_per_topic {
+            println!("{:<36}{bytes:>8}", "bytes of memory per topic");
         }
     }
 }

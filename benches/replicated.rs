@@ -69,9 +69,10 @@ fn main() {
         return runtime.block_on(compare_modes(rounds, period));
     }
     let medians = medians(runtime.block_on(measure(rounds, period)));
-    match bench::has_flag("--json") {
-        true => print_json(&medians),
-        false => print_table(&medians, rounds, period),
+    if bench::has_flag("--json") {
+        print_json(&medians)
+    } else {
+        print_table(&medians, rounds, period)
     }
 }
 

@@ -42,10 +42,8 @@ enum Slow {
 
 fn main() {
     let is_test = bench::is_test();
-    let (rounds, period) = match is_test {
-        true => (1, Duration::from_millis(300)),
-        false => (7, Duration::from_secs(2)),
-    };
+    let (rounds, period) =
+        if is_test { (1, Duration::from_millis(300)) } else { (7, Duration::from_secs(2)) };
     let runtime = bench::runtime();
     let samples = runtime.block_on(measure(rounds, period));
     println!("SET with one slow disk of three; medians of {rounds} rounds of {period:?}");

@@ -37,19 +37,20 @@ struct Scale {
 
 fn main() {
     let is_test = bench::is_test();
-    let scale = match is_test {
-        true => Scale {
+    let scale = if is_test {
+        Scale {
             keys: [100, 10_000],
             rounds: 1,
             period: std::time::Duration::from_millis(50),
             watchers: 20,
-        },
-        false => Scale {
+        }
+    } else {
+        Scale {
             keys: [1_000, 1_000_000],
             rounds: 5,
             period: std::time::Duration::from_secs(1),
             watchers: 1_000,
-        },
+        }
     };
     let part = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
     let is_wanted = |name| part.as_deref().is_none_or(|part| part == name);

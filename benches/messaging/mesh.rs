@@ -103,9 +103,10 @@ impl Client {
             tokio::task::yield_now().await;
         }
         let counted = self.counted().await? - before;
-        match counted == sent {
-            true => Ok(sent),
-            false => Err(format!("{sent} ticks were sent, {counted} counted").into()),
+        if counted == sent {
+            Ok(sent)
+        } else {
+            Err(format!("{sent} ticks were sent, {counted} counted").into())
         }
     }
 

@@ -84,9 +84,10 @@ impl Client {
         self.dealer.recv(&mut self.message, 0)?;
         self.ticks += sent;
         let counted = u64::from_le_bytes(self.message[..].try_into()?);
-        match counted == self.ticks {
-            true => Ok(sent),
-            false => Err(format!("{} ticks were sent, {counted} counted", self.ticks).into()),
+        if counted == self.ticks {
+            Ok(sent)
+        } else {
+            Err(format!("{} ticks were sent, {counted} counted", self.ticks).into())
         }
     }
 }

@@ -44,17 +44,16 @@ impl Progress {
         self.record();
         let gap = self.last_and_longest.lock().1;
         let rate = messages as f64 / start.elapsed().as_secs_f64();
-        match json {
-            true => println!(
+        if json {
+            println!(
                 "{}",
                 serde_json::json!({
                     "scenario": format!("soak: {what}"), "peer": "zmesh", "messages": messages,
                     "per_second": rate, "longest_gap_ms": gap.as_secs_f64() * 1e3,
                 })
-            ),
-            false => {
-                println!("soak: {what}: {messages} messages, {rate:.0}/s, longest gap {gap:?}")
-            }
+            );
+        } else {
+            println!("soak: {what}: {messages} messages, {rate:.0}/s, longest gap {gap:?}");
         }
         if gap > GAP_MAX {
             return Err(format!("{what}: stalled for {gap:?}").into());

@@ -36,9 +36,12 @@ impl Slot {
             | Operation::SetMany => panic!("no Redis case"),
         };
         let (count, peer) = (operation.count(), self.peer);
-        let commands = (0..count).map(|at| match peer == Peer::ReadsLast {
-            true => pattern[at * pattern.len() / count],
-            false => pattern[at % pattern.len()],
+        let commands = (0..count).map(|at| {
+            if peer == Peer::ReadsLast {
+                pattern[at * pattern.len() / count]
+            } else {
+                pattern[at % pattern.len()]
+            }
         });
         let waits = peer == Peer::ValkeyWaiting;
         self.buffer.clear();

@@ -100,9 +100,10 @@ impl Report<'_> {
             cells.extend([format!("{ratio:>22}"), format!("{rate:>7}")]);
             cells.extend([format!("{p50:>6}"), format!("{p99:>6}")]);
         }
-        match self.format == Format::Markdown {
-            true => println!("| {} |", cells.join(" | ")),
-            false => println!("{}", cells.join(" ").trim_end()),
+        if self.format == Format::Markdown {
+            println!("| {} |", cells.join(" | "))
+        } else {
+            println!("{}", cells.join(" ").trim_end())
         }
     }
 

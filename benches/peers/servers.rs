@@ -75,9 +75,10 @@ impl Servers {
             format!("tls {{ cert_file: {cert:?}, key_file: {key:?}, ca_file: {cert:?} }}")
         });
         let sync = if peer == Peer::JetstreamSynced { ", sync_interval: always" } else { "" };
-        let jetstream = match peer == Peer::Nats {
-            true => String::new(),
-            false => format!("jetstream {{ store_dir: js{sync} }}"),
+        let jetstream = if peer == Peer::Nats {
+            String::new()
+        } else {
+            format!("jetstream {{ store_dir: js{sync} }}")
         };
         for at in 0..3 {
             let (client, route) = (ports[at], ports[3 + at]);

@@ -152,9 +152,10 @@ impl System {
             | Peer::NatsPort => Slot::Nats(nats::Slot::connect(endpoint()).await.unwrap()),
             Peer::Ordered | Peer::Unencrypted | Peer::Zmesh => {
                 let slot = self.members.as_ref().unwrap().connect().await;
-                match is_job {
-                    true => Slot::Jobs(jobs::Slot::zmesh(&slot.node, peer == Peer::Ordered).await),
-                    false => Slot::Zmesh(slot),
+                if is_job {
+                    Slot::Jobs(jobs::Slot::zmesh(&slot.node, peer == Peer::Ordered).await)
+                } else {
+                    Slot::Zmesh(slot)
                 }
             }
             Peer::ReadsLast | Peer::RedisPort | Peer::Valkey | Peer::ValkeyWaiting => {

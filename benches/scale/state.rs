@@ -92,9 +92,10 @@ async fn scheduled(options: &Options, count: u64) {
         let delay = Duration::from_millis(3_600_000 + number * 2_654_435_761 % 86_400_000);
         async move {
             let append = topic.append(Record::new(VALUE));
-            match is_scheduled {
-                true => _ = append.deliver_after(delay).await.unwrap(),
-                false => _ = append.await.unwrap(),
+            if is_scheduled {
+                _ = append.deliver_after(delay).await.unwrap()
+            } else {
+                _ = append.await.unwrap()
             }
         }
     };

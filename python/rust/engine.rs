@@ -91,13 +91,12 @@ impl Engine {
 
     /// Fails in a child process that inherited this engine.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        match self.is_inherited.load(Ordering::Relaxed) {
-            true => {
-                let message = "the node belongs to the parent process of a fork";
-                let failure = Failure::new(ErrorCode::ShuttingDown, message).retry(false);
-                Err(failure.next_step("create another node in this process"))
-            }
-            false => Ok(()),
+        if self.is_inherited.load(Ordering::Relaxed) {
+            let message = "the node belongs to the parent process of a fork";
+            let failure = Failure::new(ErrorCode::ShuttingDown, message).retry(false);
+            Err(failure.next_step("create another node in this process"))
+        } else {
+            Ok(())
         }
     }
 

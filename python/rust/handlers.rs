@@ -377,15 +377,17 @@ pub(crate) fn context(within: Option<&Job>) -> Context {
 #[pyfunction]
 pub(crate) fn check_pattern(pattern: &str) -> PyResult<()> {
     Pattern::new(pattern).map_err(|error| not_registered(error.into()))?;
-    match pattern.starts_with('_') {
-        true => Err(not_registered(RegisterError::System { pattern: pattern.to_owned() })),
-        false => Ok(()),
+    if pattern.starts_with('_') {
+        Err(not_registered(RegisterError::System { pattern: pattern.to_owned() }))
+    } else {
+        Ok(())
     }
 }
 
 fn not_registered(error: RegisterError) -> PyErr {
-    match matches!(error, RegisterError::Taken(_)) {
-        true => PyValueError::new_err(error.to_string()),
-        false => Failure::new(ErrorCode::InvalidSubject, error).into(),
+    if matches!(error, RegisterError::Taken(_)) {
+        PyValueError::new_err(error.to_string())
+    } else {
+        Failure::new(ErrorCode::InvalidSubject, error).into()
     }
 }

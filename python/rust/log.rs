@@ -241,9 +241,10 @@ impl Log {
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
             let cursor = topic.cursor(name);
-            match is_conditional {
-                true => Ok(cursor.store_if(expect.map(|it| it.0), offset.0).await?),
-                false => Ok(cursor.store(offset.0).await?),
+            if is_conditional {
+                Ok(cursor.store_if(expect.map(|it| it.0), offset.0).await?)
+            } else {
+                Ok(cursor.store(offset.0).await?)
             }
         })
     }

@@ -154,9 +154,10 @@ pub(crate) fn sender(node: &Node, headers: Option<Pairs>) -> Result<zmesh::Node,
 /// Converts an error. If the destination is missing, it adds why addresses have no link.
 pub(crate) fn explained(node: &zmesh::Node, error: RequestError) -> Failure {
     use RequestError::{NoNodesMatchFilter, NoPeer, NotServed};
-    match matches!(error, NoNodesMatchFilter | NoPeer { .. } | NotServed { .. }) {
-        true => Failure::from(error).unlinked(node),
-        false => error.into(),
+    if matches!(error, NoNodesMatchFilter | NoPeer { .. } | NotServed { .. }) {
+        Failure::from(error).unlinked(node)
+    } else {
+        error.into()
     }
 }
 

@@ -49,9 +49,12 @@ impl Operation {
     {
         let future = async move {
             let result = future.await;
-            Box::new(move |py: Python<'_>| match TypeId::of::<T>() == TypeId::of::<()>() {
-                true => result.map(|_| py.None()),
-                false => result?.into_py_any(py),
+            Box::new(move |py: Python<'_>| {
+                if TypeId::of::<T>() == TypeId::of::<()>() {
+                    result.map(|_| py.None())
+                } else {
+                    result?.into_py_any(py)
+                }
             }) as Output
         };
         Self { pending: Mutex::new(Some(Owned::new(engine, Box::pin(future)))) }

@@ -122,9 +122,10 @@ impl Session<'_> {
     /// Applies changes, and prints the revision.
     async fn change(&self, changes: Vec<Change>) -> Result<(), Failure> {
         let revision = self.access().change(changes).await.map_err(|error| failed(&error))?;
-        match self.context.out.is_json() {
-            true => self.context.out.json(&json!({ "revision": revision })),
-            false => self.context.out.text(&format!("OK policy revision {revision}")),
+        if self.context.out.is_json() {
+            self.context.out.json(&json!({ "revision": revision }))
+        } else {
+            self.context.out.text(&format!("OK policy revision {revision}"))
         }
     }
 }

@@ -359,9 +359,12 @@ fn plan(
         plan.outstanding = plan.outstanding.max(64);
     }
     let Some((name, value)) = value else { return Ok((nodes, plan)) };
-    let limit = |most: u64| match value <= most {
-        true => Ok(value),
-        false => Err(Failure::new(Exit::Usage, format!("{value} exceeds the maximum of {most}"))),
+    let limit = |most: u64| {
+        if value <= most {
+            Ok(value)
+        } else {
+            Err(Failure::new(Exit::Usage, format!("{value} exceeds the maximum of {most}")))
+        }
     };
     let small = |most: u64| limit(most).map(|value| u16::try_from(value).unwrap_or(u16::MAX));
     match name {

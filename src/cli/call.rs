@@ -50,19 +50,19 @@ async fn send(args: &Args, payload: Payload, client: &Client, out: Output) -> Re
 async fn print_stream(call: Calling<Reply>, out: Output) -> Result<(), Failure> {
     let mut replies = call.stream().await.map_err(failure)?;
     while let Some(Reply { format, payload, .. }) = replies.next().await.map_err(failure)? {
-        match format == Format::Raw && !out.is_json() {
-            true => out.raw(&[&payload[..], b"\n"].concat())?,
-            false => print(format, &payload, out)?,
+        if format == Format::Raw && !out.is_json() {
+            out.raw(&[&payload[..], b"\n"].concat())?
+        } else {
+            print(format, &payload, out)?
         }
     }
     Ok(())
 }
 
 fn failure(error: RequestError) -> Failure {
-    match matches!(error, RequestError::NotServed { .. }) {
-        true => {
-            Failure::from(error).next("check the subject, and that `zmesh peers` lists its server")
-        }
-        false => error.into(),
+    if matches!(error, RequestError::NotServed { .. }) {
+        Failure::from(error).next("check the subject, and that `zmesh peers` lists its server")
+    } else {
+        error.into()
     }
 }

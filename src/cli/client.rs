@@ -230,9 +230,10 @@ pub(super) fn start_over(
     builder.start().map_err(|error| {
         let failure = Failure::from_error(Exit::Usage, &error);
         let StartError::NotDialed(NotDialed { reason, .. }) = error else { return failure };
-        failure.next(match reason == NotDialedReason::NoKeys {
-            true => "pass your key with --key-file FILE (generate one with `zmesh key new`)",
-            false => "append #KEY, as printed by `zmesh key show` on that node, or use --insecure",
+        failure.next(if reason == NotDialedReason::NoKeys {
+            "pass your key with --key-file FILE (generate one with `zmesh key new`)"
+        } else {
+            "append #KEY, as printed by `zmesh key show` on that node, or use --insecure"
         })
     })
 }
@@ -394,10 +395,10 @@ impl From<RequestError> for Failure {
         if let RequestError::Handler { peer, message, .. } = error {
             // `Failure` already prints the code in front of the message.
             let failure = Self::coded(Exit::of(code, effect), code, format!("{peer}: {message}"));
-            return match code == ErrorCode::NoHandler {
-                true => failure
-                    .next("check the subject, or select a node that handles it with --to NAME"),
-                false => failure,
+            return if code == ErrorCode::NoHandler {
+                failure.next("check the subject, or select a node that handles it with --to NAME")
+            } else {
+                failure
             };
         }
         Self::from_code(code, effect, &error)

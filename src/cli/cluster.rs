@@ -217,9 +217,10 @@ async fn kill(args: &KillArgs, context: &Context) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Refused, format!("node {id} is not running"))
             .next("start it: zmesh cluster start"));
     }
-    match context.out.is_json() {
-        true => context.out.json(&serde_json::json!({ "killed": id })),
-        false => context.out.text(&format!("killed {id}")),
+    if context.out.is_json() {
+        context.out.json(&serde_json::json!({ "killed": id }))
+    } else {
+        context.out.text(&format!("killed {id}"))
     }
 }
 
@@ -229,9 +230,10 @@ async fn leader(cluster: &LocalCluster) -> Result<NodeId, Failure> {
     let leader = client::leader(&statuses).map(|(leader, _)| leader);
     leader.ok_or_else(|| {
         let all_stopped = cluster.nodes().iter().all(|node| node.pid().is_none());
-        let next = match all_stopped {
-            true => "no node is running: zmesh cluster start",
-            false => "check the nodes: zmesh cluster status",
+        let next = if all_stopped {
+            "no node is running: zmesh cluster start"
+        } else {
+            "check the nodes: zmesh cluster status"
         };
         Failure::new(Exit::Refused, "the cluster has no leader").next(next)
     })

@@ -153,27 +153,23 @@ fn outcome(rows: &[Row]) -> Result<(), Failure> {
     let (differs, silent) = (of("differs"), of("silent"));
     if !differs.is_empty() {
         let message = format!("the state of {} differs", differs.join(", "));
-        let next = match is_decided(rows) {
-            true => {
-                "stop that node, rebuild it from the other members (zmesh repair DIR --rejoin \
+        let next = if is_decided(rows) {
+            "stop that node, rebuild it from the other members (zmesh repair DIR --rejoin \
                  --even-if-sound --apply), and restart it"
-            }
+        } else {
             // No majority shows which state is correct. Suggest the leader's, because clients have
             // been reading it.
-            false => {
-                "no majority agrees: start the members that are down, and back up the leader's \
+            "no majority agrees: start the members that are down, and back up the leader's \
                  state: zmesh dump FILE"
-            }
         };
         return Err(Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message).next(next));
     }
-    match silent.is_empty() {
-        true => Ok(()),
-        false => {
-            let message = format!("no response from {} in time", silent.join(", "));
-            Err(Failure::new(Exit::Unreachable, message)
-                .next("see `zmesh status --all`, or increase --timeout"))
-        }
+    if silent.is_empty() {
+        Ok(())
+    } else {
+        let message = format!("no response from {} in time", silent.join(", "));
+        Err(Failure::new(Exit::Unreachable, message)
+            .next("see `zmesh status --all`, or increase --timeout"))
     }
 }
 

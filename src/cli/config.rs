@@ -78,9 +78,10 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Check(args) => check(&args.resolve(context)?, context),
         Command::Print(args) => {
             let config = args.resolve(context)?;
-            match context.out.is_json() {
-                true => context.out.json(&config.to_json()),
-                false => context.out.text(&config.to_toml()),
+            if context.out.is_json() {
+                context.out.json(&config.to_json())
+            } else {
+                context.out.text(&config.to_toml())
             }
         }
     }

@@ -90,9 +90,10 @@ impl ConnectArgs {
         }
         if let Some(token) = &token {
             let keyed = |given: &Address| member_at(token, given).unwrap_or(given).clone();
-            connect = match is_default("connect") {
-                true => token.members().iter().map(|member| member.address.clone()).collect(),
-                false => connect.iter().map(keyed).collect(),
+            connect = if is_default("connect") {
+                token.members().iter().map(|member| member.address.clone()).collect()
+            } else {
+                connect.iter().map(keyed).collect()
             };
             if is_default("cluster") {
                 token.cluster().clone_into(&mut cluster);

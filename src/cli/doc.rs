@@ -95,16 +95,16 @@ async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
         let path = args.path.as_deref().unwrap_or_default();
         let message = format!("document {name} has no value at {path:?}");
         let failure = Failure::coded(Exit::Refused, ErrorCode::NotFound, message);
-        match path.starts_with('/') {
-            true => failure,
-            false => failure.next("a JSON Pointer begins with a slash, as in /tasks/0"),
+        if path.starts_with('/') {
+            failure
+        } else {
+            failure.next("a JSON Pointer begins with a slash, as in /tasks/0")
         }
     })?;
-    match context.out.is_json() {
-        true => {
-            context.out.json(&json!({ "document": name, "version": view.version, "value": part }))
-        }
-        false => context.out.bytes(format!("{part:#}\n").as_bytes()),
+    if context.out.is_json() {
+        context.out.json(&json!({ "document": name, "version": view.version, "value": part }))
+    } else {
+        context.out.bytes(format!("{part:#}\n").as_bytes())
     }
 }
 
@@ -183,9 +183,10 @@ fn failed(error: Error) -> Failure {
     if let Error::Misfit { version: 0, .. } = error {
         return failure.next("the document does not exist: create it with `zmesh doc set`");
     }
-    match matches!(error, Error::Misfit { .. } | Error::VersionUnknown { .. }) {
-        true => failure.adding("nothing was changed").next("inspect it with `zmesh doc get`"),
-        false => failure,
+    if matches!(error, Error::Misfit { .. } | Error::VersionUnknown { .. }) {
+        failure.adding("nothing was changed").next("inspect it with `zmesh doc get`")
+    } else {
+        failure
     }
 }
 

@@ -179,9 +179,10 @@ pub(super) async fn with_deadline<T>(
 
 /// The next step after a failed read.
 fn remedy(code: ErrorCode) -> &'static str {
-    match code == ErrorCode::Refused {
-        true => "dump only what you may read (--prefix), or use the key of an administrator",
-        false => QUORUM,
+    if code == ErrorCode::Refused {
+        "dump only what you may read (--prefix), or use the key of an administrator"
+    } else {
+        QUORUM
     }
 }
 

@@ -161,9 +161,10 @@ impl Failure {
         }
         let mut stream = terminal::styled_stderr(color);
         // There is nowhere to report a failure to write to standard error.
-        let _ignored = match json {
-            true => writeln!(stream, "{}", escaped(&self.to_json().to_string())),
-            false => self.write_text(&mut stream),
+        let _ignored = if json {
+            writeln!(stream, "{}", escaped(&self.to_json().to_string()))
+        } else {
+            self.write_text(&mut stream)
         };
     }
 

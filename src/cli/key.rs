@@ -98,9 +98,10 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
 }
 
 fn print(pair: &KeyPair, context: &Context) -> Result<(), Failure> {
-    match context.out.is_json() {
-        true => context.out.json(&serde_json::json!({ "public": pair.public() })),
-        false => context.out.text(&pair.public().to_string()),
+    if context.out.is_json() {
+        context.out.json(&serde_json::json!({ "public": pair.public() }))
+    } else {
+        context.out.text(&pair.public().to_string())
     }
 }
 

@@ -414,9 +414,10 @@ async fn join<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
                 *output = Some(value);
             }
         }
-        match outputs.iter().all(Option::is_some) {
-            true => std::task::Poll::Ready(()),
-            false => std::task::Poll::Pending,
+        if outputs.iter().all(Option::is_some) {
+            std::task::Poll::Ready(())
+        } else {
+            std::task::Poll::Pending
         }
     })
     .await;
@@ -593,8 +594,9 @@ impl LocalError {
 }
 
 fn quoted(log: &str) -> String {
-    match log.is_empty() {
-        true => "; it logged nothing".to_owned(),
-        false => format!("; its log ends with:\n{log}"),
+    if log.is_empty() {
+        "; it logged nothing".to_owned()
+    } else {
+        format!("; its log ends with:\n{log}")
     }
 }

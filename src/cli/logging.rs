@@ -105,9 +105,10 @@ fn directive(text: &str) -> Result<String, String> {
         return Ok(format!("{}={}", part.trim(), known_level(level.trim())));
     }
     let level = known_level(text);
-    match level.parse::<LevelFilter>().is_ok() || text.contains("::") || text == "zmesh" {
-        true => Ok(level),
-        false => Err(format!("{text} is not a log level; to select a module, use {text}=trace")),
+    if level.parse::<LevelFilter>().is_ok() || text.contains("::") || text == "zmesh" {
+        Ok(level)
+    } else {
+        Err(format!("{text} is not a log level; to select a module, use {text}=trace"))
     }
 }
 

@@ -242,10 +242,7 @@ impl<'a> Members<'a> {
         self.wait_for_node(node, limit).await?;
         self.each(Step::Add, node).await?;
         self.catch_up(node).await?;
-        match promote {
-            true => self.each(Step::Promote, node).await,
-            false => Ok(()),
-        }
+        if promote { self.each(Step::Promote, node).await } else { Ok(()) }
     }
 
     async fn remove(&self, node: &NodeId) -> Result<(), Failure> {
@@ -278,9 +275,10 @@ impl<'a> Members<'a> {
             return Err(unknown(old));
         }
         self.add(new, true, *discovery).await?;
-        match old_is_member {
-            true => self.remove(old).await,
-            false => self.print_text(&format!("{old} was already removed")),
+        if old_is_member {
+            self.remove(old).await
+        } else {
+            self.print_text(&format!("{old} was already removed"))
         }
     }
 
@@ -358,9 +356,10 @@ impl<'a> Members<'a> {
         if before.is_empty() && after.is_empty() {
             return failure;
         }
-        known.push_str(&match before.is_empty() {
-            true => "done for no service".to_owned(),
-            false => format!("done for {}", names(before)),
+        known.push_str(&if before.is_empty() {
+            "done for no service".to_owned()
+        } else {
+            format!("done for {}", names(before))
         });
         if !after.is_empty() {
             known.push_str(&format!(", not tried for {}", names(after)));
@@ -395,21 +394,17 @@ impl<'a> Members<'a> {
 
     fn report(&self, service: &str, node: &NodeId, step: Step) -> Result<(), Failure> {
         let state = step.result();
-        match self.context.out.is_json() {
-            true => {
-                let record = json!({ "service": service, "node": node, "state": state });
-                self.context.out.json(&record)
-            }
-            false => self.context.out.text(&format!("{service}: {node} {state}")),
+        if self.context.out.is_json() {
+            let record = json!({ "service": service, "node": node, "state": state });
+            self.context.out.json(&record)
+        } else {
+            self.context.out.text(&format!("{service}: {node} {state}"))
         }
     }
 
     /// Prints a message, unless the output is JSON.
     fn print_text(&self, text: &str) -> Result<(), Failure> {
-        match self.context.out.is_json() {
-            true => Ok(()),
-            false => self.context.out.text(text),
-        }
+        if self.context.out.is_json() { Ok(()) } else { self.context.out.text(text) }
     }
 }
 

@@ -192,9 +192,12 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
         (What::Keys(_), _) => format!("not copied: the source's revisions {first} to {last}"),
         (What::Topic(_), _) => format!("not copied: offsets {first} to {last}"),
     });
-    lines.extend(next_offset.map(|next| match next < not_copied.end {
-        true => format!("next offset: {next}; offsets are reused, as a member cannot skip them"),
-        false => format!("next offset: {next}"),
+    lines.extend(next_offset.map(|next| {
+        if next < not_copied.end {
+            format!("next offset: {next}; offsets are reused, as a member cannot skip them")
+        } else {
+            format!("next offset: {next}")
+        }
     }));
     lines.extend(promotion.redelivered.iter().map(|(group, count)| {
         format!(
@@ -223,9 +226,10 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
 async fn undo(args: &UndoArgs, context: &Context) -> Result<(), Failure> {
     let what = args.what.what();
     let client = Client::connect(&args.connect).await?;
-    let undone = match args.force {
-        true => mirror::force_undo(&client.node, &what).await,
-        false => mirror::undo(&client.node, &what).await,
+    let undone = if args.force {
+        mirror::force_undo(&client.node, &what).await
+    } else {
+        mirror::undo(&client.node, &what).await
     };
     client.close().await;
     let undone = undone.map_err(unfinished)?;
@@ -287,9 +291,10 @@ fn topic(name: String) -> String {
 
 /// The failure of a command with several steps, of which some may have been taken.
 fn unfinished(error: MirrorError) -> Failure {
-    match matches!(error, MirrorError::Kv(_) | MirrorError::Log(_)) {
-        true => Failure::from(error).next("the mirror may have stopped; run this command again"),
-        false => error.into(),
+    if matches!(error, MirrorError::Kv(_) | MirrorError::Log(_)) {
+        Failure::from(error).next("the mirror may have stopped; run this command again")
+    } else {
+        error.into()
     }
 }
 

@@ -31,9 +31,10 @@ fn reexec(args: &[OsString], variables: Vec<(String, OsString)>) {
     let mut command = Command::new(program);
     command.arg0(name).args(rest);
     for (value, name) in variables {
-        match value.is_empty() {
-            true => command.env_remove(name),
-            false => command.env(name, value),
+        if value.is_empty() {
+            command.env_remove(name)
+        } else {
+            command.env(name, value)
         };
     }
     let _failed = command.exec();
@@ -65,10 +66,8 @@ impl Lists {
 
     /// Returns the normalized value of a variable, if it differs.
     fn variable(&self, name: &OsStr, value: &str) -> Option<String> {
-        let normalize = match self.variables.get(name)? {
-            true => list(value),
-            false => value.trim().to_owned(),
-        };
+        let normalize =
+            if self.variables.get(name)? { list(value) } else { value.trim().to_owned() };
         (normalize != value).then_some(normalize)
     }
 

@@ -51,9 +51,10 @@ impl Output {
     /// it through a pager, so a pipe gets it without escape sequences.
     pub(crate) fn text(self, text: &str) -> Result<(), Failure> {
         let newline = if text.ends_with('\n') { "" } else { "\n" };
-        let line = match self.terminal {
-            true => format!("{text}{newline}"),
-            false => format!("{}{newline}", strip_str(text)),
+        let line = if self.terminal {
+            format!("{text}{newline}")
+        } else {
+            format!("{}{newline}", strip_str(text))
         };
         self.raw(line.as_bytes())
     }
@@ -85,9 +86,10 @@ impl Output {
 
     /// Writes records: a table, or JSON lines with `--json`.
     pub(crate) fn table_or_json<R: Record>(self, records: &[R]) -> Result<(), Failure> {
-        match self.json {
-            true => records.iter().try_for_each(|record| self.json(record)),
-            false => self.text(&table(records, self.terminal)),
+        if self.json {
+            records.iter().try_for_each(|record| self.json(record))
+        } else {
+            self.text(&table(records, self.terminal))
         }
     }
 }
@@ -97,10 +99,8 @@ fn table<R: Record>(records: &[R], is_for_terminal: bool) -> String {
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(R::COLUMNS.iter().map(|title| title.to_uppercase()));
     // Cells are escaped before the layout, which depends on their width.
-    let shown = |cell: String| match is_for_terminal {
-        true => terminal::one_line(&cell).to_string(),
-        false => cell,
-    };
+    let shown =
+        |cell: String| if is_for_terminal { terminal::one_line(&cell).to_string() } else { cell };
     table.add_rows(
         records.iter().map(|record| Vec::from_iter(record.cells().into_iter().map(shown))),
     );

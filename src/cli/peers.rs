@@ -33,13 +33,12 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         rows.extend(unlinked.iter().map(Row::missing));
     }
     context.out.table_or_json(&rows)?;
-    match context.out.is_json() {
-        true => Ok(()),
-        false => {
-            unlinked::print(unlinked.iter().map(|it| (&status.node, it)), context.out)?;
-            let remarks = unlinked::dial_only_remark(&status).into_iter();
-            remarks.map(|remark| format!("\n{remark}")).try_for_each(|it| context.out.text(&it))
-        }
+    if context.out.is_json() {
+        Ok(())
+    } else {
+        unlinked::print(unlinked.iter().map(|it| (&status.node, it)), context.out)?;
+        let remarks = unlinked::dial_only_remark(&status).into_iter();
+        remarks.map(|remark| format!("\n{remark}")).try_for_each(|it| context.out.text(&it))
     }
 }
 

@@ -116,9 +116,10 @@ fn http(&Setup { node, host, config, build, earlier }: &Setup<'_>) -> Started {
     exposure.origins = settings.http_origins.clone().unwrap_or_default();
     let gateway = Gateway::start_with(node, host, options, exposure).map_err(|error| {
         let failure = Failure::from_error(Exit::Usage, &error);
-        match matches!(error, GatewayError::Bind { .. }) {
-            true => failure.next("choose another address with --http"),
-            false => failure,
+        if matches!(error, GatewayError::Bind { .. }) {
+            failure.next("choose another address with --http")
+        } else {
+            failure
         }
     })?;
     Ok(Some(gateway.into_listening(earlier.0.values())))
@@ -202,9 +203,10 @@ mod tcp {
         let address = address.map_err(|error| Failure::from_error(Exit::Usage, &error))?;
         let server = serve(&address).map_err(|error| {
             let failure = Failure::from_error(Exit::Usage, &error);
-            match matches!(error, ServerError::Bind { .. }) {
-                true => failure.next(format!("choose another address with {flag}")),
-                false => failure,
+            if matches!(error, ServerError::Bind { .. }) {
+                failure.next(format!("choose another address with {flag}"))
+            } else {
+                failure
             }
         })?;
         Ok(Some(server.into_listening()))

@@ -55,9 +55,10 @@ async fn print(call: Call, queue: SyncSender<Tick>) -> Result<Bytes, HandlerErro
 
 fn write(queue: &Receiver<Tick>, out: Output) {
     for tick in queue {
-        let written = match out.is_json() || !out.is_terminal() {
-            true => out.json(&tick),
-            false => out.text(&format!("{}  {}  {}", tick.subject, tick.from, tick.payload)),
+        let written = if out.is_json() || !out.is_terminal() {
+            out.json(&tick)
+        } else {
+            out.text(&format!("{}  {}  {}", tick.subject, tick.from, tick.payload))
         };
         if written.is_err() {
             // The reader has closed the output, so there is nowhere to report the error.

@@ -38,9 +38,10 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Some("-") => standard_input()?,
         value => value.unwrap_or_default().as_bytes().to_owned(),
     };
-    let typed = match args.message_pack {
-        true => Some(parse_json(&value, "the message", "omit --message-pack")?),
-        false => None,
+    let typed = if args.message_pack {
+        Some(parse_json(&value, "the message", "omit --message-pack")?)
+    } else {
+        None
     };
     let headers = args.headers.headers()?;
     let client = Client::connect(&args.connect).await?;

@@ -140,9 +140,10 @@ pub(super) fn missed<T>(outcomes: &Outcomes<T>) -> Option<Failure> {
     );
     // The exit code must not claim that nothing was changed.
     let exit = if sent == 0 { Exit::Unreachable } else { Exit::Unknown };
-    let next = match outcomes.values().any(|it| matches!(it, Err(Missed::Silent))) {
-        true => "send it to each node that did not respond with --to NAME",
-        false => "select the nodes that listen with a label filter; see `zmesh peers`",
+    let next = if outcomes.values().any(|it| matches!(it, Err(Missed::Silent))) {
+        "send it to each node that did not respond with --to NAME"
+    } else {
+        "select the nodes that listen with a label filter; see `zmesh peers`"
     };
     Some(Failure::coded(exit, ErrorCode::NodeNotFound, message).next(next))
 }

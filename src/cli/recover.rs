@@ -73,13 +73,14 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
     let node = best.replicas.values().find_map(|report| report.node.clone());
     let node = node.map_or_else(|| "NAME".to_owned(), |node| node.to_string());
-    match context.out.is_json() {
-        true => Ok(()),
-        false => context.out.text(&format!(
+    if context.out.is_json() {
+        Ok(())
+    } else {
+        context.out.text(&format!(
             "start it: zmesh serve --id {node} --data-dir {}; other nodes can then join as new \
              members",
             args.to.display()
-        )),
+        ))
     }
 }
 
@@ -190,9 +191,10 @@ fn empty_groups(best: &Candidate) -> Vec<&'static str> {
 }
 
 fn print_empty(service: &str, context: &Context) -> Result<(), Failure> {
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "service": service, "index": null })),
-        false => context.out.text(&format!("{service}: no data found, starting empty")),
+    if context.out.is_json() {
+        context.out.json(&json!({ "service": service, "index": null }))
+    } else {
+        context.out.text(&format!("{service}: no data found, starting empty"))
     }
 }
 
@@ -284,9 +286,10 @@ fn confirm(args: &Args, best: &Candidate) -> Result<(), Failure> {
     let asked = write!(stderr, "{question}").and_then(|()| stderr.flush());
     let mut answer = String::new();
     let answered = asked.and_then(|()| io::stdin().lock().read_line(&mut answer));
-    match answered.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-        true => Ok(()),
-        false => Err(refused()),
+    if answered.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        Ok(())
+    } else {
+        Err(refused())
     }
 }
 
@@ -319,14 +322,15 @@ fn recover_service(
 
 fn print(service: &str, recovered: &Recovered, context: &Context) -> Result<(), Failure> {
     let Recovered { cluster, index, uncertain } = recovered;
-    match context.out.is_json() {
-        true => context.out.json(&json!({
+    if context.out.is_json() {
+        context.out.json(&json!({
             "service": service, "cluster": cluster, "index": index, "uncertain": uncertain,
-        })),
-        false => context.out.text(&format!(
+        }))
+    } else {
+        context.out.text(&format!(
             "{service}: {index} entries, {uncertain} of which were not known to be committed; the \
              new cluster is {cluster}"
-        )),
+        ))
     }
 }
 

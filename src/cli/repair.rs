@@ -45,14 +45,16 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let reports = check::reports(&disk, &args.dir)?;
     if reports.iter().all(|report| report.sound) && !args.even_if_sound {
         let nothing = format!("{}: sound; nothing to do", args.dir.display());
-        return match context.out.is_json() {
-            true => context.out.json(&json!({ "dir": args.dir, "sound": true, "actions": [] })),
-            false => context.out.text(&nothing),
+        return if context.out.is_json() {
+            context.out.json(&json!({ "dir": args.dir, "sound": true, "actions": [] }))
+        } else {
+            context.out.text(&nothing)
         };
     }
-    match args.rejoin {
-        true => rejoin::run(&args.dir, args.apply, &disk, &reports, context),
-        false => repair(args, &disk, &reports, context),
+    if args.rejoin {
+        rejoin::run(&args.dir, args.apply, &disk, &reports, context)
+    } else {
+        repair(args, &disk, &reports, context)
     }
 }
 
@@ -68,10 +70,8 @@ fn repair(
     // A closed standard output must neither stop the repair halfway nor hide its failure.
     let (mut sound, mut printed) = (true, Ok(()));
     for (report, actions) in reports.iter().zip(&plans) {
-        let after = match args.apply {
-            true => apply_repair(disk, &report.dir, actions)?.sound,
-            false => report.sound,
-        };
+        let after =
+            if args.apply { apply_repair(disk, &report.dir, actions)?.sound } else { report.sound };
         sound &= after;
         printed = printed.and_then(|()| print(report, actions, after, args.apply, context));
     }

@@ -59,9 +59,10 @@ pub(super) fn standard_input() -> Result<Vec<u8>, Failure> {
     read.map_err(|error| {
         Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
     })?;
-    match bytes.len() as u64 > INPUT_BYTES_MAX {
-        true => Err(Failure::new(Exit::Usage, "standard input exceeds 64 MiB")),
-        false => Ok(bytes),
+    if bytes.len() as u64 > INPUT_BYTES_MAX {
+        Err(Failure::new(Exit::Usage, "standard input exceeds 64 MiB"))
+    } else {
+        Ok(bytes)
     }
 }
 
@@ -72,10 +73,13 @@ pub(super) fn parse_json(text: &[u8], what: &str, alternative: &str) -> Result<V
             .next(format!("quote it for the shell, as in '{{\"a\": 1}}', or {alternative}"))
     };
     let text = text::decode(text).map_err(|error| malformed(error.to_string()))?;
-    json::parse(text.as_bytes()).map_err(|error| match error.is_inexact() {
-        true => Failure::new(Exit::Usage, format!("{what} cannot be sent exactly: {error}"))
-            .next(InvalidJson::ADVICE),
-        false => malformed(error.to_string()),
+    json::parse(text.as_bytes()).map_err(|error| {
+        if error.is_inexact() {
+            Failure::new(Exit::Usage, format!("{what} cannot be sent exactly: {error}"))
+                .next(InvalidJson::ADVICE)
+        } else {
+            malformed(error.to_string())
+        }
     })
 }
 

@@ -175,9 +175,10 @@ fn failed(error: &ImportError) -> Failure {
         if error.code() == ErrorCode::Outdated {
             return failure.next(OUTDATED);
         }
-        return match error.code() == ErrorCode::QuotaExceeded {
-            true => failure.next(format!("{STORE_FULL}; then run the command with --merge")),
-            false => failure.next(AGAIN),
+        return if error.code() == ErrorCode::QuotaExceeded {
+            failure.next(format!("{STORE_FULL}; then run the command with --merge"))
+        } else {
+            failure.next(AGAIN)
         };
     }
     if let ImportError::Log(error) = error {
@@ -223,9 +224,10 @@ impl Source {
         let is_stdin = file == Path::new("-");
         let name = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
         let cannot = |error| Failure::new(Exit::Usage, format!("cannot open {name}: {error}"));
-        let opened = match is_stdin {
-            true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
-            false => File::open(file),
+        let opened = if is_stdin {
+            io::stdin().as_fd().try_clone_to_owned().map(File::from)
+        } else {
+            File::open(file)
         };
         let mut file = opened.map_err(cannot)?;
         let found = file.metadata().map_err(cannot)?;
@@ -253,9 +255,12 @@ impl Source {
                 context,
             ),
         };
-        checked.map_err(|failure| match failure.exit() == Exit::Corrupt {
-            true => failure.next("choose another from `zmesh backup list` with --backup NAME"),
-            false => failure,
+        checked.map_err(|failure| {
+            if failure.exit() == Exit::Corrupt {
+                failure.next("choose another from `zmesh backup list` with --backup NAME")
+            } else {
+                failure
+            }
         })
     }
 
@@ -302,9 +307,10 @@ fn refused(name: &str, line: u64, error: &DumpError) -> Failure {
     let (message, nothing) = (format!("{name}: {error}"), "nothing was written");
     let refused = |message| Failure::new(Exit::Refused, message).adding(nothing);
     if let DumpError::Io(error) = error {
-        return match error.kind() == ErrorKind::StorageFull {
-            true => refused(message).next(NO_SPACE),
-            false => refused(message),
+        return if error.kind() == ErrorKind::StorageFull {
+            refused(message).next(NO_SPACE)
+        } else {
+            refused(message)
         };
     }
     if let DumpError::Newer { .. } = error {
@@ -314,9 +320,10 @@ fn refused(name: &str, line: u64, error: &DumpError) -> Failure {
         return refused(message).next(format!("{unpack} FILE | zmesh restore -"));
     }
     // The other errors already include the line number.
-    let message = match matches!(error, DumpError::Cut | DumpError::Damaged { .. }) {
-        true => format!("{name}, line {line}: {error}"),
-        false => message,
+    let message = if matches!(error, DumpError::Cut | DumpError::Damaged { .. }) {
+        format!("{name}, line {line}: {error}")
+    } else {
+        message
     };
     Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message).adding(nothing)
 }

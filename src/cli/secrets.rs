@@ -87,9 +87,10 @@ pub(super) struct SecretArgs {
 impl SecretArgs {
     /// Reads the secret.
     pub(super) fn read(&self) -> Result<Option<Secret>, Failure> {
-        let derive = |text: &str| match text.trim().chars().count() >= SECRET_LENGTH_MIN {
-            true => Ok(Some(Secret::from_text(text.trim()))),
-            false => {
+        let derive = |text: &str| {
+            if text.trim().chars().count() >= SECRET_LENGTH_MIN {
+                Ok(Some(Secret::from_text(text.trim())))
+            } else {
                 let message =
                     format!("the cluster secret has fewer than {SECRET_LENGTH_MIN} characters");
                 let next = "generate one: head -c 32 /dev/urandom | base64";

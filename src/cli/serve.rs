@@ -421,14 +421,13 @@ fn announce(
         addresses: &'a Addresses,
     }
     let sync = Some(sync.name()).filter(|_| sync != Sync::Always);
-    match out.is_json() {
-        true => out.json(&Ready { ready: true, node, address, sync, addresses }),
-        false => {
-            let sync = sync.map(|sync| format!(" sync={sync}")).unwrap_or_default();
-            let others = addresses.iter().map(|(name, address)| format!(" {name}={address}"));
-            let others: String = others.collect();
-            out.text(&format!("ready node={node} address={address}{sync}{others}"))
-        }
+    if out.is_json() {
+        out.json(&Ready { ready: true, node, address, sync, addresses })
+    } else {
+        let sync = sync.map(|sync| format!(" sync={sync}")).unwrap_or_default();
+        let others = addresses.iter().map(|(name, address)| format!(" {name}={address}"));
+        let others: String = others.collect();
+        out.text(&format!("ready node={node} address={address}{sync}{others}"))
     }
 }
 

@@ -146,10 +146,8 @@ fn print(message: &Message, out: Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.json(&message.to_json());
     }
-    let mut line = match out.is_terminal() {
-        true => format!("{subject}  {from}  ").into_bytes(),
-        false => Vec::new(),
-    };
+    let mut line =
+        if out.is_terminal() { format!("{subject}  {from}  ").into_bytes() } else { Vec::new() };
     match message.format {
         Format::MessagePack => {
             let value = try_to_json(message.format, &message.payload).unwrap_or_else(|error| {

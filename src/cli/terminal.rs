@@ -78,10 +78,7 @@ impl<W: Write> Write for Stream<W> {
 
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         // One call keeps the stream locked, so that threads do not mix their lines.
-        match self.is_terminal {
-            true => self.write(bytes).map(drop),
-            false => self.inner.write_all(bytes),
-        }
+        if self.is_terminal { self.write(bytes).map(drop) } else { self.inner.write_all(bytes) }
     }
 
     fn flush(&mut self) -> io::Result<()> {

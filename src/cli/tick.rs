@@ -33,9 +33,10 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let sent = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Ok(Ok(()))));
     let sent: Vec<&str> = sent.map(|(node, _)| node.as_str()).collect();
     if !sent.is_empty() {
-        match context.out.is_json() {
-            true => context.out.json(&json!({ "sent": sent }))?,
-            false => context.out.text(&format!("sent to {}", sent.join(", ")))?,
+        if context.out.is_json() {
+            context.out.json(&json!({ "sent": sent }))?
+        } else {
+            context.out.text(&format!("sent to {}", sent.join(", ")))?
         }
     }
     if let Some(error) = outcomes.values().flatten().find_map(|sent| sent.as_ref().err()) {

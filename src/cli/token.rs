@@ -84,12 +84,13 @@ fn role(text: &str) -> Result<Role, &'static str> {
 }
 
 fn ttl(text: &str) -> Result<Ttl, String> {
-    match text.eq_ignore_ascii_case("never") {
-        true => Ok(Ttl(None)),
-        false => match period_above_zero(text)?.0 {
+    if text.eq_ignore_ascii_case("never") {
+        Ok(Ttl(None))
+    } else {
+        match period_above_zero(text)?.0 {
             ttl if ttl <= TTL_MAX => Ok(Ttl(Some(ttl))),
             _ => Err("must be at most 100 years, or `never`".to_owned()),
-        },
+        }
     }
 }
 
@@ -129,9 +130,10 @@ pub(super) fn print(token: &Token, record: &JoinToken, out: Output) -> Result<()
         #[serde(flatten)]
         row: Row,
     }
-    match out.is_json() {
-        true => out.json(&Created { token: token.reveal(), row: Row::of(record) }),
-        false => out.text(&token.reveal()),
+    if out.is_json() {
+        out.json(&Created { token: token.reveal(), row: Row::of(record) })
+    } else {
+        out.text(&token.reveal())
     }
 }
 
@@ -154,9 +156,10 @@ async fn revoke(which: &str, client: &Client, out: Output) -> Result<(), Failure
     let access = client.node.access().with_timeout(client.time_left());
     let revision = access.change([Change::RevokeJoinToken(token.key)]).await;
     let revision = revision.map_err(|error| failed(&error))?;
-    match out.is_json() {
-        true => out.json(&serde_json::json!({ "id": token.id(), "revision": revision })),
-        false => out.text(&format!("revoked {}; the keys that it admitted stay valid", token.id())),
+    if out.is_json() {
+        out.json(&serde_json::json!({ "id": token.id(), "revision": revision }))
+    } else {
+        out.text(&format!("revoked {}; the keys that it admitted stay valid", token.id()))
     }
 }
 
@@ -183,9 +186,10 @@ impl Row {
         Self {
             id: token.id(),
             role: token.role,
-            name: match token.role == Role::Peer {
-                true => token.name.clone(),
-                false => Some(token.program().0),
+            name: if token.role == Role::Peer {
+                token.name.clone()
+            } else {
+                Some(token.program().0)
             },
             until: token.until.map(|until| humantime::format_rfc3339_seconds(until).to_string()),
             single_use: token.single_use,

@@ -61,10 +61,7 @@ fn toml_value(value: &Value) -> String {
                 format!("{} = {}", toml_value(&json!(key)), toml_value(value))
             };
             let pairs: Vec<_> = values.iter().map(pair).collect();
-            match pairs.is_empty() {
-                true => "{}".to_owned(),
-                false => format!("{{ {} }}", pairs.join(", ")),
-            }
+            if pairs.is_empty() { "{}".to_owned() } else { format!("{{ {} }}", pairs.join(", ")) }
         }
         Value::Bool(_) | Value::Null | Value::Number(_) | Value::String(_) => {
             value.to_string().replace('\u{7f}', "\\u007f")

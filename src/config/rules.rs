@@ -22,41 +22,46 @@ pub(super) fn interval(value: &Period) -> Result<(), String> {
 }
 
 pub(super) fn not_zero<T: Default + PartialEq>(value: &T) -> Result<(), String> {
-    match *value == T::default() {
-        true => Err("must not be 0".to_owned()),
-        false => Ok(()),
-    }
+    if *value == T::default() { Err("must not be 0".to_owned()) } else { Ok(()) }
 }
 
 pub(super) fn at_least<T: Display + PartialOrd>(min: T) -> impl Fn(&T) -> Result<(), String> {
-    move |value| match *value >= min {
-        true => Ok(()),
-        false => Err(format!("must be at least {min}, not {value}")),
+    move |value| {
+        if *value >= min { Ok(()) } else { Err(format!("must be at least {min}, not {value}")) }
     }
 }
 
 pub(super) fn within<T: Display + PartialOrd>(
     range: RangeInclusive<T>,
 ) -> impl Fn(&T) -> Result<(), String> {
-    move |value| match range.contains(value) {
-        true => Ok(()),
-        false => Err(format!("must be {} to {}, not {value}", range.start(), range.end())),
+    move |value| {
+        if range.contains(value) {
+            Ok(())
+        } else {
+            Err(format!("must be {} to {}, not {value}", range.start(), range.end()))
+        }
     }
 }
 
 pub(super) fn one_of(names: &'static [&'static str]) -> impl Fn(&String) -> Result<(), String> {
-    move |value| match names.iter().any(|name| name.eq_ignore_ascii_case(value)) {
-        true => Ok(()),
-        false => Err(format!("must be {}, not {value:?}", names.join(" or "))),
+    move |value| {
+        if names.iter().any(|name| name.eq_ignore_ascii_case(value)) {
+            Ok(())
+        } else {
+            Err(format!("must be {}, not {value:?}", names.join(" or ")))
+        }
     }
 }
 
 pub(super) fn topic_name() -> impl Fn(&String) -> Result<(), String> {
-    |value| match is_name(value.as_bytes()) {
-        true => Ok(()),
-        false => Err(format!(
-            "must be 1 to {NAME_BYTES_MAX} ASCII letters, digits, dots, underscores or hyphens, \
+    |value| {
+        if is_name(value.as_bytes()) {
+            Ok(())
+        } else {
+            Err(format!(
+                "must be 1 to {NAME_BYTES_MAX} ASCII letters, digits, dots, underscores or hyphens, \
              not {value:?}"
-        )),
+            ))
+        }
     }
 }

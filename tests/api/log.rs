@@ -209,9 +209,10 @@ async fn join_in_order<F: Future + Unpin>(mut all: Vec<F>) -> Vec<F::Output> {
                 *output = Some(ready);
             }
         }
-        match outputs.iter().all(Option::is_some) {
-            true => std::task::Poll::Ready(outputs.iter_mut().filter_map(Option::take).collect()),
-            false => std::task::Poll::Pending,
+        if outputs.iter().all(Option::is_some) {
+            std::task::Poll::Ready(outputs.iter_mut().filter_map(Option::take).collect())
+        } else {
+            std::task::Poll::Pending
         }
     })
     .await

@@ -79,9 +79,10 @@ impl World {
         let settings = ReplicaSettings::new(dir.path().join("data"), vec![member.id().clone()]);
         let host = Host::start(&member, &settings, 1).unwrap();
         member.serve("t.call.>", echo).unwrap();
-        let edge = match has_edge {
-            true => builder("edge", of_edge).connect(member.address().unwrap()).start().unwrap(),
-            false => member.clone(),
+        let edge = if has_edge {
+            builder("edge", of_edge).connect(member.address().unwrap()).start().unwrap()
+        } else {
+            member.clone()
         };
         let (gateway, servers) = ports(&edge, (!has_edge).then_some(&host), &dir);
         let addresses = servers.iter().map(|(name, server)| (*name, server.address()));

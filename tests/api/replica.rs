@@ -705,10 +705,11 @@ async fn garbled_and_replayed_frames_under_a_members_name_do_no_harm() {
         sent += 2;
         for _ in 0..20 {
             let mut garbled = ours.clone();
-            match rng.bool() {
+            if rng.bool() {
                 // Version, number of messages, cluster.
-                true => garbled[rng.usize(0..20)] ^= 1 << rng.u8(0..8),
-                false => garbled.truncate(rng.usize(0..garbled.len())),
+                garbled[rng.usize(0..20)] ^= 1 << rng.u8(0..8);
+            } else {
+                garbled.truncate(rng.usize(0..garbled.len()));
             }
             raw.tick("_kv.raft", &garbled);
             sent += 1;

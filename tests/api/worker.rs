@@ -174,9 +174,10 @@ async fn drain_finishes_running_jobs_and_costs_the_others_no_attempt() {
         let log = zmesh::log::Log::local(cluster.node(0), cluster.log_replicas(0).to_vec());
         let observer = log.with_timeout(DEADLINE).topic("jobs").group("workers");
         let draining = async {
-            match of_node {
-                true => assert_eq!(cluster.client().drain(DEADLINE).await, 0),
-                false => worker.drain().await.unwrap(),
+            if of_node {
+                assert_eq!(cluster.client().drain(DEADLINE).await, 0)
+            } else {
+                worker.drain().await.unwrap()
             }
         };
         let finishing = async {

@@ -123,13 +123,12 @@ fn open_with<M: Machine>(
 impl<M: Machine> NodeOf<M> {
     fn turn(&mut self, now: Time) {
         self.core.turn(now);
-        let done = match self.write_time.is_zero() && self.writing.is_none() {
-            true => {
-                let frames = &mut self.frames;
-                let send = |to, frame| frames.push((to, frame));
-                settle(&mut self.core, &mut self.store, &mut self.unwritten, send)
-            }
-            false => self.settle_slowly(now),
+        let done = if self.write_time.is_zero() && self.writing.is_none() {
+            let frames = &mut self.frames;
+            let send = |to, frame| frames.push((to, frame));
+            settle(&mut self.core, &mut self.store, &mut self.unwritten, send)
+        } else {
+            self.settle_slowly(now)
         };
         for done in done {
             assert!(self.done.insert(done.ticket, done.result).is_none(), "answered twice");

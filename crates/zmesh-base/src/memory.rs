@@ -55,9 +55,10 @@ impl Budget {
     /// [`Exhausted`]: they are not free, or the reservation is large and others wait before it.
     pub fn try_reserve(&self, bytes: usize, priority: Priority) -> Result<Reservation, Exhausted> {
         let share = self.of(priority);
-        match share.take_in_turn(bytes) {
-            true => Ok(Reservation { share: Arc::clone(share), bytes }),
-            false => Err(share.refuse(bytes)),
+        if share.take_in_turn(bytes) {
+            Ok(Reservation { share: Arc::clone(share), bytes })
+        } else {
+            Err(share.refuse(bytes))
         }
     }
 
@@ -276,13 +277,14 @@ impl fmt::Display for Exhausted {
             Priority::Subscription => "subscriptions",
         };
         write!(f, "the node's memory budget for {what} ")?;
-        match self.is_temporary() {
-            true => write!(f, "does not have {wanted} bytes free: try again later"),
-            false => write!(
+        if self.is_temporary() {
+            write!(f, "does not have {wanted} bytes free: try again later")
+        } else {
+            write!(
                 f,
                 "allows {largest} bytes at a time, but {wanted} are needed: use smaller messages, \
                  or raise the node's memory-max"
-            ),
+            )
         }
     }
 }

@@ -46,9 +46,10 @@ impl FromStr for Origin {
         };
         let authority = authority.strip_suffix(default_port).unwrap_or(authority);
         let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
-        match !authority.is_empty() && authority.bytes().all(is_valid) {
-            true => Ok(Self(format!("{scheme}://{authority}"))),
-            false => Err(invalid()),
+        if !authority.is_empty() && authority.bytes().all(is_valid) {
+            Ok(Self(format!("{scheme}://{authority}")))
+        } else {
+            Err(invalid())
         }
     }
 }

@@ -250,9 +250,10 @@ impl Server {
 }
 
 fn without_tokens(security: &Security) -> Result<&Security, ServerError> {
-    match security.needs_token() {
-        true => Err(ServerError::Start(io::Error::other("this protocol has no tokens"))),
-        false => Ok(security),
+    if security.needs_token() {
+        Err(ServerError::Start(io::Error::other("this protocol has no tokens")))
+    } else {
+        Ok(security)
     }
 }
 

@@ -533,9 +533,10 @@ impl TestCluster {
         }
         let running = self.members.iter().filter(|member| member.running.is_some()).count();
         let linked = self.client.peers().len();
-        match linked >= running {
-            true => Ok(()),
-            false => Err(format!("the client is linked to {linked} nodes")),
+        if linked >= running {
+            Ok(())
+        } else {
+            Err(format!("the client is linked to {linked} nodes"))
         }
     }
 
@@ -579,9 +580,10 @@ impl TestCluster {
         let others = self.node(number).peers();
         let known = |peer: &NodeId| self.members.iter().any(|member| member.id == *peer);
         let linked = others.iter().filter(|peer| known(&peer.node)).count();
-        match linked + 1 >= running {
-            true => Ok(()),
-            false => Err(format!("{id} is linked to {linked} nodes")),
+        if linked + 1 >= running {
+            Ok(())
+        } else {
+            Err(format!("{id} is linked to {linked} nodes"))
         }
     }
 

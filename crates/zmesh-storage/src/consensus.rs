@@ -428,9 +428,10 @@ impl<L: Log> Consensus<L> {
         let changes = committed.iter().any(|entry| entry.kind == wal::EntryKind::Membership);
         let persist = self.write(number, &entries, changes);
         // A leader may send before its own write completes, but only once its term is durable.
-        match self.is_term_durable() {
-            true => self.post(now),
-            false => self.held.push_back((number, now)),
+        if self.is_term_durable() {
+            self.post(now);
+        } else {
+            self.held.push_back((number, now));
         }
         self.held.push_back((number, later));
         if self.writing.is_empty() {

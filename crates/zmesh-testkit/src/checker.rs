@@ -116,12 +116,13 @@ impl<'a> Search<'a> {
             if self.words > words_max {
                 return Verdict::Unknown;
             }
-            from = match self.advance(from) {
-                true => 0,
-                false => match self.backtrack() {
+            from = if self.advance(from) {
+                0
+            } else {
+                match self.backtrack() {
                     Some(undone) => undone + 1,
                     None => return Verdict::NotLinearizable,
-                },
+                }
             };
         }
         Verdict::Unknown

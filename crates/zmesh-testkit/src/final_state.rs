@@ -68,9 +68,10 @@ pub async fn agree(node: Node, service: &'static str) -> Result<(), String> {
     let states = states(&Admin::new(&node, service)).await;
     let mut hashes = states.iter().map(|(_, hash)| hash);
     let first = hashes.next().ok_or("there are no members")?;
-    match hashes.all(|hash| hash == first) {
-        true => Ok(()),
-        false => Err(format!("the states of {service} differ: {states:?}")),
+    if hashes.all(|hash| hash == first) {
+        Ok(())
+    } else {
+        Err(format!("the states of {service} differ: {states:?}"))
     }
 }
 

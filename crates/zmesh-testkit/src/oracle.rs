@@ -338,9 +338,10 @@ impl Oracle {
         self.note(|history| {
             history.record(offset, value)?;
             history.delivered.insert(offset);
-            match history.settled.contains(&offset) {
-                true => Err(format!("record {offset} was redelivered after its acknowledgement")),
-                false => Ok(()),
+            if history.settled.contains(&offset) {
+                Err(format!("record {offset} was redelivered after its acknowledgement"))
+            } else {
+                Ok(())
             }
         });
     }
@@ -447,11 +448,10 @@ impl ClusterHistory {
 
     fn fact(&mut self, key: &Bytes, revision: u64, value: Option<&Bytes>) -> Result<(), String> {
         let known = self.facts.entry((key.clone(), revision)).or_insert_with(|| value.cloned());
-        match known.as_ref() == value {
-            true => Ok(()),
-            false => {
-                Err(format!("{key:?} at {revision} was reported as both {known:?} and {value:?}"))
-            }
+        if known.as_ref() == value {
+            Ok(())
+        } else {
+            Err(format!("{key:?} at {revision} was reported as both {known:?} and {value:?}"))
         }
     }
 

@@ -300,9 +300,10 @@ impl Processes {
             command.arg("--key-file").arg(self.key_file(number));
         }
         command.arg("--data-dir").arg(self.data_dir(number));
-        match self.joining.contains(&number) {
-            true => command.arg("--join"),
-            false => command.args(["--members", &members.join(",")]),
+        if self.joining.contains(&number) {
+            command.arg("--join")
+        } else {
+            command.args(["--members", &members.join(",")])
         };
         if !self.has_default_heartbeat {
             command.args(["--ping-interval", "200ms", "--health-check-interval", "200ms"]);

@@ -75,12 +75,11 @@ impl Raw {
             if envelope.kind == Kind::Tick {
                 self.ticks.push(envelope.payload);
             } else if envelope.request == request {
-                return match envelope.kind == Kind::Reply {
-                    true => Ok(envelope.payload),
-                    false => {
-                        let message = String::from_utf8_lossy(&envelope.payload).into_owned();
-                        Err((ErrorCode::from_number(envelope.code), message))
-                    }
+                return if envelope.kind == Kind::Reply {
+                    Ok(envelope.payload)
+                } else {
+                    let message = String::from_utf8_lossy(&envelope.payload).into_owned();
+                    Err((ErrorCode::from_number(envelope.code), message))
                 };
             }
         }

@@ -54,9 +54,10 @@ pub(super) async fn enforce(args: &Enforce, session: &Session<'_>) -> Result<(),
 
 pub(super) async fn show(_: &Nothing, session: &Session<'_>) -> Result<(), Failure> {
     let (policy, out) = (session.read().await?, session.context.out);
-    match out.is_json() {
-        true => out.json(&policy),
-        false => out.text(&serde_json::to_string_pretty(&policy).expect("every map has text keys")),
+    if out.is_json() {
+        out.json(&policy)
+    } else {
+        out.text(&serde_json::to_string_pretty(&policy).expect("every map has text keys"))
     }
 }
 
@@ -67,9 +68,10 @@ pub(super) async fn apply(args: &Apply, session: &Session<'_>) -> Result<(), Fai
     let next = current.changed(&changes, session.now()).map_err(|error| failed(&error.into()))?;
     let differences = current.differences(&next);
     if args.dry_run {
-        return match out.is_json() {
-            true => out.json(&json!({ "dry_run": true, "differences": differences })),
-            false => differences.iter().try_for_each(|line| out.text(line)),
+        return if out.is_json() {
+            out.json(&json!({ "dry_run": true, "differences": differences }))
+        } else {
+            differences.iter().try_for_each(|line| out.text(line))
         };
     }
     if !args.force {
@@ -84,9 +86,10 @@ pub(super) async fn apply(args: &Apply, session: &Session<'_>) -> Result<(), Fai
 fn load(file: &Path) -> Result<Definition, Failure> {
     let invalid =
         |reason: String| Failure::new(Exit::Usage, format!("{}: {reason}", file.display()));
-    let text = match file == Path::new("-") {
-        true => io::read_to_string(io::stdin()),
-        false => fs::read(file).map(|bytes| zmesh::text::decode_any(&bytes)),
+    let text = if file == Path::new("-") {
+        io::read_to_string(io::stdin())
+    } else {
+        fs::read(file).map(|bytes| zmesh::text::decode_any(&bytes))
     };
     let text = text.map_err(|error| invalid(error.to_string()))?;
     Definition::decode(text.as_bytes()).map_err(|error| invalid(error.to_string()))

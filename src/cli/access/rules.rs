@@ -124,9 +124,10 @@ pub(super) async fn quota(args: &SetQuota, session: &Session<'_>) -> Result<(), 
     let Some(scope) = scope.or_else(|| args.prefix.as_ref().map(prefix)) else {
         return session.context.out.table_or_json(&session.read().await?.quotas);
     };
-    let quota = match args.remove {
-        true => Quota::new(scope, None, None),
-        false => Quota::new(scope, args.bytes.map(|bytes| bytes.0), args.rate),
+    let quota = if args.remove {
+        Quota::new(scope, None, None)
+    } else {
+        Quota::new(scope, args.bytes.map(|bytes| bytes.0), args.rate)
     };
     session.change(vec![Change::SetQuota(quota)]).await
 }

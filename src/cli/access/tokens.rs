@@ -66,9 +66,10 @@ async fn issue(args: &Issue, session: &Session<'_>) -> Result<(), Failure> {
     let issued = session.access().issue_token(args.name.clone(), args.expiry.until(session)).await;
     let (token, out) = (issued.map_err(|error| failed(&error))?, session.context.out);
     let id = TokenHash::of(token.as_bytes()).id();
-    match out.is_json() {
-        true => out.json(&json!({ "id": id, "name": args.name, "token": token })),
-        false => out.text(&token),
+    if out.is_json() {
+        out.json(&json!({ "id": id, "name": args.name, "token": token }))
+    } else {
+        out.text(&token)
     }
 }
 
@@ -84,9 +85,10 @@ async fn list(_: &Nothing, session: &Session<'_>) -> Result<(), Failure> {
 
 async fn revoke(args: &Revoke, session: &Session<'_>) -> Result<(), Failure> {
     // An id is hexadecimal, and a token is not.
-    let id = match args.which.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        true => args.which.to_lowercase(),
-        false => TokenHash::of(args.which.as_bytes()).id(),
+    let id = if args.which.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        args.which.to_lowercase()
+    } else {
+        TokenHash::of(args.which.as_bytes()).id()
     };
     session.change(vec![Change::RevokeToken(id)]).await
 }

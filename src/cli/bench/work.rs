@@ -451,9 +451,10 @@ impl Client {
     }
 
     async fn get(&self, key: String) -> Result<(), zmesh::ErrorCode> {
-        let found = match self.shared.plan.stale {
-            true => self.kv.get_stale(&self.peer, key).await.map(drop),
-            false => self.kv.get(key).await.map(drop),
+        let found = if self.shared.plan.stale {
+            self.kv.get_stale(&self.peer, key).await.map(drop)
+        } else {
+            self.kv.get(key).await.map(drop)
         };
         found.map_err(|error| error.code())
     }

@@ -43,10 +43,7 @@ impl Reporter {
 
     /// Prints the summary as a table or as the last JSON line.
     pub(super) fn result(&self, result: &Summary) -> Result<(), Failure> {
-        match self.out.is_json() {
-            true => self.out.json(result),
-            false => self.out.text(&result.table()),
-        }
+        if self.out.is_json() { self.out.json(result) } else { self.out.text(&result.table()) }
     }
 }
 

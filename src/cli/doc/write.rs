@@ -82,9 +82,10 @@ async fn change(
     };
     store.close().await;
     let version = changed?;
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "document": name, "version": version })),
-        false => context.out.text(&format!("OK version {version}")),
+    if context.out.is_json() {
+        context.out.json(&json!({ "document": name, "version": version }))
+    } else {
+        context.out.text(&format!("OK version {version}"))
     }
 }
 
@@ -95,9 +96,10 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
     let deleted = write(&store, &kv, Documents::over(kv.clone()).delete(&args.document)).await;
     store.close().await;
     let deleted = deleted?;
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "document": args.document, "deleted": deleted })),
-        false => context.out.text(if deleted { "OK" } else { "OK, there was none" }),
+    if context.out.is_json() {
+        context.out.json(&json!({ "document": args.document, "deleted": deleted }))
+    } else {
+        context.out.text(if deleted { "OK" } else { "OK, there was none" })
     }
 }
 

@@ -155,11 +155,10 @@ fn loss(usage: &Usage, limits: Limits, eviction: Eviction) -> Option<String> {
         || (eviction != usage.eviction && eviction != Eviction::Off);
     if bytes > limits.bytes_max && is_stricter {
         let over = format!("the store holds {bytes} bytes, over {}", Size(limits.bytes_max));
-        losses.push(match eviction == Eviction::Off || usage.expiring == 0 {
-            true => format!("rejects writes until keys are deleted: {over}"),
-            false => {
-                format!("lets writes evict the {} keys that have a TTL: {over}", usage.expiring)
-            }
+        losses.push(if eviction == Eviction::Off || usage.expiring == 0 {
+            format!("rejects writes until keys are deleted: {over}")
+        } else {
+            format!("lets writes evict the {} keys that have a TTL: {over}", usage.expiring)
         });
     }
     if history_changes > limits.history_changes_max || history_bytes > limits.history_bytes_max {

@@ -111,8 +111,9 @@ async fn change(
         return Err(not_found(name).adding("nothing was written"));
     }
     let line = json!({ "revision": revision, "ttl_ms": ttl.map(print::millis) });
-    match context.out.is_json() {
-        true => context.out.json(&print::keyed(&key, line)),
-        false => context.out.text(&format!("OK revision {revision}")),
+    if context.out.is_json() {
+        context.out.json(&print::keyed(&key, line))
+    } else {
+        context.out.text(&format!("OK revision {revision}"))
     }
 }

@@ -164,8 +164,9 @@ fn row(lease: &Lease) -> Row {
 }
 
 fn print(lease: &Lease, context: &Context) -> Result<(), Failure> {
-    match context.out.is_json() {
-        true => context.out.json(&row(lease)),
-        false => context.out.text(&lease.id.to_string()),
+    if context.out.is_json() {
+        context.out.json(&row(lease))
+    } else {
+        context.out.text(&lease.id.to_string())
     }
 }

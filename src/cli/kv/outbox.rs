@@ -91,8 +91,9 @@ async fn discard(
     store.confirm(review, &loss)?;
     let kv = store.kv();
     let discarded = store.write(&kv, kv.discard_pending(topic, revision)).await?;
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "topic": topic, "discarded": discarded })),
-        false => context.out.text(&format!("OK, {discarded} records discarded")),
+    if context.out.is_json() {
+        context.out.json(&json!({ "topic": topic, "discarded": discarded }))
+    } else {
+        context.out.text(&format!("OK, {discarded} records discarded"))
     }
 }

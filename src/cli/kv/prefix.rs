@@ -50,9 +50,10 @@ pub(super) async fn clear(
     let (mut keys, mut first) = (0, None);
     let revision = loop {
         let kv = store.fenced_kv(fenced).with_acks(acks);
-        let mut clear = match is_atomic {
-            true => kv.txn().then_clear_all(range.clone()),
-            false => kv.txn().then(Operation::ClearRange { range: range.clone() }),
+        let mut clear = if is_atomic {
+            kv.txn().then_clear_all(range.clone())
+        } else {
+            kv.txn().then(Operation::ClearRange { range: range.clone() })
         };
         if let Some(fence) = &fenced.fence {
             clear = clear.fenced_by(fence);
@@ -74,9 +75,10 @@ pub(super) async fn clear(
         refuse_collections(store, &range).await?;
     }
     let line = json!({ "revision": revision, "cleared": keys, "first_revision": first });
-    match context.out.is_json() {
-        true => context.out.json(&line),
-        false => context.out.text(&format!("OK revision {revision}, {keys} keys cleared")),
+    if context.out.is_json() {
+        context.out.json(&line)
+    } else {
+        context.out.text(&format!("OK revision {revision}, {keys} keys cleared"))
     }
 }
 

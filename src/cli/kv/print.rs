@@ -63,9 +63,10 @@ impl Record for WideRow {
 
 /// Prints a list of keys.
 pub(super) fn rows(rows: Vec<Row>, context: &Context) -> Result<(), Failure> {
-    match context.out.is_terminal() {
-        true => context.out.table_or_json(&rows.into_iter().map(WideRow).collect::<Vec<_>>()),
-        false => context.out.table_or_json(&rows),
+    if context.out.is_terminal() {
+        context.out.table_or_json(&rows.into_iter().map(WideRow).collect::<Vec<_>>())
+    } else {
+        context.out.table_or_json(&rows)
     }
 }
 
@@ -168,8 +169,9 @@ pub(super) fn seconds(ttl: Duration) -> String {
 /// Renders arbitrary bytes on one line, escaping control characters.
 pub(super) fn text(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
-    match text.chars().any(char::is_control) {
-        true => text.escape_debug().to_string(),
-        false => text.into_owned(),
+    if text.chars().any(char::is_control) {
+        text.escape_debug().to_string()
+    } else {
+        text.into_owned()
     }
 }

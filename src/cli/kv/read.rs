@@ -87,9 +87,10 @@ pub(super) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure
     let key = args.coding.key(&args.key)?;
     let store = Store::connect(&args.connect).await?;
     let shows_ttl = context.out.is_json() || context.out.is_terminal();
-    let found = match args.stale {
-        true => store.read(read_stale(&store, key, shows_ttl)).await,
-        false => store.read(read(&store, key, args)).await,
+    let found = if args.stale {
+        store.read(read_stale(&store, key, shows_ttl)).await
+    } else {
+        store.read(read(&store, key, args)).await
     };
     store.close().await;
     let Found { entry, attributes, index } = found?.ok_or_else(|| not_found(&args.key))?;
@@ -122,9 +123,10 @@ async fn read(store: &Store, key: Bytes, args: &GetArgs) -> Result<Option<Found>
         get = get.at_least(revision).on(&store.client.peer);
     }
     let Some((entry, attributes)) = get.with_attributes().await? else { return Ok(None) };
-    match attributes.kind == Kind::String {
-        true => Ok(Some(Found { entry, attributes, index: None })),
-        false => Err(kv::Failure::WrongType { kind: attributes.kind }.into()),
+    if attributes.kind == Kind::String {
+        Ok(Some(Found { entry, attributes, index: None }))
+    } else {
+        Err(kv::Failure::WrongType { kind: attributes.kind }.into())
     }
 }
 
@@ -153,9 +155,10 @@ pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failu
         let count = store.read(store.kv().count(range)).await;
         store.close().await;
         let count = count?;
-        return match context.out.is_json() {
-            true => context.out.json(&json!({ "keys": count })),
-            false => context.out.text(&count.to_string()),
+        return if context.out.is_json() {
+            context.out.json(&json!({ "keys": count }))
+        } else {
+            context.out.text(&count.to_string())
         };
     }
     let mut list = store.kv().list(range).at(args.revision.unwrap_or(0));

@@ -35,10 +35,11 @@ impl Review {
         let mut answer = String::new();
         let asked = write!(terminal::stderr(), "This {loss}. Continue? [y/N] ");
         let answered = asked.and_then(|()| io::stdin().read_line(&mut answer));
-        match answered.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-            true => Ok(()),
-            false => Err(Failure::new(Exit::Usage, "not confirmed; nothing was done")
-                .next("use --yes to skip the prompt")),
+        if answered.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+            Ok(())
+        } else {
+            Err(Failure::new(Exit::Usage, "not confirmed; nothing was done")
+                .next("use --yes to skip the prompt"))
         }
     }
 }

@@ -69,9 +69,12 @@ async fn transact(store: &Store, script: &Script, fenced: &Fenced) -> Result<Val
     }
     let kv = store.fenced_kv(fenced);
     let outcome = store.write(&kv, script.run(&kv, &store.log())).await;
-    let outcome = outcome.map_err(|failure| match failure.is(ErrorCode::NotANumber) {
-        true => failure.adding(&format!("the failing operation is one of {}", counters(script))),
-        false => failure,
+    let outcome = outcome.map_err(|failure| {
+        if failure.is(ErrorCode::NotANumber) {
+            failure.adding(&format!("the failing operation is one of {}", counters(script)))
+        } else {
+            failure
+        }
     })?;
     if let (Some(unmet), false) = (outcome.settled.unmet, script.has_else()) {
         let number = unmet.condition + 1 - u8::from(fenced.fence.is_some());

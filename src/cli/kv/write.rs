@@ -173,13 +173,17 @@ pub(super) async fn add(args: &AddArgs, context: &Context) -> Result<(), Failure
     let add = conditions.into_iter().fold(add, |add, it| add.when(it));
     let number = store.write(&kv, add).await;
     store.close().await;
-    let number = number.map_err(|failure| match failure.is(ErrorCode::NotANumber) {
-        true => failure.adding(&format!("the key is {}", print::text(&key))),
-        false => failure,
+    let number = number.map_err(|failure| {
+        if failure.is(ErrorCode::NotANumber) {
+            failure.adding(&format!("the key is {}", print::text(&key)))
+        } else {
+            failure
+        }
     })?;
-    match context.out.is_json() {
-        true => context.out.json(&print::keyed(&key, json!({ "number": number }))),
-        false => context.out.text(&number.to_string()),
+    if context.out.is_json() {
+        context.out.json(&print::keyed(&key, json!({ "number": number })))
+    } else {
+        context.out.text(&number.to_string())
     }
 }
 

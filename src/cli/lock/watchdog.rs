@@ -118,12 +118,11 @@ impl Watchdog {
         let output = BufReader::new(pipe::Receiver::from_owned_fd(stdout)?).lines();
         let input = pipe::Sender::from_owned_fd(stdin)?;
         let mut watchdog = Self { pid: Pid::from_child(&child), input, output };
-        match watchdog.answer(START_TIMEOUT).await {
-            true => Ok(watchdog),
-            false => {
-                watchdog.dismiss();
-                Err(io::Error::other("the watchdog did not start"))
-            }
+        if watchdog.answer(START_TIMEOUT).await {
+            Ok(watchdog)
+        } else {
+            watchdog.dismiss();
+            Err(io::Error::other("the watchdog did not start"))
         }
     }
 

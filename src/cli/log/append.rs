@@ -78,10 +78,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let topic = if args.existing { topic.existing() } else { topic };
     let within = session.client.timeout();
     let mut writer = Writer { topic, args, context, headers, within, count: 0, ends: None };
-    let result = match is_stdin {
-        true => writer.append_input().await,
-        false => writer.append_values().await,
-    };
+    let result = if is_stdin { writer.append_input().await } else { writer.append_values().await };
     let Writer { count, ends, .. } = writer;
     session.client.close().await;
     match result {

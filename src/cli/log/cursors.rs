@@ -108,9 +108,10 @@ async fn all(topic: &Topic, within: Duration) -> Result<Vec<Row>, zmesh::log::Er
 }
 
 fn print_done(cursor: &str, offset: Option<u64>, context: &Context) -> Result<(), Failure> {
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "cursor": cursor, "offset": offset })),
-        false => context.out.text("OK"),
+    if context.out.is_json() {
+        context.out.json(&json!({ "cursor": cursor, "offset": offset }))
+    } else {
+        context.out.text("OK")
     }
 }
 

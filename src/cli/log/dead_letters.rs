@@ -97,9 +97,10 @@ pub(super) async fn settle(
     let rows: Vec<_> =
         outcomes.into_iter().map(|(offset, outcome)| Settled { offset, outcome }).collect();
     let done = rows.iter().filter(|row| row.outcome == Outcome::Done).count();
-    match context.out.is_json() {
-        true => context.out.table_or_json(&rows)?,
-        false => context.out.text(&format!("OK {done} of {}", rows.len()))?,
+    if context.out.is_json() {
+        context.out.table_or_json(&rows)?;
+    } else {
+        context.out.text(&format!("OK {done} of {}", rows.len()))?;
     }
     let find = |outcome| rows.iter().find(|row| row.outcome == outcome);
     if let Some(full) = find(Outcome::Full) {

@@ -72,9 +72,10 @@ pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result
     }
     let view = session.change(topic.configure(options)).await?;
     loss.report(context);
-    match context.out.is_json() {
-        true => context.out.json(&topics::Row::new(name.clone(), view)),
-        false => context.out.text("OK"),
+    if context.out.is_json() {
+        context.out.json(&topics::Row::new(name.clone(), view))
+    } else {
+        context.out.text("OK")
     }
 }
 
@@ -90,9 +91,10 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
     }
     session.change(topic.delete()).await?;
     loss.report(context);
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "topic": args.topic, "deleted": true })),
-        false => context.out.text("OK"),
+    if context.out.is_json() {
+        context.out.json(&json!({ "topic": args.topic, "deleted": true }))
+    } else {
+        context.out.text("OK")
     }
 }
 
@@ -117,9 +119,10 @@ pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failu
     }
     let first = session.change(topic.trim(before)).await?;
     loss.report(context);
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "topic": args.topic, "first": first })),
-        false => context.out.text(&format!("OK first offset {first}")),
+    if context.out.is_json() {
+        context.out.json(&json!({ "topic": args.topic, "first": first }))
+    } else {
+        context.out.text(&format!("OK first offset {first}"))
     }
 }
 

@@ -276,11 +276,10 @@ fn show(
     let (options, counts) = (&status.options, &status.counts);
     let PolicyStatus { policy, blocked_keys, blocked_records, .. } = policy;
     let Backoff { initial, factor, maximum, jitter, .. } = policy.backoff;
-    let order = match policy.ordered_by_key {
-        true => {
-            format!("by key; dead letters block {blocked_keys} keys, {blocked_records} records")
-        }
-        false => "none".to_owned(),
+    let order = if policy.ordered_by_key {
+        format!("by key; dead letters block {blocked_keys} keys, {blocked_records} records")
+    } else {
+        "none".to_owned()
     };
     let mut text = format!(
         "group      {}\n\
@@ -317,9 +316,10 @@ fn show(
 }
 
 fn print_done(group: &str, context: &Context) -> Result<(), Failure> {
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "group": group })),
-        false => context.out.text("OK"),
+    if context.out.is_json() {
+        context.out.json(&json!({ "group": group }))
+    } else {
+        context.out.text("OK")
     }
 }
 

@@ -110,9 +110,10 @@ async fn cancel(args: &CancelArgs, context: &Context) -> Result<(), Failure> {
         return Err(Failure::coded(Exit::Refused, zmesh::ErrorCode::NotFound, message)
             .next(format!("see `zmesh log scheduled list {name}`")));
     }
-    match context.out.is_json() {
-        true => context.out.json(&json!({ "topic": name, "id": id, "cancelled": true })),
-        false => context.out.text("OK"),
+    if context.out.is_json() {
+        context.out.json(&json!({ "topic": name, "id": id, "cancelled": true }))
+    } else {
+        context.out.text("OK")
     }
 }
 
@@ -132,9 +133,10 @@ async fn rows(topic: &Topic, args: &ListArgs) -> Result<(Vec<Row>, bool), Error>
     let mut rows = Vec::new();
     while rows.len() <= args.limit {
         let after = rows.last().map_or(args.after, |Row(last)| last.id);
-        let page = match args.records {
-            true => topic.scheduled_with_records(after, PAGE_ROWS_MAX).await?,
-            false => topic.scheduled(after, PAGE_ROWS_MAX).await?,
+        let page = if args.records {
+            topic.scheduled_with_records(after, PAGE_ROWS_MAX).await?
+        } else {
+            topic.scheduled(after, PAGE_ROWS_MAX).await?
         };
         if page.is_empty() {
             return Ok((rows, false));

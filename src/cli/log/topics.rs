@@ -115,9 +115,10 @@ pub(super) async fn create(args: &CreateArgs, context: &Context) -> Result<(), F
     let session = Session::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let view = session.change(topic.create(options)).await?;
-    match context.out.is_json() {
-        true => context.out.json(&Row::new(args.topic.clone(), view)),
-        false => context.out.text("OK"),
+    if context.out.is_json() {
+        context.out.json(&Row::new(args.topic.clone(), view))
+    } else {
+        context.out.text("OK")
     }
 }
 

@@ -82,20 +82,20 @@ pub(super) fn run(
         let would = if apply { "" } else { "would " };
         let (from, to) = (dir.display(), aside.display());
         context.out.text(&format!("{would}rename {from} to {to}, and recreate {from}"))?;
-        context.out.text(&match by_itself {
-            true => "then start the node as before, while the other members are up: it rejoins \
+        context.out.text(&if by_itself {
+            "then start the node as before, while the other members are up: it rejoins \
                      and gets all data from them"
-                .to_owned(),
-            false => steps(node.as_ref(), groups.as_deref().map(str::trim), given),
+                .to_owned()
+        } else {
+            steps(node.as_ref(), groups.as_deref().map(str::trim), given)
         })?;
     }
-    match apply {
-        true => Ok(()),
-        false => {
-            let message = format!("nothing was changed in {}", given.display());
-            Err(Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message)
-                .next("run the command again with --apply"))
-        }
+    if apply {
+        Ok(())
+    } else {
+        let message = format!("nothing was changed in {}", given.display());
+        Err(Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message)
+            .next("run the command again with --apply"))
     }
 }
 
@@ -116,10 +116,7 @@ fn only_copy(dir: &Path) -> Failure {
 fn real_name(dir: &Path) -> io::Result<PathBuf> {
     // Collecting the components strips a trailing slash.
     let name: PathBuf = dir.components().collect();
-    match name.is_symlink() || name.file_name().is_none() {
-        true => name.canonicalize(),
-        false => Ok(name),
-    }
+    if name.is_symlink() || name.file_name().is_none() { name.canonicalize() } else { Ok(name) }
 }
 
 /// Renames `dir` to `aside`, and puts a directory in its place in which `replicas` can only rejoin.
@@ -163,9 +160,10 @@ fn prepare(
     disk.create_dir(new)?;
     fs::set_permissions(new, fs::metadata(old)?.permissions())?;
     for replica in replicas {
-        match by_itself {
-            true => prepare_rejoin(disk, (&old.join(replica), &new.join(replica)))?,
-            false => require_join(disk.as_ref(), &new.join(replica))?,
+        if by_itself {
+            prepare_rejoin(disk, (&old.join(replica), &new.join(replica)))?
+        } else {
+            require_join(disk.as_ref(), &new.join(replica))?
         }
     }
     if by_itself && old.join(GROUPS_FILE).exists() {

@@ -34,10 +34,11 @@ pub(in crate::cli) struct Founding {
 impl Founding {
     /// Fails unless there is something to do in a data directory that has a cluster.
     pub(super) fn check_repetition(&self) -> Result<(), Failure> {
-        match self.serve {
-            true => Ok(()),
-            false => Err(Failure::new(Exit::Usage, "the data directory already has a cluster")
-                .next("start it with `zmesh serve`; `zmesh token create` prints further tokens")),
+        if self.serve {
+            Ok(())
+        } else {
+            Err(Failure::new(Exit::Usage, "the data directory already has a cluster")
+                .next("start it with `zmesh serve`; `zmesh token create` prints further tokens"))
         }
     }
 

@@ -56,9 +56,10 @@ impl Plan {
     fn new(total: u64, source: &'static str, has_store: bool) -> Self {
         let total = total.max(MemorySettings::MIN.0);
         let usable = total - OVERHEAD_BYTES_MAX.min(total / 4);
-        let messages = match has_store {
-            true => (total / 8 * 5).min(AMPLE_MESSAGE_BYTES).max(total / 5),
-            false => usable,
+        let messages = if has_store {
+            (total / 8 * 5).min(AMPLE_MESSAGE_BYTES).max(total / 5)
+        } else {
+            usable
         };
         let store = ((usable - messages) / STORE_COPIES).max(total / STORE_PARTS);
         let store = store / Ceiling::STEP_BYTES * Ceiling::STEP_BYTES;

@@ -121,12 +121,13 @@ impl Resolver {
             peer.address.key().is_none() && (keys || !insecure && !peer.address.is_local())
         };
         let Some(peer) = peers.iter().find(clear) else { return Ok(()) };
-        let reason = match keys {
-            true => format!("{peer} has no key, but this node has keys: use NAME@ADDRESS#KEY"),
-            false => format!(
+        let reason = if keys {
+            format!("{peer} has no key, but this node has keys: use NAME@ADDRESS#KEY")
+        } else {
+            format!(
                 "{peer} is on another machine and has no key: use NAME@ADDRESS#KEY, or disable \
                  encryption with node.insecure (--insecure)"
-            ),
+            )
         };
         Err(self.origins.refuse("node.peers", reason))
     }

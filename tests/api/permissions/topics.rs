@@ -21,9 +21,8 @@ async fn each_operation_on_a_topic_needs_its_own_verb() {
         let topic = site.log(name).topic("jobs");
         let group = topic.group("workers");
         let (cursor, mark) = (topic.cursor("c"), topic.cursor("_mirror"));
-        let expect = |verb: &str, result: Result<(), String>| match verb == name {
-            true => result.unwrap(),
-            false => denied(result),
+        let expect = |verb: &str, result: Result<(), String>| {
+            if verb == name { result.unwrap() } else { denied(result) }
         };
         macro_rules! needs {
             ($verb:literal, $($operation:expr),+) => {

@@ -102,9 +102,10 @@ fn state(world: &World, verb: Verb, name: &str) -> Option<String> {
 
 /// Tries one cell, and describes what is wrong with it.
 fn fault(world: &World, client: Client, verb: Verb, is_allowed: bool) -> Option<String> {
-    let name = match client == Client::PlainLog {
-        true => PLAIN_TOPIC.to_owned(),
-        false => format!("t.{verb}.{client:?}-{is_allowed}"),
+    let name = if client == Client::PlainLog {
+        PLAIN_TOPIC.to_owned()
+    } else {
+        format!("t.{verb}.{client:?}-{is_allowed}")
     };
     prepare(world, verb, &name);
     let before = state(world, verb, &name);

@@ -131,9 +131,10 @@ async fn worker_that_hangs_and_dies_costs_only_the_call_that_it_received() {
         }
         let replies: BTreeSet<_> = (0..10).map(|_| client.receive()).collect();
         for (number, reply) in replies.iter().enumerate() {
-            match number == 0 {
-                true => assert_eq!(error(&reply[3..]), "PEER_LOST unknown"),
-                false => assert_eq!(*reply, format!("{number}||OK|{number}")),
+            if number == 0 {
+                assert_eq!(error(&reply[3..]), "PEER_LOST unknown")
+            } else {
+                assert_eq!(*reply, format!("{number}||OK|{number}"))
             }
         }
     }

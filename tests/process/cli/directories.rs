@@ -31,9 +31,10 @@ pub(super) fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => files.extend(image(&path)),
-            false => drop(files.insert(path.clone(), std::fs::read(&path).unwrap())),
+        if path.is_dir() {
+            files.extend(image(&path))
+        } else {
+            drop(files.insert(path.clone(), std::fs::read(&path).unwrap()))
         }
     }
     files

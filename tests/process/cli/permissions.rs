@@ -19,19 +19,18 @@ const PRIVILEGED: u16 = 7;
 /// Returns `zmesh serve` as a non-root user who cannot write to `dir`.
 fn unprivileged_node(dir: &Path) -> Command {
     let set_mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
-    let mut command = match geteuid().is_root() {
-        false => zmesh(dir),
-        true => {
-            // The build directory may be readable only by root. Copy in a separate process: a
-            // concurrent test could pass our open write descriptor to a child, which would make the
-            // copy unexecutable.
-            let copy = dir.join("zmesh");
-            let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_zmesh")).arg(&copy).status();
-            assert!(copied.unwrap().success());
-            let mut command = without_settings(Command::new(copy), dir);
-            command.uid(NOBODY).gid(NOBODY);
-            command
-        }
+    let mut command = if geteuid().is_root() {
+        // The build directory may be readable only by root. Copy in a separate process: a
+        // concurrent test could pass our open write descriptor to a child, which would make the
+        // copy unexecutable.
+        let copy = dir.join("zmesh");
+        let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_zmesh")).arg(&copy).status();
+        assert!(copied.unwrap().success());
+        let mut command = without_settings(Command::new(copy), dir);
+        command.uid(NOBODY).gid(NOBODY);
+        command
+    } else {
+        zmesh(dir)
     };
     set_mode(dir, 0o555).unwrap();
     command.args(["serve", "--id", "a", "--log-level", "off"]);

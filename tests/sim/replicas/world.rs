@@ -459,9 +459,10 @@ impl World {
                 continue;
             }
             let Some(mut persist) = running.core.take_persist() else {
-                match running.core.apply() {
-                    true => continue,
-                    false => return Ok(true),
+                if running.core.apply() {
+                    continue;
+                } else {
+                    return Ok(true);
                 }
             };
             if self.dies() {

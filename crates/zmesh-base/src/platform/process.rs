@@ -49,9 +49,10 @@ pub fn raise_descriptor_limit() -> u64 {
     const OPEN_MAX: u64 = 10_240;
 
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = match cfg!(target_vendor = "apple") {
-        true => maximum.or_else(|| current.map(|current| current.max(OPEN_MAX))),
-        false => maximum,
+    let wanted = if cfg!(target_vendor = "apple") {
+        maximum.or_else(|| current.map(|current| current.max(OPEN_MAX)))
+    } else {
+        maximum
     };
     let limit = match setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum }) {
         Ok(()) => wanted,

@@ -114,9 +114,12 @@ impl Selector {
 
     /// Whether the node may apply this version from such a source without asking the leader.
     pub(super) fn accepts(&self, version: Version, kind: Kind) -> bool {
-        self.held.is_none_or(|(held, _)| match held.cluster == version.cluster {
-            true => version.revision > held.revision,
-            false => !kind.is_of_store(),
+        self.held.is_none_or(|(held, _)| {
+            if held.cluster == version.cluster {
+                version.revision > held.revision
+            } else {
+                !kind.is_of_store()
+            }
         })
     }
 

@@ -158,9 +158,10 @@ impl Attempts {
                 Some(flight) => flight,
                 None => Box::pin(self.send()).await?,
             };
-            let result = match self.options.is_idempotent {
-                true => Box::pin(self.hedged(&mut flight, &mut next)).await,
-                false => poll_fn(|cx| flight.poll(cx)).await,
+            let result = if self.options.is_idempotent {
+                Box::pin(self.hedged(&mut flight, &mut next)).await
+            } else {
+                poll_fn(|cx| flight.poll(cx)).await
             };
             match result {
                 Ok(reply) => return reply.ok_or_else(|| malformed(flight.server.node)),

@@ -198,9 +198,10 @@ impl Directory {
         let known = self.nodes.get_mut(node).filter(|known| known.reach.incarnation == of);
         let Some(known) = known else { return };
         known.asking.end(now, is_ok);
-        match is_ok {
-            true => (known.awaited, known.is_suspect) = (None, false),
-            false => known.is_stale = true,
+        if is_ok {
+            (known.awaited, known.is_suspect) = (None, false)
+        } else {
+            known.is_stale = true
         }
     }
 

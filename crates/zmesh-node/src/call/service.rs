@@ -269,9 +269,10 @@ impl Service {
 
     /// Wakes the task, or starts it.
     fn wake(self: &Arc<Self>, node: &Node, state: &mut State) {
-        match std::mem::replace(&mut state.has_task, true) {
-            true => self.work.notify_one(),
-            false => drop(node.spawn(Arc::clone(self).run(node.weak().itself(), node.events()))),
+        if std::mem::replace(&mut state.has_task, true) {
+            self.work.notify_one()
+        } else {
+            drop(node.spawn(Arc::clone(self).run(node.weak().itself(), node.events())))
         }
     }
 

@@ -117,9 +117,10 @@ impl Exchange {
     pub(super) fn end(&mut self, now: Time, is_ok: bool) {
         let failing = now - self.unanswered.unwrap_or(now);
         self.is_in_flight = false;
-        match is_ok {
-            true => self.unanswered = None,
-            false => self.retry_at = now + (failing / 10).clamp(RETRY_DELAY, RETRY_DELAY_MAX),
+        if is_ok {
+            self.unanswered = None
+        } else {
+            self.retry_at = now + (failing / 10).clamp(RETRY_DELAY, RETRY_DELAY_MAX)
         }
     }
 

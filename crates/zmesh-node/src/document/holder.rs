@@ -429,9 +429,10 @@ impl Holder {
         self.view = View { version, value: Arc::new(document) };
         let bytes = json::write(&patch, usize::MAX, PATCH_NESTING_MAX).map_or(0, |text| text.len());
         let (changes, since) = self.since_snapshot;
-        (self.snapshot_version, self.since_snapshot) = match is_snapshot {
-            true => (version, (0, 0)),
-            false => (self.snapshot_version, (changes + 1, since + bytes)),
+        (self.snapshot_version, self.since_snapshot) = if is_snapshot {
+            (version, (0, 0))
+        } else {
+            (self.snapshot_version, (changes + 1, since + bytes))
         };
         self.push(Recent { on: present, version, from, is_own, patch, places, bytes });
         Ok(())

@@ -164,9 +164,10 @@ impl Formatter for Nesting<'_> {
     #[expect(clippy::cast_possible_truncation, reason = "serde narrows a double in this way")]
     fn write_f32<W: ?Sized + io::Write>(&mut self, writer: &mut W, value: f32) -> io::Result<()> {
         let text = serde_json::to_string(&value)?;
-        match text.parse::<f64>().is_ok_and(|double| double as f32 == value) {
-            true => writer.write_all(text.as_bytes()),
-            false => CompactFormatter.write_f64(writer, value.into()),
+        if text.parse::<f64>().is_ok_and(|double| double as f32 == value) {
+            writer.write_all(text.as_bytes())
+        } else {
+            CompactFormatter.write_f64(writer, value.into())
         }
     }
 

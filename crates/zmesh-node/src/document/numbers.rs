@@ -71,16 +71,18 @@ impl Serializer for Numbers {
     }
 
     fn serialize_f64(self, value: f64) -> Result<(), Error> {
-        match value.is_finite() {
-            true => Ok(()),
-            false => Err(Error::custom(format!("JSON cannot express the number {value}"))),
+        if value.is_finite() {
+            Ok(())
+        } else {
+            Err(Error::custom(format!("JSON cannot express the number {value}")))
         }
     }
 
     fn serialize_i128(self, value: i128) -> Result<(), Error> {
-        match i64::try_from(value).is_ok() || u64::try_from(value).is_ok() {
-            true => Ok(()),
-            false => Err(too_wide(value)),
+        if i64::try_from(value).is_ok() || u64::try_from(value).is_ok() {
+            Ok(())
+        } else {
+            Err(too_wide(value))
         }
     }
 

@@ -182,11 +182,12 @@ impl Applicant<'_> {
         }
         #[expect(clippy::disallowed_methods, reason = "tokens expire at a wall-clock time")]
         let has_expired = self.token.until().is_some_and(|until| until <= SystemTime::now());
-        ApplyError::Refused(match has_expired {
-            true => "the join token has expired; ask for a new one".to_owned(),
-            false => format!(
+        ApplyError::Refused(if has_expired {
+            "the join token has expired; ask for a new one".to_owned()
+        } else {
+            format!(
                 "the join token is revoked, or the members that it names were replaced ({problems})"
-            ),
+            )
         })
     }
 }

@@ -90,8 +90,9 @@ fn decide(
 
 /// Only a rejection is final; after any other error the newcomer applies again.
 fn failed(error: access::Error) -> HandlerError {
-    match matches!(error, access::Error::Rejected(_)) {
-        true => HandlerError::refused(error.to_string()),
-        false => HandlerError::new(ErrorCode::Busy, format!("{}: {error}", error.code())),
+    if matches!(error, access::Error::Rejected(_)) {
+        HandlerError::refused(error.to_string())
+    } else {
+        HandlerError::new(ErrorCode::Busy, format!("{}: {error}", error.code()))
     }
 }

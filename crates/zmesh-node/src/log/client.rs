@@ -222,9 +222,12 @@ impl Log {
             None => {
                 let replicas = Filter::has(GROUPS_LABEL);
                 let linked = self.node.wait_for_peers(&replicas, 1, self.timeout).await;
-                linked.map_err(|_| match self.node.is_stopped() {
-                    true => ClientError::Stopped { effect: Effect::None },
-                    false => ClientError::NoReplica,
+                linked.map_err(|_| {
+                    if self.node.is_stopped() {
+                        ClientError::Stopped { effect: Effect::None }
+                    } else {
+                        ClientError::NoReplica
+                    }
                 })?;
                 self.groups_of_peers()?
             }

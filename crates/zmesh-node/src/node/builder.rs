@@ -532,9 +532,10 @@ impl Builder {
             Some(advertised) => advertised.with_key(bound.key()),
             None => bound.clone(),
         };
-        match advertised.is_dialable() {
-            true => Ok(Some(advertised)),
-            false => Err(StartError::Advertise { bound }),
+        if advertised.is_dialable() {
+            Ok(Some(advertised))
+        } else {
+            Err(StartError::Advertise { bound })
         }
     }
 

@@ -200,10 +200,8 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(7);
         let mut poll = BusyPoll::new(LIMIT);
         for share in 0..10 {
-            let gaps = Vec::from_iter((0..10_000).map(|_| match rng.u8(0..10) < share {
-                true => 1_000,
-                false => 50,
-            }));
+            let gaps =
+                Vec::from_iter((0..10_000).map(|_| if rng.u8(0..10) < share { 1_000 } else { 50 }));
             let soon = gaps.iter().filter(|gap| **gap == 50).count();
             let limit = LIMIT * u32::try_from(soon / usize::from(LOSS) + 2).unwrap();
             assert!(wasted(&mut poll, gaps) <= limit, "{share} of ten events are late");

@@ -384,11 +384,12 @@ impl<T> Core<T> {
         if message.needs_headers && !self.supports_headers(first_hop.route) {
             return Err(RequestError::NoHeaders { peer: first_hop.peer });
         }
-        match self.has_capacity(first_hop.route, first_hop.message(message))
+        if self.has_capacity(first_hop.route, first_hop.message(message))
             && self.requests.has_room()
         {
-            true => Ok(first_hop),
-            false => Err(RequestError::Full { peer: first_hop.peer }),
+            Ok(first_hop)
+        } else {
+            Err(RequestError::Full { peer: first_hop.peer })
         }
     }
 
@@ -677,9 +678,10 @@ impl<T> Core<T> {
 
     /// The maximum size of an application or system payload.
     pub(crate) fn payload_bytes_max(&self, system: bool) -> usize {
-        match system {
-            true => system_bytes_max(self.settings.payload_bytes_max),
-            false => self.settings.payload_bytes_max,
+        if system {
+            system_bytes_max(self.settings.payload_bytes_max)
+        } else {
+            self.settings.payload_bytes_max
         }
     }
 

@@ -263,9 +263,10 @@ impl Dispatcher {
     fn find(&mut self, verb: Verb, subject: &str) -> Option<Arc<[Arc<dyn Middleware>]>> {
         let registry = self.shared.registry.read();
         // Application middleware must not delay or reorder system handlers.
-        let (table, middleware) = match subject.starts_with('_') {
-            true => (&registry.system, None),
-            false => (&registry.handlers, Some(&registry.middleware)),
+        let (table, middleware) = if subject.starts_with('_') {
+            (&registry.system, None)
+        } else {
+            (&registry.handlers, Some(&registry.middleware))
         };
         let clone = |(_, handler): (_, &Handler)| handler.clone();
         let mut found = std::mem::take(&mut self.found);
@@ -490,12 +491,13 @@ async fn complete(
     may_block: bool,
 ) -> Option<Queued> {
     let mut requeue = Requeue::default();
-    let polled = poll_fn(|cx| match may_block {
-        true => {
+    let polled = poll_fn(|cx| {
+        if may_block {
             ready!(requeue.poll(cx));
             worker::in_handler(|| future.poll(shared, cx))
+        } else {
+            future.poll(shared, cx)
         }
-        false => future.poll(shared, cx),
     });
     let (outcome, _) = polled.await;
     drop(future);

@@ -173,9 +173,10 @@ impl Driver {
                 }
                 Output::Denied(denied) => self.shared.guard.denied(&denied),
                 Output::Dial { link, address, routing_id, is_uplink } => {
-                    let dialed = match is_uplink {
-                        true => self.transport.dial_eagerly(link, &address, routing_id),
-                        false => self.transport.dial(link, &address, routing_id),
+                    let dialed = if is_uplink {
+                        self.transport.dial_eagerly(link, &address, routing_id)
+                    } else {
+                        self.transport.dial(link, &address, routing_id)
                     };
                     if let Err(error) = dialed {
                         let reason = error.to_string();

@@ -38,9 +38,10 @@ impl Failover {
         let message = self.body.message(&self.subject, self.system);
         let tried = &mut self.tried;
         let sent = shared.with(|core, now| {
-            let mut refused = match core.is_stopped() {
-                true => RequestError::Stopped,
-                false => RequestError::NoNodesMatchFilter,
+            let mut refused = if core.is_stopped() {
+                RequestError::Stopped
+            } else {
+                RequestError::NoNodesMatchFilter
             };
             while let Some(node) =
                 core.choose(now, filter, message.subject, choice, tried, with_self)

@@ -214,9 +214,10 @@ impl<J> HandlerQueue<J> {
         let next = state.turns.pop_front().and_then(|sender| {
             let of_sender = state.senders.get_mut(&sender)?;
             let next = of_sender.pop();
-            match of_sender.waiting.is_empty() {
-                true => drop(state.senders.remove(&sender)),
-                false => state.turns.push_back(sender),
+            if of_sender.waiting.is_empty() {
+                drop(state.senders.remove(&sender));
+            } else {
+                state.turns.push_back(sender);
             }
             next
         });

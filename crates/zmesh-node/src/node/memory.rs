@@ -91,9 +91,10 @@ impl Memory {
 
     /// Shares a response with its other readers, if it is large.
     pub(crate) fn share(&self, response: Bytes) -> Result<Bytes, Exhausted> {
-        match response.len() > SMALL_BYTES_MAX {
-            true => self.responses.share(response, Priority::Reply),
-            false => Ok(response),
+        if response.len() > SMALL_BYTES_MAX {
+            self.responses.share(response, Priority::Reply)
+        } else {
+            Ok(response)
         }
     }
 

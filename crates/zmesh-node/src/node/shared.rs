@@ -248,10 +248,7 @@ impl Shared {
     }
 
     fn wake_if_due(&self, mut state: MutexGuard<'_, State>) {
-        let waker = match state.waker.is_some() && state.is_due() {
-            true => state.waker.take(),
-            false => None,
-        };
+        let waker = if state.waker.is_some() && state.is_due() { state.waker.take() } else { None };
         drop(state);
         if let Some(waker) = waker {
             worker::wake_driver(waker, &self.lifecycle.runtime);

@@ -87,14 +87,13 @@ impl TickWait {
         let window = shared.windows.of(&peer, subject);
         let send = async {
             let is_short = FLOW_CONTROL_PREFIX.len() + subject.len() <= SUBJECT_BYTES_MAX;
-            match is_short && supports_acks(&shared, &window, &peer, incarnation).await {
-                true => send_flow_controlled(&shared, &window, &peer, message).await,
-                false => {
-                    let send = |core: &mut super::core::Core<Ticket>, now| {
-                        (!core.is_full(&to, message)).then(|| core.tick(now, &to, message))
-                    };
-                    shared.until(send).await
-                }
+            if is_short && supports_acks(&shared, &window, &peer, incarnation).await {
+                send_flow_controlled(&shared, &window, &peer, message).await
+            } else {
+                let send = |core: &mut super::core::Core<Ticket>, now| {
+                    (!core.is_full(&to, message)).then(|| core.tick(now, &to, message))
+                };
+                shared.until(send).await
             }
         };
         let late = |_| Err(TickError::Full { peer: peer.clone() });

@@ -46,9 +46,10 @@ impl Span {
 
     /// The span from a request to its reply. Injects the trace context into `headers`.
     pub(crate) fn request(subject: &str, headers: &mut Headers) -> Self {
-        match is_traced(subject) {
-            true => span!("request", "client", "request {subject}").injected_into(headers),
-            false => Self::default(),
+        if is_traced(subject) {
+            span!("request", "client", "request {subject}").injected_into(headers)
+        } else {
+            Self::default()
         }
     }
 

@@ -294,9 +294,12 @@ impl Publisher {
         if self.served - (present - kept) + added > SUBSCRIPTIONS_SERVED_MAX {
             return Err(Refusal::TooManyServed);
         }
-        let pattern = |wanted: &Wanted| match wanted.pattern.starts_with('_') {
-            true => Err(Refusal::System),
-            false => Ok(Pattern::new(&wanted.pattern)?),
+        let pattern = |wanted: &Wanted| {
+            if wanted.pattern.starts_with('_') {
+                Err(Refusal::System)
+            } else {
+                Ok(Pattern::new(&wanted.pattern)?)
+            }
         };
         interest.added.iter().map(pattern).collect()
     }
@@ -476,9 +479,10 @@ impl Publisher {
             end.is_some()
         });
         // A link does not signal when it has capacity again, so poll.
-        match full.is_empty() {
-            true => until,
-            false => until.map(|until| until.min(now + CAPACITY_POLL_INTERVAL)),
+        if full.is_empty() {
+            until
+        } else {
+            until.map(|until| until.min(now + CAPACITY_POLL_INTERVAL))
         }
     }
 

@@ -176,9 +176,10 @@ impl Service {
                 return Ok(None);
             }
             let from = (*from != self.own).then_some(from);
-            let (spread, single) = match node.has_remote() {
-                true => batches.into_iter().partition(|batch| batch.node != self.own),
-                false => (Vec::new(), batches),
+            let (spread, single) = if node.has_remote() {
+                batches.into_iter().partition(|batch| batch.node != self.own)
+            } else {
+                (Vec::new(), batches)
             };
             for batch in single {
                 let bytes = Envelope::encode(self.incarnation, &batch.targets, from, content);
@@ -257,9 +258,12 @@ impl Service {
         let subject = Subject::new(MESSAGE).map_err(|_| TickError::Stopped)?;
         let mut results =
             node.system_spread(&subject, heads, &content.encode(), &content.headers).into_iter();
-        let sent = |batch: &Batch| match links.announced.contains_key(&batch.node) {
-            true => sent(results.next().unwrap_or(Err(TickError::Stopped))),
-            false => Ok(Sent::Gone),
+        let sent = |batch: &Batch| {
+            if links.announced.contains_key(&batch.node) {
+                sent(results.next().unwrap_or(Err(TickError::Stopped)))
+            } else {
+                Ok(Sent::Gone)
+            }
         };
         batches.iter().map(sent).collect()
     }

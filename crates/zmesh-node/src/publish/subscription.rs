@@ -134,9 +134,10 @@ impl Subscribe {
 /// Whether a program may subscribe to this pattern.
 pub(super) fn check(pattern: &str) -> Result<(), SubscribeError> {
     Pattern::new(pattern)?;
-    match pattern.starts_with('_') {
-        true => Err(SubscribeError::System { pattern: pattern.to_owned() }),
-        false => Ok(()),
+    if pattern.starts_with('_') {
+        Err(SubscribeError::System { pattern: pattern.to_owned() })
+    } else {
+        Ok(())
     }
 }
 

@@ -213,9 +213,12 @@ impl Admin {
     ) -> Result<HashReport, ClientError> {
         let subject = operation::hash_subject(&self.service);
         let request = self.node.system_request(node, &subject, Bytes::new()).timeout(timeout);
-        let bytes = request.await.map_err(|error| match self.node.is_stopped() {
-            true => ClientError::Stopped { effect: Effect::None },
-            false => ClientError::from(error).without_effect(),
+        let bytes = request.await.map_err(|error| {
+            if self.node.is_stopped() {
+                ClientError::Stopped { effect: Effect::None }
+            } else {
+                ClientError::from(error).without_effect()
+            }
         })?;
         let report: Option<HashReport> = serde_json::from_slice(&bytes).ok();
         report.ok_or_else(|| ClientError::InvalidAnswer { node: node.clone() })

@@ -251,12 +251,11 @@ impl Client {
     /// revision, a lease or a lock. Against any other cluster, operations fail with
     /// [`ClientError::OtherCluster`] and have no effect.
     pub fn of_cluster(&self, cluster: Uuid) -> Self {
-        let shared = match self.cluster() == Some(cluster) {
-            true => Arc::clone(&self.shared),
-            false => {
-                let binding = Mutex::new(ClusterBinding::in_cluster(cluster));
-                Arc::new(Shared { binding, ..Shared::default() })
-            }
+        let shared = if self.cluster() == Some(cluster) {
+            Arc::clone(&self.shared)
+        } else {
+            let binding = Mutex::new(ClusterBinding::in_cluster(cluster));
+            Arc::new(Shared { binding, ..Shared::default() })
         };
         Self { cluster: Some(cluster), shared, ..self.clone() }
     }

@@ -335,9 +335,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// does not fit would block every later vote.
     pub fn set_room(&mut self, has_space: bool) {
         if has_space != self.has_space {
-            match has_space {
-                true => tracing::info!("disk space is available again: accepting writes"),
-                false => tracing::warn!("no space left for the log: rejecting writes"),
+            if has_space {
+                tracing::info!("disk space is available again: accepting writes")
+            } else {
+                tracing::warn!("no space left for the log: rejecting writes")
             }
         }
         let was_full = !std::mem::replace(&mut self.has_space, has_space);

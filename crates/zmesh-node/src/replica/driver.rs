@@ -303,9 +303,10 @@ impl<M: Machine> Driver<M> {
 
     /// Records the reason for the stop in the directory, for the next start.
     fn failed(&self, failure: &str) -> Stopped {
-        let (cause, recorded) = match self.core.is_condemned() {
-            true => (StopCause::Corrupt, self.store.condemn(failure).map_err(|it| it.to_string())),
-            false => (StopCause::Failed, self.store.doubt().map_err(|it| it.to_string())),
+        let (cause, recorded) = if self.core.is_condemned() {
+            (StopCause::Corrupt, self.store.condemn(failure).map_err(|it| it.to_string()))
+        } else {
+            (StopCause::Failed, self.store.doubt().map_err(|it| it.to_string()))
         };
         if let Err(error) = recorded {
             tracing::error!(%error, ?cause, "failed to record the failure in the data directory");
@@ -569,11 +570,11 @@ impl<M: Machine> Driver<M> {
 
     fn announce_in_sync(&self, in_sync: InSync) {
         let (members, lagging) = (&in_sync.members, &in_sync.lagging);
-        match in_sync.is_under_replicated() {
-            true => tracing::warn!(group = self.name, ?members, ?lagging, "under-replicated"),
-            // Another replica is the leader.
-            false if members.is_empty() => {}
-            false => tracing::info!(group = self.name, ?members, "all voters are in sync"),
+        // The list of members is empty while another replica is the leader.
+        if in_sync.is_under_replicated() {
+            tracing::warn!(group = self.name, ?members, ?lagging, "under-replicated");
+        } else if !members.is_empty() {
+            tracing::info!(group = self.name, ?members, "all voters are in sync");
         }
         self.shared.in_sync.send_replace(in_sync);
     }

@@ -333,9 +333,10 @@ impl ClientError {
     /// The error for a command whose last submission was rejected, although an earlier submission
     /// may have been applied.
     pub(super) fn unknown_by_session(error: SessionError, id: CommandId) -> Self {
-        let message = match error == SessionError::Expired && id.is_name() {
-            true => "the replicas have evicted its result because of later writes".to_owned(),
-            false => error.to_string(),
+        let message = if error == SessionError::Expired && id.is_name() {
+            "the replicas have evicted its result because of later writes".to_owned()
+        } else {
+            error.to_string()
         };
         Self::Unknown { code: error.code(), message, command: Some(id) }
     }

@@ -109,9 +109,10 @@ impl Hashes {
         self.divergence = Some(divergence.clone());
         let outvoted =
             counts.iter().any(|(hash, count)| *hash != own && *count > members.len() / 2);
-        match outvoted {
-            true => Comparison::Outvoted(divergence),
-            false => Comparison::OthersDiffer(divergence),
+        if outvoted {
+            Comparison::Outvoted(divergence)
+        } else {
+            Comparison::OthersDiffer(divergence)
         }
     }
 }

@@ -350,9 +350,10 @@ impl InvalidSnapshot {
 
 impl From<io::Error> for InvalidSnapshot {
     fn from(error: io::Error) -> Self {
-        match error.kind() == io::ErrorKind::UnexpectedEof {
-            true => Self::new("truncated"),
-            false => Self::new(error.to_string()),
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            Self::new("truncated")
+        } else {
+            Self::new(error.to_string())
         }
     }
 }

@@ -39,10 +39,7 @@ pub(super) fn detach(entry: &Bytes) -> (Option<u64>, Bytes) {
 
 /// Adds an owner to the id of a command. The result is empty, and so malformed, if the id is.
 pub(super) fn attach_to_inquiry(owner: u64, id: &[u8]) -> Bytes {
-    match id.len() == ID_BYTES {
-        true => [id, &owner.to_le_bytes()].concat().into(),
-        false => Bytes::new(),
-    }
+    if id.len() == ID_BYTES { [id, &owner.to_le_bytes()].concat().into() } else { Bytes::new() }
 }
 
 /// The owner in what follows the id of an inquiry.

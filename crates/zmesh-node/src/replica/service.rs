@@ -245,12 +245,11 @@ impl Service {
             Forwarder { name: self.name, operation: self.operation, node, shared, asker };
         let held = forwarder.shared.hold(bytes.len());
         let Some(_held) = held else { return Err(forwarder.refuse(&ReplicaError::ProposalsFull)) };
-        let response = match direct {
-            true => {
-                let reply = forwarder.run_locally(bytes, deadline).await?;
-                reply.map(Response::Applied).map_err(|error| forwarder.refuse(&error))
-            }
-            false => forwarder.route(bytes, deadline).await,
+        let response = if direct {
+            let reply = forwarder.run_locally(bytes, deadline).await?;
+            reply.map(Response::Applied).map_err(|error| forwarder.refuse(&error))
+        } else {
+            forwarder.route(bytes, deadline).await
         };
         encode_if_fits(&self.node, call.peer.route(), self.operation, response?)
     }
@@ -335,9 +334,10 @@ impl Forwarder {
         let Admitted { bytes, review } = self.admit(bytes, purpose)?;
         let (ticket, answer) = Ticket::awaited();
         submit(&self.shared, self.operation, bytes, deadline, ticket);
-        let reply = match self.operation == Operation::Command {
-            true => self.shared.committing(answer).await,
-            false => answer.await,
+        let reply = if self.operation == Operation::Command {
+            self.shared.committing(answer).await
+        } else {
+            answer.await
         };
         match reply {
             Ok(applied) => self.shared.admission.review(review.as_ref(), applied).map(Ok),

@@ -209,11 +209,12 @@ impl<M: Machine> Sessions<M> {
                 Outcome::Done { index, response: Bytes::new() }
             }
             Submission::Numbered { id, lowest, command } => {
-                let result = match id.is_name() && effects.level() >= NAMES_LEVEL {
-                    true => self.named(index, (owner, id, lowest), &command, effects),
+                let result = if id.is_name() && effects.level() >= NAMES_LEVEL {
+                    self.named(index, (owner, id, lowest), &command, effects)
+                } else {
                     // Below `NAMES_LEVEL`, a name is treated as an unknown session, as in earlier
                     // builds.
-                    false => self.numbered(index, (owner, id, lowest), &command, effects),
+                    self.numbered(index, (owner, id, lowest), &command, effects)
                 };
                 if result.as_ref().map(|(applied, _)| *applied) != Ok(index) {
                     self.inner.skip(index, &command);
@@ -439,9 +440,10 @@ impl<M: Machine> Machine for Sessions<M> {
             return Inquiry::InProgress.encode();
         }
         // The client knows its start index, so it can tell whether its name may have been evicted.
-        match is_unknown_name {
-            true => Inquiry::encode_unknown_name(self.names.forgotten()),
-            false => known.encode(),
+        if is_unknown_name {
+            Inquiry::encode_unknown_name(self.names.forgotten())
+        } else {
+            known.encode()
         }
     }
 

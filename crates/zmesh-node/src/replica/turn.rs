@@ -152,10 +152,7 @@ impl Work {
             return next;
         }
         core.set_room(store.has_room() && unwritten.is_none());
-        match std::mem::take(&mut self.files_first) {
-            true => Next::More,
-            false => Next::Done,
-        }
+        if std::mem::take(&mut self.files_first) { Next::More } else { Next::Done }
     }
 
     /// Creates the work for a turn, which may start while a write is in progress.

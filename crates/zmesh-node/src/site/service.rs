@@ -514,9 +514,10 @@ impl View for NodeView<'_> {
 /// it.
 fn refusal(error: &RequestError) -> Option<Joined> {
     let RequestError::Handler { code, message, .. } = error else { return None };
-    let text = match *code == ErrorCode::NoHandler {
-        true => "it runs a build that cannot be a hub".to_owned(),
-        false => message.clone(),
+    let text = if *code == ErrorCode::NoHandler {
+        "it runs a build that cannot be a hub".to_owned()
+    } else {
+        message.clone()
     };
     Some(Joined { refusal: Some((Reason::Rule, text)), hubs: Vec::new() })
 }

@@ -360,9 +360,10 @@ impl Uplinks {
             return Vec::new();
         }
         let mut actions = Vec::new();
-        match keep {
-            true => self.kept.push(former),
-            false => actions.push(Action::HangUp(former)),
+        if keep {
+            self.kept.push(former);
+        } else {
+            actions.push(Action::HangUp(former));
         }
         match self.kept.iter().position(|kept| *kept == next) {
             Some(position) => drop(self.kept.remove(position)),

@@ -155,9 +155,10 @@ fn offer(input: &mut Bytes) -> Result<Offer, Malformed> {
     let text = |input: &mut Bytes| String::from_utf8(input.key()?.into()).map_err(|_| Malformed);
     let labels = input.list(|input| Ok((text(input)?, text(input)?)))?;
     let labels: Labels = labels.into_iter().collect();
-    match labels_within_limits(&labels) {
-        true => Ok(Offer { incarnation, path, labels: Arc::new(labels) }),
-        false => Err(Malformed),
+    if labels_within_limits(&labels) {
+        Ok(Offer { incarnation, path, labels: Arc::new(labels) })
+    } else {
+        Err(Malformed)
     }
 }
 

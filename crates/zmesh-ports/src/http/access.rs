@@ -82,10 +82,7 @@ pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
 
 /// Returns the error for a missing or invalid token.
 pub(super) fn unauthorized(was_presented: bool) -> Problem {
-    let message = match was_presented {
-        true => "the token is not valid",
-        false => "a token is required",
-    };
+    let message = if was_presented { "the token is not valid" } else { "a token is required" };
     refused(message.to_owned()).status(StatusCode::UNAUTHORIZED).next(
         "send the header `Authorization: Bearer TOKEN`, with the token of an identity or one from \
          gateway.token_file",

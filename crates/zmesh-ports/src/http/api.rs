@@ -106,8 +106,9 @@ pub(super) async fn handle(
 /// Responds to a health probe. The status code carries the result and the body the reasons.
 fn probe(request: &Request, health: &Health) -> Response<Body> {
     let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    match preferred(&request.headers, &[response::JSON]).is_some() {
-        true => response::json(status, health),
-        false => response::buffered(status, "text/plain; charset=utf-8", health.to_text()),
+    if preferred(&request.headers, &[response::JSON]).is_some() {
+        response::json(status, health)
+    } else {
+        response::buffered(status, "text/plain; charset=utf-8", health.to_text())
     }
 }

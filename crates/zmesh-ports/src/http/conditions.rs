@@ -145,11 +145,10 @@ impl Preconditions {
 
     /// Returns the error for an `If-Match` without a matching tag.
     fn unmatched(&self) -> Problem {
-        let (code, message) = match self.has_foreign_tag {
-            true => (ErrorCode::OtherCluster, "If-Match has an ETag of another cluster"),
-            false => {
-                (ErrorCode::CasFailed, "If-Match lacks the key's ETag; a weak tag never matches")
-            }
+        let (code, message) = if self.has_foreign_tag {
+            (ErrorCode::OtherCluster, "If-Match has an ETag of another cluster")
+        } else {
+            (ErrorCode::CasFailed, "If-Match lacks the key's ETag; a weak tag never matches")
         };
         Problem::new(code, Effect::None, message).status(StatusCode::PRECONDITION_FAILED)
     }

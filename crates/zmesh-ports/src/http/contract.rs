@@ -138,9 +138,10 @@ pub(super) fn check(route: Route<'_>, request: &Request) -> Result<(), Problem> 
         request.parameters(known)?;
     }
     contract.check_guards(route, request)?;
-    match request.is_read() {
-        true => request.single("last-event-id").map(drop),
-        false => contract.check_body(request),
+    if request.is_read() {
+        request.single("last-event-id").map(drop)
+    } else {
+        contract.check_body(request)
     }
 }
 
@@ -221,10 +222,11 @@ impl Contract {
         }
         // The body of a `DELETE` has no meaning in HTTP, and some clients cannot omit a JSON body.
         let is_empty = matches!(request.body.trim_ascii(), b"" | b"{}" | b"null");
-        match is_empty || self.method == Method::DELETE {
-            true => Ok(()),
-            false => Err(Problem::invalid("this route accepts no body")
-                .next("put the parameters in the URL, after ?")),
+        if is_empty || self.method == Method::DELETE {
+            Ok(())
+        } else {
+            Err(Problem::invalid("this route accepts no body")
+                .next("put the parameters in the URL, after ?"))
         }
     }
 }

@@ -103,9 +103,12 @@ impl Feed {
 impl WatcherHandle {
     /// Waits until there is a backlog to take.
     pub(super) async fn changed(&self) {
-        poll_fn(|cx| match self.feed.watchers.lock().has_update(self.id, cx.waker()) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        poll_fn(|cx| {
+            if self.feed.watchers.lock().has_update(self.id, cx.waker()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }

@@ -119,13 +119,15 @@ fn readiness(replica: &ReplicaStatus, status: &Status) -> (bool, String) {
 fn why_no_leader(voters: &[NodeId], linked: &[&NodeId]) -> String {
     let unlinked = voters.iter().filter(|voter| !linked.contains(voter));
     let unlinked: Vec<_> = unlinked.map(NodeId::as_str).collect();
-    let cause = match unlinked.len() * 2 < voters.len() {
-        true => "this member does not hear from a leader, or an election is in progress",
-        false => "a majority of the members must be up and linked to this one",
+    let cause = if unlinked.len() * 2 < voters.len() {
+        "this member does not hear from a leader, or an election is in progress"
+    } else {
+        "a majority of the members must be up and linked to this one"
     };
-    match unlinked.is_empty() {
-        true => format!("no leader: {cause}"),
-        false => format!("no leader: {cause}; no link to {}", unlinked.join(", ")),
+    if unlinked.is_empty() {
+        format!("no leader: {cause}")
+    } else {
+        format!("no leader: {cause}; no link to {}", unlinked.join(", "))
     }
 }
 

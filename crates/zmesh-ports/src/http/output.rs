@@ -84,9 +84,10 @@ impl Replies {
 
     /// Charges existing bytes to the budget until the result is dropped.
     pub(super) fn hold(&self, bytes: Bytes) -> Result<Bytes, Dropped> {
-        match bytes.len() < SHARED_BYTES_MIN {
-            true => Ok(self.reserve(bytes.len())?.attach(bytes)),
-            false => self.budget.share(bytes, Priority::Reply).map_err(Dropped),
+        if bytes.len() < SHARED_BYTES_MIN {
+            Ok(self.reserve(bytes.len())?.attach(bytes))
+        } else {
+            self.budget.share(bytes, Priority::Reply).map_err(Dropped)
         }
     }
 
@@ -248,9 +249,10 @@ impl Writer<'_> {
     /// Writes another output, and shares its large values.
     pub(super) fn append(&mut self, output: &Output) {
         for part in [&output.first].into_iter().chain(&output.rest) {
-            match part.coding.is_none() && part.bytes < SHARED_BYTES_MIN {
-                true => self.text(&part.source),
-                false => self.refer(part.clone()),
+            if part.coding.is_none() && part.bytes < SHARED_BYTES_MIN {
+                self.text(&part.source)
+            } else {
+                self.refer(part.clone())
             }
         }
     }

@@ -111,10 +111,8 @@ impl Server {
                 .serve_connection(TokioIo::new(half_close.watch(stream)), service)
         );
         // The stream wakes this task when it hides the end of the input.
-        let is_last = poll_fn(|_| match half_close.has_happened() {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        });
+        let is_last =
+            poll_fn(|_| if half_close.has_happened() { Poll::Ready(()) } else { Poll::Pending });
         let ended = tokio::select! {
             ended = connection.as_mut() => Some(ended),
             _ = stop.changed() => None,
@@ -228,9 +226,10 @@ impl Server {
         let (head, body) = request.into_parts();
         let credentials = admit(&self.site, &head, route, caller)?;
         let mesh = self.of_callers.get(credentials.identity(), |it| self.mesh.on_behalf_of(it));
-        let (body, memory) = match route.needs_token() && !body.is_end_stream() {
-            true => upload::read(&head.headers, body, caller, half_close).await?,
-            false => (Bytes::new(), caller.budget().try_reserve(0, Priority::Request)?),
+        let (body, memory) = if route.needs_token() && !body.is_end_stream() {
+            upload::read(&head.headers, body, caller, half_close).await?
+        } else {
+            (Bytes::new(), caller.budget().try_reserve(0, Priority::Request)?)
         };
         let Parts { method, uri, headers, .. } = head;
         let request =
@@ -238,9 +237,10 @@ impl Server {
         // Records and locks must not be handed to a client that may have gone long before.
         let is_queued = matches!(route, Route::Deliveries { .. } | Route::Lock { .. });
         let waits = is_queued && request.query().is_ok_and(|query| query.bytes("wait").is_some());
-        match waits {
-            true => half_close.rule_out(),
-            false => half_close.expect_briefly(),
+        if waits {
+            half_close.rule_out();
+        } else {
+            half_close.expect_briefly();
         }
         let mut response = tokio::select! {
             biased;

@@ -37,9 +37,10 @@ impl Frame {
         put(&mut self.bytes, [if headers.is_empty() { b"MSG " } else { b"HMSG " }, subject, b" "]);
         self.sid_at = self.bytes.len();
         end_line(&mut self.bytes, message);
-        match headers.len() + payload.len() <= SMALL_BYTES_MAX {
-            true => put(&mut self.bytes, [headers, payload, b"\r\n"]),
-            false => self.large = Some([headers, payload, b"\r\n"].concat().into()),
+        if headers.len() + payload.len() <= SMALL_BYTES_MAX {
+            put(&mut self.bytes, [headers, payload, b"\r\n"])
+        } else {
+            self.large = Some([headers, payload, b"\r\n"].concat().into())
         }
     }
 

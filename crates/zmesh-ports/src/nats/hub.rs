@@ -73,9 +73,10 @@ impl Hub {
             for &id in found.iter() {
                 let Some(interest) = table.interest(id) else { continue };
                 let (is_owner, before) = (inboxes::is_owner(&interest.pattern), delivered.count);
-                match chooser == Chooser::Mesh && interest.group.is_some() {
-                    true => delivered.has_members = true,
-                    false => delivered.count += table.deliver(id, audience, &mut *send),
+                if chooser == Chooser::Mesh && interest.group.is_some() {
+                    delivered.has_members = true;
+                } else {
+                    delivered.count += table.deliver(id, audience, &mut *send);
                 }
                 // A subscriber that may not receive the reply must not keep it from another port.
                 delivered.is_owned |= is_owner && delivered.count > before;

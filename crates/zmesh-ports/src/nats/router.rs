@@ -160,10 +160,12 @@ impl Router {
 
     /// Finds out where the messages of a valid subject have to go.
     pub(super) fn reach(&self, subject: &[u8]) -> Reach {
-        match is_inbox(subject) {
-            true => Reach::Inbox,
-            false if self.bridge.has_others(&escape(subject)) => Reach::Mesh,
-            false => Reach::Port,
+        if is_inbox(subject) {
+            Reach::Inbox
+        } else if self.bridge.has_others(&escape(subject)) {
+            Reach::Mesh
+        } else {
+            Reach::Port
         }
     }
 

@@ -194,9 +194,10 @@ impl<'a> Session<'a> {
                 Wait::Input(wants) if self.socket.fill_now(wants) => {}
                 Wait::Input(wants) => {
                     let received = self.socket.input().len();
-                    match turn_bytes > TURN_BYTES {
-                        true => self.flush_during(router.pause(Pause::Yield)).await?,
-                        false => self.flush().await?,
+                    if turn_bytes > TURN_BYTES {
+                        self.flush_during(router.pause(Pause::Yield)).await?;
+                    } else {
+                        self.flush().await?;
                     }
                     // A flush that has to wait also reads.
                     if self.socket.input().len() == received {
@@ -424,9 +425,10 @@ impl<'a> Session<'a> {
             .port
             .router
             .with(|hub| hub.outboxes.get(self.client).is_none_or(|it| it.unanswered.is_empty(now)));
-        match self.calls.is_empty() && (is_answered || now >= cut_off_at) {
-            true => Err(Closed(None)),
-            false => Ok(IDLE_CHECK_INTERVAL),
+        if self.calls.is_empty() && (is_answered || now >= cut_off_at) {
+            Err(Closed(None))
+        } else {
+            Ok(IDLE_CHECK_INTERVAL)
         }
     }
 

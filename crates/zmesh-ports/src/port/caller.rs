@@ -46,11 +46,12 @@ impl Caller {
     pub(crate) fn identify(&self, proof: Proof<'_>) -> Result<Credentials, Rejection> {
         self.gate.issuer.issue(proof).ok_or_else(|| {
             let is_token = matches!(proof, Proof::Token(_));
-            match is_token && self.gate.issuer.access().policy().is_pending() {
-                true => Rejection::Pending(Problem::busy(
+            if is_token && self.gate.issuer.access().policy().is_pending() {
+                Rejection::Pending(Problem::busy(
                     "this node has not received the access policy yet",
-                )),
-                false => Rejection::Invalid,
+                ))
+            } else {
+                Rejection::Invalid
             }
         })
     }
@@ -119,10 +120,12 @@ impl Caller {
 
     /// Returns the priority at which this client reserves memory that is meant for `purpose`.
     pub(crate) fn priority(&self, purpose: Priority) -> Priority {
-        match self.is_admitted() {
-            true => purpose,
-            false if self.id == PORT_ID => Priority::Subscription,
-            false => Priority::Anonymous,
+        if self.is_admitted() {
+            purpose
+        } else if self.id == PORT_ID {
+            Priority::Subscription
+        } else {
+            Priority::Anonymous
         }
     }
 
@@ -182,9 +185,12 @@ impl Changes<'_> {
     /// Waits for a change, without taking it. It needs no waker, and so no lock, because
     /// [`Caller::cut_off`] wakes the task.
     pub(crate) async fn arrival(&self) {
-        poll_fn(|_| match self.count.load(Ordering::Relaxed) == self.seen {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
+        poll_fn(|_| {
+            if self.count.load(Ordering::Relaxed) == self.seen {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
         })
         .await;
     }

@@ -40,9 +40,10 @@ pub(super) async fn changed(channel: &watch::Receiver<()>) {
     // Polling `changed` takes a lock, which a busy connection would do for each request.
     let changed = poll_fn(|cx| {
         let is_unchanged = matches!(channel.has_changed(), Ok(false));
-        match std::mem::replace(&mut is_registered, true) && is_unchanged {
-            true => Poll::Pending,
-            false => changed.as_mut().poll(cx).map(drop),
+        if std::mem::replace(&mut is_registered, true) && is_unchanged {
+            Poll::Pending
+        } else {
+            changed.as_mut().poll(cx).map(drop)
         }
     });
     // A task that has used up its turn would not be registered.

@@ -119,9 +119,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
                 let fits = !self.backlog.is_next()
                     && self.input.grow_for_backlog(self.caller, LOOKAHEAD_BYTES_MAX);
                 has_backlog |= !fits;
-                may_read = ready!(match fits {
-                    true => self.poll_read(cx),
-                    false => self.backlog.poll_fill(cx, self.stream, self.caller),
+                may_read = ready!(if fits {
+                    self.poll_read(cx)
+                } else {
+                    self.backlog.poll_fill(cx, self.stream, self.caller)
                 });
             }
             flushed.map_err(|_| Ended::Gone)

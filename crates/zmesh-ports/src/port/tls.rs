@@ -160,9 +160,10 @@ impl Files {
             .and_then(|it| it.with_client_cert_verifier(clients).with_single_cert(chain, key));
         let mut config = config.map_err(|error| {
             let mismatch = format!("does not belong to the key in {}", self.key.display());
-            match matches!(error, rustls::Error::InconsistentKeys(_)) {
-                true => file_error(&self.chain, &mismatch),
-                false => file_error(&self.chain, &error),
+            if matches!(error, rustls::Error::InconsistentKeys(_)) {
+                file_error(&self.chain, &mismatch)
+            } else {
+                file_error(&self.chain, &error)
             }
         })?;
         config.alpn_protocols = self.protocols.iter().map(|name| name.to_vec()).collect();

@@ -85,9 +85,10 @@ fn read(path: &Path) -> Result<Vec<Zeroizing<Vec<u8>>>, io::Error> {
     if tokens.is_empty() {
         return Err(io::Error::other("contains no tokens: expected one per line"));
     }
-    match tokens.iter().any(|token| token.len() < TOKEN_BYTES_MIN) {
-        true => Err(io::Error::other(format!("tokens need at least {TOKEN_BYTES_MIN} characters"))),
-        false => Ok(tokens),
+    if tokens.iter().any(|token| token.len() < TOKEN_BYTES_MIN) {
+        Err(io::Error::other(format!("tokens need at least {TOKEN_BYTES_MIN} characters")))
+    } else {
+        Ok(tokens)
     }
 }
 

@@ -90,9 +90,10 @@ impl Kind {
     }
 
     fn subject(self, channel: &[u8]) -> Cow<'_, str> {
-        match self == Self::Shard {
-            true => format!("{SHARDS}{}", escape(channel)).into(),
-            false => escape(channel),
+        if self == Self::Shard {
+            format!("{SHARDS}{}", escape(channel)).into()
+        } else {
+            escape(channel)
         }
     }
 }
@@ -259,9 +260,10 @@ impl Channels {
     /// Returns the reply for a message, unless the client has unsubscribed or its glob differs.
     fn push(&self, caller: &Caller, message: Message) -> Option<Answer> {
         let subscribed = self.names.get(&message.pattern).filter(|it| it.required.is_some())?;
-        let channel = match subscribed.kind == Kind::Pattern {
-            true => Some(unescape(message.subject())).filter(|it| subscribed.matches(it))?,
-            false => subscribed.name.clone(),
+        let channel = if subscribed.kind == Kind::Pattern {
+            Some(unescape(message.subject())).filter(|it| subscribed.matches(it))?
+        } else {
+            subscribed.name.clone()
         };
         let payload = payload::for_client(caller, message.format, message.payload);
         Some(payload.map(|payload| subscribed.push(channel, payload)).map_err(Into::into))

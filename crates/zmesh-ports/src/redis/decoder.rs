@@ -104,9 +104,10 @@ impl Decoder {
         let is_http = |word: &Bytes| {
             word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:")
         };
-        match words.first().is_some_and(is_http) {
-            true => Err(protocol_error("this port is for Redis, not for HTTP")),
-            false => Ok(words),
+        if words.first().is_some_and(is_http) {
+            Err(protocol_error("this port is for Redis, not for HTTP"))
+        } else {
+            Ok(words)
         }
     }
 

@@ -65,13 +65,15 @@ async fn settings(
     port: &Shared,
     is_named: impl Fn(&str) -> bool,
 ) -> Answer<Vec<(&'static str, String)>> {
-    let usage = match is_named("maxmemory") || is_named("maxmemory-policy") {
-        true => usage(port).await?,
-        false => Usage::default(),
+    let usage = if is_named("maxmemory") || is_named("maxmemory-policy") {
+        usage(port).await?
+    } else {
+        Usage::default()
     };
-    let notified = match is_named(NOTIFY) && port.store.has_level_4() {
-        true => port.store.ask(vec!["_notify.get".into()]).await?,
-        false => Bytes::new(),
+    let notified = if is_named(NOTIFY) && port.store.has_level_4() {
+        port.store.ask(vec!["_notify.get".into()]).await?
+    } else {
+        Bytes::new()
     };
     let all = [
         ("appendonly", "yes".to_owned()),

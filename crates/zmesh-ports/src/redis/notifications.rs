@@ -46,9 +46,10 @@ impl Notifications {
     /// unavailable.
     pub(super) async fn start(kv: &Kv, is_required: bool) -> Answer<Self> {
         let kv = kv.rows();
-        let watch = match is_required {
-            true => Some(watch(&kv).await.map_err(|error| Problem::from(error).of_read())?),
-            false => timeout(START_TIMEOUT, watch(&kv)).await.ok().and_then(Result::ok),
+        let watch = if is_required {
+            Some(watch(&kv).await.map_err(|error| Problem::from(error).of_read())?)
+        } else {
+            timeout(START_TIMEOUT, watch(&kv)).await.ok().and_then(Result::ok)
         };
         Ok(Self { kv, watch, unread: VecDeque::new(), is_required, is_denied: false })
     }

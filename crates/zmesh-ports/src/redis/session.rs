@@ -433,9 +433,10 @@ impl Session<'_> {
         };
         for (number, name) in (1..).zip(&names) {
             let channels = &mut self.state.channels;
-            match command.ends_with("unsubscribe") {
-                true => channels.unsubscribe(self.caller, kind, name),
-                false => channels.subscribe(&self.port, self.caller, kind, name).await?,
+            if command.ends_with("unsubscribe") {
+                channels.unsubscribe(self.caller, kind, name);
+            } else {
+                channels.subscribe(&self.port, self.caller, kind, name).await?;
             }
             self.port.clients.lock().get(self.id).is_subscribed = channels.len() > 0;
             if number < names.len() {

@@ -116,13 +116,12 @@ impl Store {
         loop {
             let now = client.node().wall().unix_ms();
             let is_plain = !is_write && plain_reads::are_all(batch) && self.has_level_4();
-            (batch.now, batch.seed) = match is_plain {
-                true => plain_reads::time_and_seed(now),
-                false => (now, self.seed()),
-            };
-            let answer = match is_write {
-                true => client.command(encode(batch)).await,
-                false => client.query(batch.encode()).await,
+            (batch.now, batch.seed) =
+                if is_plain { plain_reads::time_and_seed(now) } else { (now, self.seed()) };
+            let answer = if is_write {
+                client.command(encode(batch)).await
+            } else {
+                client.query(batch.encode()).await
             };
             let (_, applied) =
                 answer.map_err(|error| match Problem::from(kv::Error::from(error)) {
@@ -181,9 +180,10 @@ impl Store {
 
 /// Encodes a batch as a command. The leader prepares one that has scripts.
 fn encode(batch: &Batch) -> Bytes {
-    match batch.commands.iter().any(|words| needs_lua(words)) {
-        true => batch.encode_as(SCRIPTED),
-        false => batch.encode(),
+    if batch.commands.iter().any(|words| needs_lua(words)) {
+        batch.encode_as(SCRIPTED)
+    } else {
+        batch.encode()
     }
 }
 

@@ -96,9 +96,10 @@ impl<T> Assignments<T> {
                 return Some(Answered::Question);
             }
             Question::Due(_) if self.in_flight.contains_key(&id) => {
-                self.question = match now < self.answered + BUSY_INTERVAL {
-                    true => Question::Due(now + HEARTBEAT),
-                    false => Question::Next(now),
+                self.question = if now < self.answered + BUSY_INTERVAL {
+                    Question::Due(now + HEARTBEAT)
+                } else {
+                    Question::Next(now)
                 };
             }
             Question::Due(_)

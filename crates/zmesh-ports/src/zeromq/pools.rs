@@ -120,9 +120,10 @@ impl Submitter {
             Err(_running) => replied.await,
         };
         replied.unwrap_or_else(|_dropped| {
-            let (code, message) = match clock.now() < deadline {
-                true => (ErrorCode::PeerLost, "the ZeroMQ worker disconnected before it replied"),
-                false => (ErrorCode::RequestTimeout, "the ZeroMQ worker did not reply in time"),
+            let (code, message) = if clock.now() < deadline {
+                (ErrorCode::PeerLost, "the ZeroMQ worker disconnected before it replied")
+            } else {
+                (ErrorCode::RequestTimeout, "the ZeroMQ worker did not reply in time")
             };
             Err(Problem::new(code, Effect::Unknown, message))
         })

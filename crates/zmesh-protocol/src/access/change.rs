@@ -141,9 +141,10 @@ impl Definition {
         }
         next.validate().map_err(|invalid| Rejected::Invalid(invalid.0))?;
         let reserve = if changes.iter().all(Change::may_use_reserve) { 0 } else { RESERVE_BYTES };
-        match next.encode().len() + reserve > POLICY_BYTES_MAX {
-            true => Err(Rejected::TooLarge),
-            false => Ok(next),
+        if next.encode().len() + reserve > POLICY_BYTES_MAX {
+            Err(Rejected::TooLarge)
+        } else {
+            Ok(next)
         }
     }
 
@@ -289,9 +290,10 @@ impl Definition {
         if *role > token.role || *role == Role::Revoked {
             return Err(Rejected::Invalid(format!("the join token is not for the role {role}")));
         }
-        let is_its_name = match *role == Role::Peer {
-            true => token.name.as_ref().is_none_or(|only| only == name),
-            false => token.program() == (name.clone(), *role),
+        let is_its_name = if *role == Role::Peer {
+            token.name.as_ref().is_none_or(|only| only == name)
+        } else {
+            token.program() == (name.clone(), *role)
         };
         if !is_its_name || !before.is_none_or(|it| it.is_open_to(*role, now)) {
             return Err(Rejected::Name(name.clone()));

@@ -158,9 +158,10 @@ impl FromStr for Token {
         }
         let terms = payload::decode(terms).map_err(|_| InvalidToken::Format)?;
         let token = Self { secret: Secret::from_bytes(secret), terms };
-        match token.members().iter().all(|member| member.address.key().is_some()) {
-            true => Ok(token),
-            false => Err(InvalidToken::Format),
+        if token.members().iter().all(|member| member.address.key().is_some()) {
+            Ok(token)
+        } else {
+            Err(InvalidToken::Format)
         }
     }
 }

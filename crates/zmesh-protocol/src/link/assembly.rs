@@ -60,9 +60,10 @@ impl Assembly {
                 .reserve_exact((part.total - buffer.len()).min(buffer.len().max(part.bytes.len())));
         }
         buffer.extend_from_slice(&part.bytes);
-        match part.is_last() {
-            true => Added::Whole(std::mem::take(self).buffer.unwrap_or_default().into()),
-            false => Added::More,
+        if part.is_last() {
+            Added::Whole(std::mem::take(self).buffer.unwrap_or_default().into())
+        } else {
+            Added::More
         }
     }
 

@@ -303,10 +303,8 @@ impl Discovery {
         for (duplicate, target) in &mut self.targets {
             let same = target.node.as_ref() == Some(node) && duplicate != address;
             // Keep dialing a seed that is not linked, because it may now lead to a different node.
-            let dialed = match target.seed {
-                true => target.state.is_linked(),
-                false => target.state.is_dialed(),
-            };
+            let dialed =
+                if target.seed { target.state.is_linked() } else { target.state.is_dialed() };
             if same && dialed {
                 target.state = State::Waiting { dial_at: now + REDIAL_WAIT };
                 self.outputs.push_back(Output::HangUp { address: duplicate.clone() });
@@ -446,9 +444,10 @@ impl Discovery {
     }
 
     fn next_part(&mut self) -> Part {
-        let of = match std::mem::take(&mut self.has_changes) {
-            true => 1,
-            false => (self.linked.len() / PART_PEERS).clamp(1, PARTS_MAX),
+        let of = if std::mem::take(&mut self.has_changes) {
+            1
+        } else {
+            (self.linked.len() / PART_PEERS).clamp(1, PARTS_MAX)
         };
         self.turn = self.turn.wrapping_add(1);
         Part { number: self.turn % of, of }

@@ -63,9 +63,10 @@ impl Heartbeat {
             }
         }
         let shortest = self.ping_interval.saturating_mul(PINGS_MISSED_MIN);
-        match self.ghost_timeout < shortest {
-            true => Err(InvalidHeartbeat::GhostTooShort { ghost: self.ghost_timeout, shortest }),
-            false => Ok(()),
+        if self.ghost_timeout < shortest {
+            Err(InvalidHeartbeat::GhostTooShort { ghost: self.ghost_timeout, shortest })
+        } else {
+            Ok(())
         }
     }
 

@@ -263,10 +263,13 @@ impl Listener {
         }
         match self.peer(&greeting.node) {
             Some((_, holder)) if holder.incarnation == greeting.incarnation => Ok(()),
-            Some((holder, _)) => match self.is_silent(now, holder) {
-                true => Ok(()),
-                false => Err(RefuseReason::DuplicateId),
-            },
+            Some((holder, _)) => {
+                if self.is_silent(now, holder) {
+                    Ok(())
+                } else {
+                    Err(RefuseReason::DuplicateId)
+                }
+            }
             None if self.len() >= self.options.peers_max && !self.peers.contains_key(&route) => {
                 Err(RefuseReason::Capacity)
             }
@@ -280,9 +283,10 @@ impl Listener {
             return;
         }
         if let Some((old_route, old)) = self.peer(&info.node) {
-            let reason = match old.incarnation == info.incarnation {
-                true => LeaveReason::ConnectionLost,
-                false => LeaveReason::Superseded,
+            let reason = if old.incarnation == info.incarnation {
+                LeaveReason::ConnectionLost
+            } else {
+                LeaveReason::Superseded
             };
             self.leave(old_route, reason);
         }

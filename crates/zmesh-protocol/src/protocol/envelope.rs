@@ -575,10 +575,7 @@ impl Header {
             return Err(EnvelopeError::PayloadTooLarge { bytes: self.payload_bytes, max });
         }
         let expected = self.length();
-        match got as u64 == expected {
-            true => Ok(()),
-            false => Err(EnvelopeError::Length { expected, got }),
-        }
+        if got as u64 == expected { Ok(()) } else { Err(EnvelopeError::Length { expected, got }) }
     }
 
     fn length(&self) -> u64 {

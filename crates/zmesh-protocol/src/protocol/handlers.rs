@@ -270,9 +270,10 @@ impl<H> Table<H> {
     /// Adds an entry. A wildcard or regex entry is inserted at `position` in `patterns`; an exact
     /// entry ignores `position`.
     fn insert(&mut self, position: usize, entry: Entry<H>) {
-        match entry.pattern.is_exact() {
-            true => self.exact.entry(entry.pattern.text.clone()).or_default().push(entry),
-            false => self.patterns.insert(position, entry),
+        if entry.pattern.is_exact() {
+            self.exact.entry(entry.pattern.text.clone()).or_default().push(entry)
+        } else {
+            self.patterns.insert(position, entry)
         }
     }
 
@@ -291,9 +292,10 @@ impl<H> Table<H> {
     }
 
     fn contains(&self, pattern: &Pattern) -> bool {
-        match pattern.is_exact() {
-            true => self.exact.contains_key(&pattern.text),
-            false => self.patterns.iter().any(|entry| entry.pattern == *pattern),
+        if pattern.is_exact() {
+            self.exact.contains_key(&pattern.text)
+        } else {
+            self.patterns.iter().any(|entry| entry.pattern == *pattern)
         }
     }
 

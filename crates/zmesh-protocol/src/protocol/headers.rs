@@ -234,16 +234,18 @@ fn put(out: &mut Vec<u8>, name: &str, value: &str) -> Result<(), InvalidHeader> 
 fn check_name(name: &str) -> Result<(), InvalidHeader> {
     let is_name_byte =
         |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    match (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_name_byte) {
-        true => Ok(()),
-        false => Err(InvalidHeader::Name { name: name.chars().take(64).collect() }),
+    if (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_name_byte) {
+        Ok(())
+    } else {
+        Err(InvalidHeader::Name { name: name.chars().take(64).collect() })
     }
 }
 
 fn check_value(name: &str, value: &str) -> Result<(), InvalidHeader> {
-    match value.bytes().any(|byte| byte.is_ascii_control() && byte != b'\t') {
-        true => Err(InvalidHeader::Value { name: name.to_owned() }),
-        false => Ok(()),
+    if value.bytes().any(|byte| byte.is_ascii_control() && byte != b'\t') {
+        Err(InvalidHeader::Value { name: name.to_owned() })
+    } else {
+        Ok(())
     }
 }
 

@@ -57,10 +57,7 @@ pub fn features(greeting: &[u8]) -> u64 {
 /// Earlier builds, which would trust them, skip it.
 #[doc(hidden)]
 pub fn encode_gossip(peers: &[&KnownPeer], discoverable: &[&KnownPeer]) -> Vec<u8> {
-    match discoverable.is_empty() {
-        true => to_array(&(peers,)),
-        false => to_array(&(peers, discoverable)),
-    }
+    if discoverable.is_empty() { to_array(&(peers,)) } else { to_array(&(peers, discoverable)) }
 }
 
 /// The second list of [`encode_gossip`], if the payload has one.

@@ -40,9 +40,10 @@ fn decode_json<T: DeserializeOwned>(text: &[u8]) -> Result<T, PayloadError> {
         let resembles_json = matches!(text.trim_ascii_start(), [b'{' | b'[' | b'"', ..])
             || error.is_inexact()
             || json::Checked::new(text).is_ok();
-        match resembles_json {
-            true => PayloadError::Decode(error.to_string()),
-            false => PayloadError::NotMessagePack,
+        if resembles_json {
+            PayloadError::Decode(error.to_string())
+        } else {
+            PayloadError::NotMessagePack
         }
     })
 }

@@ -369,10 +369,7 @@ async fn topics<W: Write>(
         let mut numbering = cut.groups.numbering(name, view.id);
         let (mut removed, mut end) =
             records(&topic, &view, cut, writer, &mut numbering, progress).await?;
-        let pending = match has_scheduled {
-            true => scheduled::page(&topic, view.id, 0).await?,
-            false => None,
-        };
+        let pending = if has_scheduled { scheduled::page(&topic, view.id, 0).await? } else { None };
         // Catching up leaves fewer due records to hold in memory, if the cut allows it.
         if let Some(pending) = &pending
             && cut.latest(&topic).await?.is_some()

@@ -245,9 +245,10 @@ impl Import {
                 Piece::Collection { key, shape, expires_at } => {
                     // Only a stream exists without elements.
                     let staged: Option<Staged> = staged.take();
-                    let steps = match present.has_collection(&key, shape, expires_at).await? {
-                        true => staged.map(|staged| self.keys.discard(&staged)),
-                        false => staged.map(|staged| staged.publish(key, shape, expires_at)),
+                    let steps = if present.has_collection(&key, shape, expires_at).await? {
+                        staged.map(|staged| self.keys.discard(&staged))
+                    } else {
+                        staged.map(|staged| staged.publish(key, shape, expires_at))
                     };
                     self.keys.push(steps.unwrap_or_default()).await?;
                 }

@@ -38,9 +38,10 @@ impl Leased {
 /// A range that has the notes of the keys in a range, and possibly others.
 fn notes(keys: &KeyRange) -> KeyRange {
     let stem = |key: &[u8]| note_name(&key[..key.len().min(STEM_BYTES)]);
-    let end = match keys.end.is_empty() || keys.end.len() > STEM_BYTES {
-        true => KeyRange::prefix(REVISIONS).end,
-        false => stem(&keys.end),
+    let end = if keys.end.is_empty() || keys.end.len() > STEM_BYTES {
+        KeyRange::prefix(REVISIONS).end
+    } else {
+        stem(&keys.end)
     };
     KeyRange::between(stem(&keys.start), end)
 }

@@ -181,10 +181,8 @@ pub fn trim_row(id: u64, start: &[u8]) -> Bytes {
 
 /// The rows that hold the headers of the keys in a range.
 pub fn header_rows(keys: &KeyRange) -> KeyRange {
-    let end = match keys.end.is_empty() {
-        true => KeyRange::prefix(HEADERS).end,
-        false => header_row(&keys.end),
-    };
+    let end =
+        if keys.end.is_empty() { KeyRange::prefix(HEADERS).end } else { header_row(&keys.end) };
     KeyRange::between(header_row(&keys.start), end)
 }
 

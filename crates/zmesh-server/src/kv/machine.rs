@@ -308,9 +308,10 @@ impl KvMachine {
                 }
             })?;
         self.check_quotas(&drafted.changes)?;
-        match is_logical {
-            true => self.commit_draft(revision, drafted),
-            false => self.commit_rows(revision, drafted.changes, effects),
+        if is_logical {
+            self.commit_draft(revision, drafted);
+        } else {
+            self.commit_rows(revision, drafted.changes, effects);
         }
         settled.revision = self.revision();
         Ok(settled)

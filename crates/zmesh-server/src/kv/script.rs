@@ -297,19 +297,19 @@ impl Fields {
     fn key(&mut self, name: &str) -> Result<Bytes, String> {
         let key = self.bytes(name, "key_encoding")?;
         let is_whole = name == "clear_prefix" || !key.is_empty();
-        match is_whole && key.len() <= KEY_BYTES_MAX {
-            true => Ok(key),
-            false => Err(self.error(name, &format!("a key must be 1 to {KEY_BYTES_MAX} bytes"))),
+        if is_whole && key.len() <= KEY_BYTES_MAX {
+            Ok(key)
+        } else {
+            Err(self.error(name, &format!("a key must be 1 to {KEY_BYTES_MAX} bytes")))
         }
     }
 
     fn value(&mut self, name: &str) -> Result<Bytes, String> {
         let value = self.bytes(name, "encoding")?;
-        match value.len() <= VALUE_BYTES_MAX {
-            true => Ok(value),
-            false => {
-                Err(self.error(name, &format!("a value is limited to {VALUE_BYTES_MAX} bytes")))
-            }
+        if value.len() <= VALUE_BYTES_MAX {
+            Ok(value)
+        } else {
+            Err(self.error(name, &format!("a value is limited to {VALUE_BYTES_MAX} bytes")))
         }
     }
 

@@ -45,9 +45,10 @@ impl Clusters {
     }
 
     pub(super) fn check_distinct(&self, mirror: &Mirror) -> Result<(), MirrorError> {
-        match self.source == self.target {
-            true => Err(MirrorError::SameCluster(mirror.what.clone())),
-            false => Ok(()),
+        if self.source == self.target {
+            Err(MirrorError::SameCluster(mirror.what.clone()))
+        } else {
+            Ok(())
         }
     }
 }

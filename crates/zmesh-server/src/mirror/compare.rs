@@ -39,10 +39,13 @@ impl Comparison {
         let [source, target] =
             [&mut self.source, &mut self.target].map(|it| it.next.take_if(|key| key.name == name));
         Ok(Some(match (source, target) {
-            (Some(source), Some(target)) => match self.is_same(&source, &target).await? {
-                true => Pair::Same(source),
-                false => Pair::Different { source: Some(source), target: Some(target) },
-            },
+            (Some(source), Some(target)) => {
+                if self.is_same(&source, &target).await? {
+                    Pair::Same(source)
+                } else {
+                    Pair::Different { source: Some(source), target: Some(target) }
+                }
+            }
             (source, target) => Pair::Different { source, target },
         }))
     }

@@ -341,9 +341,10 @@ impl Keys<'_> {
             let rest = events.split_off(whole);
             let windows = tracker.windows(&std::mem::replace(&mut events, rest));
             // Every edit records that the source is ahead, until the last window is complete.
-            let end = match position.number < page.revision {
-                true => page.revision,
-                false => windows.last().map_or(0, |last| last.up_to),
+            let end = if position.number < page.revision {
+                page.revision
+            } else {
+                windows.last().map_or(0, |last| last.up_to)
             };
             self.checkpoint.end = self.checkpoint.end.max(end);
             if !windows.is_empty() {
@@ -413,9 +414,10 @@ impl Keys<'_> {
                 (Value::Collection { .. } | Value::String(_), _) => copies.push(key),
             }
         }
-        let _pin = match copies.iter().any(is_large) {
-            true => Some(View::pinned(&self.source).await?),
-            false => None,
+        let _pin = if copies.iter().any(is_large) {
+            Some(View::pinned(&self.source).await?)
+        } else {
+            None
         };
         while !copies.is_empty() {
             let mut some = copies.split_off(copies.len().saturating_sub(AHEAD_KEYS_MAX));

@@ -111,9 +111,10 @@ impl Sender {
             let left_out = target::count(topic, id, action.clone()).await?;
             if left_out > before.map_or(0, |sent| sent.left_out) {
                 let what = What::Topic(topic.name().to_owned());
-                let which = match name.is_empty() {
-                    true => format!("{left_out} of the cursors"),
-                    false => format!("consumer group {name}"),
+                let which = if name.is_empty() {
+                    format!("{left_out} of the cursors")
+                } else {
+                    format!("consumer group {name}")
                 };
                 tracing::warn!(%what, "not copying {which}: in use in the target, or over a limit");
             }

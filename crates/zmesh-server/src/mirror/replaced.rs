@@ -198,9 +198,10 @@ impl Replacement {
         pin.release().await;
         let restored = restored?;
         // A key that was not restored may still be wanted, so its copy is left to expire.
-        match Some(restored) == self.keys {
-            true => self.discard(target).await?,
-            false => self.retire(target).await?,
+        if Some(restored) == self.keys {
+            self.discard(target).await?;
+        } else {
+            self.retire(target).await?;
         }
         Ok(restored)
     }

@@ -162,9 +162,10 @@ pub(super) async fn expire_leased(target: &Kv, prefix: &str) -> Result<u64, Erro
 /// Makes the key of a note expire, and deletes the note. Returns whether the note was valid.
 async fn expire(target: Kv, note: Entry, ttl: Duration) -> Result<bool, Error> {
     let name = note.key.slice(REVISIONS.len()..);
-    let range = match note.key.len() == KEY_BYTES_MAX {
-        true => KeyRange::prefix(name.slice(..STEM_BYTES)),
-        false => KeyRange::key(name),
+    let range = if note.key.len() == KEY_BYTES_MAX {
+        KeyRange::prefix(name.slice(..STEM_BYTES))
+    } else {
+        KeyRange::key(name)
     };
     let mut pages = target.list(range).pages();
     while let Some((page, attributes)) = pages.next_with_attributes().await? {
@@ -173,14 +174,14 @@ async fn expire(target: Kv, note: Entry, ttl: Duration) -> Result<bool, Error> {
         let Entry { key, value, revision, .. } = page.entries[at].clone();
         let txn = target.txn().when(Condition::revision(key.clone(), revision));
         let txn = txn.then(Operation::clear(note.key.clone()));
-        let txn = match target.client().agreed_level() >= LEVEL {
-            true if attributes[at].ttl.is_some_and(|left| left < ttl) => txn,
-            true => txn.then_expire(key, Some(ttl)),
+        let txn = if target.client().agreed_level() < LEVEL {
             // Keys cannot expire by themselves yet.
-            false => {
-                let lease = Some(target.grant(ttl).await?.id);
-                txn.then(Operation::Set { key, value, lease, wants_previous: false })
-            }
+            let lease = Some(target.grant(ttl).await?.id);
+            txn.then(Operation::Set { key, value, lease, wants_previous: false })
+        } else if attributes[at].ttl.is_some_and(|left| left < ttl) {
+            txn
+        } else {
+            txn.then_expire(key, Some(ttl))
         };
         return Ok(txn.await?.unmet.is_none());
     }

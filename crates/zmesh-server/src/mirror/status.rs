@@ -83,10 +83,12 @@ impl Report {
         let lacks_records = checkpoint.lacks_scheduled || is_waiting;
         let record = Promoted::at(&what, checkpoint);
         let status = progress(what, record, now);
-        let state = match status.silent > silent_max {
-            true => State::NoContact,
-            false if is_copying => State::Copying,
-            false => State::Following,
+        let state = if status.silent > silent_max {
+            State::NoContact
+        } else if is_copying {
+            State::Copying
+        } else {
+            State::Following
         };
         // Scripts and alerts take a lag of 0 as proof that the copy is complete.
         let lag = status.lag.max(u64::from(state != State::Following || lacks_records));

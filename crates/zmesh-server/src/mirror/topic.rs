@@ -91,9 +91,10 @@ pub(super) async fn copy(
         // The source may have been recreated meanwhile, which a restart finds out.
         let is_marked = target::view(&records.target).await?.is_some()
             && target::mark(&records.target).load().await?.is_some();
-        return Err(match is_marked {
-            true => MirrorError::Overtaken,
-            false => MirrorError::Ended(mirror.what.clone()),
+        return Err(if is_marked {
+            MirrorError::Overtaken
+        } else {
+            MirrorError::Ended(mirror.what.clone())
         });
     }
     let is_overtaken = matches!(refusal, Refusal::OffsetMismatch { .. });
@@ -204,9 +205,10 @@ impl Records<'_> {
                 "the source dropped records before they were copied; resuming at its first offset"
             );
         }
-        match target::has_controls(&self.target).await? {
-            true => self.advance(first, first).await,
-            false => self.target.trim(self.next()).await.map(drop),
+        if target::has_controls(&self.target).await? {
+            self.advance(first, first).await
+        } else {
+            self.target.trim(self.next()).await.map(drop)
         }
     }
 
@@ -294,9 +296,10 @@ impl Records<'_> {
     /// Returns the state of the source topic, provided that it is still the same topic.
     async fn source_view(&self) -> Result<TopicView, Error> {
         let view = self.source.view().await?;
-        match self.source.bookmark(0) == Some(self.origin) {
-            true => Ok(view),
-            false => Err(Refusal::TopicRemade { was: self.source_id, is: view.id }.into()),
+        if self.source.bookmark(0) == Some(self.origin) {
+            Ok(view)
+        } else {
+            Err(Refusal::TopicRemade { was: self.source_id, is: view.id }.into())
         }
     }
 

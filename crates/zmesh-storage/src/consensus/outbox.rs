@@ -57,10 +57,13 @@ struct Queue {
 
 impl Queue {
     fn may_wait(&self, messages_max: usize) -> bool {
-        let may_wait = |message: &Message| match message.get_msg_type() == MessageType::MsgAppend {
-            // Delaying committed entries would slow down a catch-up.
-            true => self.missed_commit && message.index >= message.commit,
-            false => self.missed_round && is_read_round(message),
+        let may_wait = |message: &Message| {
+            if message.get_msg_type() == MessageType::MsgAppend {
+                // Delaying committed entries would slow down a catch-up.
+                self.missed_commit && message.index >= message.commit
+            } else {
+                self.missed_round && is_read_round(message)
+            }
         };
         self.bytes < BYTES_MAX
             && self.messages.len() < messages_max

@@ -87,9 +87,10 @@ pub(super) fn check<T: Storage>(raft: &Raft<T>, message: &Message) -> Result<(),
                 is_current_term && is_second_leader(raft, message),
                 "second leader in one term",
             )?;
-            match message.term >= raft.term && message.commit > last {
-                true => Err(Refusal::Forgotten { commit: message.commit }),
-                false => Ok(()),
+            if message.term >= raft.term && message.commit > last {
+                Err(Refusal::Forgotten { commit: message.commit })
+            } else {
+                Ok(())
             }
         }
         MessageType::MsgAppendResponse if is_current_term && raft.state == StateRole::Leader => {

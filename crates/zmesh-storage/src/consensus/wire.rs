@@ -223,9 +223,10 @@ fn encode_frame(envelope: Envelope, messages: &[Message], bytes: usize) -> Optio
 fn encoded_bytes(message: &Message) -> usize {
     let entries = message.get_entries().iter();
     let entries: usize = entries.map(|entry| ENTRY_HEADER_BYTES + payload(entry).len()).sum();
-    let snapshot = match message.get_msg_type() == MessageType::MsgSnapshot {
-        true => 4 + message.get_snapshot().data.len(),
-        false => 0,
+    let snapshot = if message.get_msg_type() == MessageType::MsgSnapshot {
+        4 + message.get_snapshot().data.len()
+    } else {
+        0
     };
     MESSAGE_HEADER_BYTES + message.context.len() + entries + snapshot
 }

@@ -166,9 +166,12 @@ impl WalError {
     /// Converts a write error. If the disk is full, the write may be retried; after any other
     /// failure the on-disk state is unknown.
     pub(super) fn write(file: &Path, bytes: usize) -> impl Fn(io::Error) -> Self {
-        move |source| match is_full(&source) {
-            true => Self::NoSpace { bytes: bytes as u64 },
-            false => Self::io("write", file)(source),
+        move |source| {
+            if is_full(&source) {
+                Self::NoSpace { bytes: bytes as u64 }
+            } else {
+                Self::io("write", file)(source)
+            }
         }
     }
 

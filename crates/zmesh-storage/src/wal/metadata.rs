@@ -196,9 +196,12 @@ impl Metadata {
             _ => {}
         }
         let file = disk.open(&path, OpenMode::CreateNew).map_err(WalError::io("create", &path))?;
-        file.allocate(bytes).map_err(|error| match is_full(&error) {
-            true => WalError::NoSpace { bytes },
-            false => WalError::io("allocate", &path)(error),
+        file.allocate(bytes).map_err(|error| {
+            if is_full(&error) {
+                WalError::NoSpace { bytes }
+            } else {
+                WalError::io("allocate", &path)(error)
+            }
         })?;
         let contents = Contents::new(identity);
         let mut metadata = Self { file, path, generation: 0, contents: contents.clone() };

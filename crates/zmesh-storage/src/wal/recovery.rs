@@ -49,9 +49,10 @@ pub(super) fn open(
     let files = segment_files(&all);
     let (mut metadata, created) = load_or_create(&*disk, dir, identity, &files)?;
     let trust = trust(&*disk, dir, &all, metadata.contents());
-    let Survey { mut segments, leftovers } = match created {
-        true => Survey::default(),
-        false => survey(&*disk, dir, &files, metadata.contents(), trust.first_opened())?,
+    let Survey { mut segments, leftovers } = if created {
+        Survey::default()
+    } else {
+        survey(&*disk, dir, &files, metadata.contents(), trust.first_opened())?
     };
     if created {
         segments.push(first_segment(&*disk, dir, &options, &mut metadata)?);

@@ -229,12 +229,13 @@ impl LogReport {
         if disk.open(&path, super::OpenMode::Reading).is_err() {
             return;
         }
-        let verdict = match index::read(disk, segment).as_ref() == Some(&replay.outline) {
-            true => Verdict::Sound,
-            false => Verdict::Harmless {
+        let verdict = if index::read(disk, segment).as_ref() == Some(&replay.outline) {
+            Verdict::Sound
+        } else {
+            Verdict::Harmless {
                 offset: 0,
                 reason: "it does not match its segment, from which it is rebuilt".to_owned(),
-            },
+            }
         };
         let content = "index of the segment".to_owned();
         self.push(disk, path, FileKind::Other, content, verdict);
@@ -245,9 +246,10 @@ impl LogReport {
         replay.torn = 0;
         let read = replay.segment(segment, contents);
         let (first, last) = (segment.name.first_index, replay.table.last().index);
-        let content = match offset_of(replay.offset) > offset_of(START) {
-            true => format!("entries {first} to {last}"),
-            false => "no entries".to_owned(),
+        let content = if offset_of(replay.offset) > offset_of(START) {
+            format!("entries {first} to {last}")
+        } else {
+            "no entries".to_owned()
         };
         let bytes = u64::from(segment.allocated);
         let (file, kind) = (segment.path.clone(), FileKind::Segment);

@@ -60,9 +60,10 @@ fn parse_pair(text: &str) -> Result<KeyPair, &'static str> {
     let (public, secret) =
         public.zip(secret).ok_or("the file needs `public KEY` and `secret KEY`")?;
     let pair = KeyPair::from_secret(&*secret).map_err(|_| "`secret` is not a usable key")?;
-    match pair.public() == public {
-        true => Ok(pair),
-        false => Err("`public` is not the key that belongs to `secret`: are they swapped?"),
+    if pair.public() == public {
+        Ok(pair)
+    } else {
+        Err("`public` is not the key that belongs to `secret`: are they swapped?")
     }
 }
 
@@ -98,9 +99,10 @@ fn read_bytes(file: &mut File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, K
     let length = file.metadata().map_or(0, |found| found.len()).min(bytes_max);
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or(0) + 1);
     let read = file.take(bytes_max + 1).read_to_end(&mut bytes);
-    match read.map_err(|source| KeyFileError::io(path, source))? as u64 > bytes_max {
-        true => Err(KeyFileError::TooLarge { path: path.to_owned(), bytes_max }),
-        false => Ok(bytes),
+    if read.map_err(|source| KeyFileError::io(path, source))? as u64 > bytes_max {
+        Err(KeyFileError::TooLarge { path: path.to_owned(), bytes_max })
+    } else {
+        Ok(bytes)
     }
 }
 

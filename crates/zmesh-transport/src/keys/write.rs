@@ -95,9 +95,10 @@ fn replace(path: &Path, bytes: &[u8], overwrite: bool) -> Result<(), KeyFileErro
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(bytes)?;
         file.as_file().sync_all()?;
-        match overwrite {
-            true => file.persist(path)?,
-            false => file.persist_noclobber(path)?,
+        if overwrite {
+            file.persist(path)?
+        } else {
+            file.persist_noclobber(path)?
         };
         File::open(directory)?.sync_all()
     };

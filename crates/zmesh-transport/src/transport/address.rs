@@ -151,9 +151,10 @@ fn parse_tcp(rest: &str) -> Result<Address, &'static str> {
     };
     let allowed =
         |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':' | '*' | '%');
-    match host.is_empty() || host.len() > 253 || !host.chars().all(allowed) {
-        true => Err("the host is empty, too long or has invalid characters"),
-        false => Ok(Address::Tcp { host: plain(host), port, key }),
+    if host.is_empty() || host.len() > 253 || !host.chars().all(allowed) {
+        Err("the host is empty, too long or has invalid characters")
+    } else {
+        Ok(Address::Tcp { host: plain(host), port, key })
     }
 }
 
@@ -175,9 +176,10 @@ impl fmt::Display for Address {
             Self::Inproc { name } => write!(f, "inproc://{name}"),
             Self::Ipc { path } => write!(f, "ipc://{path}"),
             Self::Tcp { host, port, key } => {
-                match host.contains(':') {
-                    true => write!(f, "tcp://[{host}]:{port}")?,
-                    false => write!(f, "tcp://{host}:{port}")?,
+                if host.contains(':') {
+                    write!(f, "tcp://[{host}]:{port}")?;
+                } else {
+                    write!(f, "tcp://{host}:{port}")?;
                 }
                 key.map_or(Ok(()), |key| write!(f, "#{key}"))
             }

@@ -398,9 +398,10 @@ impl Codec {
     ///
     /// [`WireError::Curve`]: the handshake is not complete.
     pub fn put_subscription(&mut self, output: &mut BytesMut) -> Result<(), WireError> {
-        match self.has_commands {
-            true => self.put_control(b"SUBSCRIBE", b"", output),
-            false => self.put_frame(&[1], false, output),
+        if self.has_commands {
+            self.put_control(b"SUBSCRIBE", b"", output)
+        } else {
+            self.put_frame(&[1], false, output)
         }
     }
 

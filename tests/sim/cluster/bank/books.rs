@@ -106,9 +106,10 @@ impl Receipt {
     /// The amounts that are added to balances: none if the transfer is declined.
     pub(super) fn postings(&self) -> Vec<(String, i64)> {
         let Transfer { from, to, amount, .. } = self.transfer;
-        match self.balance + CREDIT >= amount {
-            true => vec![(account(from), -amount), (account(to), amount)],
-            false => Vec::new(),
+        if self.balance + CREDIT >= amount {
+            vec![(account(from), -amount), (account(to), amount)]
+        } else {
+            Vec::new()
         }
     }
 }

@@ -139,9 +139,8 @@ impl State {
                 let present = (0..).zip(&self.keys).filter(|(_, key)| key.is_some());
                 Reply::Numbers(present.map(|(number, _)| number).collect())
             }
-            Command::Lpop(key) => self.with_list(key, |list| match list.is_empty() {
-                true => Reply::Nil,
-                false => Reply::Number(list.remove(0)),
+            Command::Lpop(key) => self.with_list(key, |list| {
+                if list.is_empty() { Reply::Nil } else { Reply::Number(list.remove(0)) }
             }),
             Command::Lrange(key) => self.with_list(key, |list| Reply::Numbers(list.clone())),
             Command::Persist(key) if self.expiry(key).is_none() => Reply::Number(0),

@@ -62,9 +62,10 @@ impl World {
             }
             return Ok(());
         }
-        let change = match membership.contains(raft_id) {
-            true => MemberChange::Promote(node),
-            false => MemberChange::Replace { node, former, raft_id },
+        let change = if membership.contains(raft_id) {
+            MemberChange::Promote(node)
+        } else {
+            MemberChange::Replace { node, former, raft_id }
         };
         self.history.changes(ticket, contact);
         running.core.change_member(change, deadline, ticket);

@@ -264,9 +264,10 @@ fn holders_converge_despite_delayed_delivery() {
                 }
                 _ => {
                     let present = value(holder);
-                    let patch = match present["list"].is_array() {
-                        true => set("/list/-", step),
-                        false => set("", json!({ "list": [step] })),
+                    let patch = if present["list"].is_array() {
+                        set("/list/-", step)
+                    } else {
+                        set("", json!({ "list": [step] }))
                     };
                     let on = Some(holder.version()).filter(|_| rng.bool() || !present.is_object());
                     made += u64::from(store.change(holder, patch, on).is_ok());

@@ -135,9 +135,10 @@ impl GetMany {
         let mut found = Vec::with_capacity(count);
         while found.len() < count {
             let keys = &self.keys[found.len()..];
-            let part = match self.kv.sees_rows {
-                true => self.read_one(keys[0].clone()).await,
-                false => self.read_page(keys).await,
+            let part = if self.kv.sees_rows {
+                self.read_one(keys[0].clone()).await
+            } else {
+                self.read_page(keys).await
             };
             let part = match part {
                 // An earlier release has only the plain queries, which are those of rows.
@@ -159,11 +160,13 @@ impl GetMany {
     }
 
     async fn run(self) -> Result<Vec<Option<Entry>>, Error> {
-        let string =
-            |(entry, Attributes { kind, .. }): (Entry, Attributes)| match kind == Kind::String {
-                true => Ok(entry),
-                false => Err(Error::Collection { key: entry.key, kind }),
-            };
+        let string = |(entry, Attributes { kind, .. }): (Entry, Attributes)| {
+            if kind == Kind::String {
+                Ok(entry)
+            } else {
+                Err(Error::Collection { key: entry.key, kind })
+            }
+        };
         self.with_attributes().await?.into_iter().map(|it| it.map(string).transpose()).collect()
     }
 

@@ -42,9 +42,10 @@ impl Kv {
         as_of: u64,
     ) -> Result<Answer, Error> {
         let query = query.encode()?;
-        Answer::decode(match self.sees_rows {
-            true => self.send(reader, query).await?,
-            false => self.send_either(reader, Annotated::query(as_of, &query), query).await?,
+        Answer::decode(if self.sees_rows {
+            self.send(reader, query).await?
+        } else {
+            self.send_either(reader, Annotated::query(as_of, &query), query).await?
         })
     }
 

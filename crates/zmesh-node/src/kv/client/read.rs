@@ -260,9 +260,10 @@ impl Pages {
 impl Kv {
     /// Decodes the response to a single-key read.
     pub(super) fn entry(&self, answer: Answer) -> Result<Option<(Entry, Attributes)>, Error> {
-        let attributes = match answer.found.annotations.is_empty() {
-            true => Attributes::default(),
-            false => self.attributes(&answer, 1)[0],
+        let attributes = if answer.found.annotations.is_empty() {
+            Attributes::default()
+        } else {
+            self.attributes(&answer, 1)[0]
         };
         if let Response::Absent { .. } = answer.found.response {
             return Ok(None);

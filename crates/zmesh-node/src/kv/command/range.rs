@@ -59,18 +59,20 @@ impl KeyRange {
     /// The remainder of the range from `key` inclusive, in the given direction.
     #[doc(hidden)]
     pub fn starting_at(&self, key: &Bytes, is_reverse: bool) -> Self {
-        match is_reverse {
-            true => Self { start: self.start.clone(), end: successor(key) },
-            false => Self { start: key.clone(), end: self.end.clone() },
+        if is_reverse {
+            Self { start: self.start.clone(), end: successor(key) }
+        } else {
+            Self { start: key.clone(), end: self.end.clone() }
         }
     }
 
     /// The remainder of the range from `key` exclusive, in the given direction.
     #[doc(hidden)]
     pub fn without(&self, key: &Bytes, is_reverse: bool) -> Self {
-        match is_reverse {
-            true => Self { start: self.start.clone(), end: key.clone() },
-            false => Self { start: successor(key), end: self.end.clone() },
+        if is_reverse {
+            Self { start: self.start.clone(), end: key.clone() }
+        } else {
+            Self { start: successor(key), end: self.end.clone() }
         }
     }
 

@@ -335,9 +335,10 @@ impl Response {
             FAILED => {
                 let operation = input.u8()?;
                 let failure = Failure::read(&mut input)?;
-                match (operation, failure) == (MIRRORED, Failure::Fenced) {
-                    true => Self::Failed { operation: 0, failure: Failure::Mirrored },
-                    false => Self::Failed { operation, failure },
+                if (operation, failure) == (MIRRORED, Failure::Fenced) {
+                    Self::Failed { operation: 0, failure: Failure::Mirrored }
+                } else {
+                    Self::Failed { operation, failure }
                 }
             }
             LEASES => {
@@ -380,9 +381,10 @@ impl Settled {
 
     fn read(input: &mut Bytes) -> Result<Self, Malformed> {
         let revision = input.u64()?;
-        let unmet = match input.flag()? {
-            false => None,
-            true => Some(Unmet { condition: input.u8()?, current: input.u64()? }),
+        let unmet = if input.flag()? {
+            Some(Unmet { condition: input.u8()?, current: input.u64()? })
+        } else {
+            None
         };
         let mut results = Vec::new();
         for _ in 0..input.u8()? {

@@ -148,10 +148,7 @@ impl Cursor {
         let client = self.topic.client_of(Some(origin), self.topic.clock().now()).await?;
         let replicas_check = client.agreed_level() >= TOPIC_ID_LEVEL;
         self.change(&Command::SetCursor { topic, cursor, expected, offset }).await?;
-        match replicas_check {
-            true => Ok(()),
-            false => self.undo_if_recreated(origin, offset).await,
-        }
+        if replicas_check { Ok(()) } else { self.undo_if_recreated(origin, offset).await }
     }
 
     /// Resets the cursor to 0 if the topic was recreated, so that no record of the new topic is

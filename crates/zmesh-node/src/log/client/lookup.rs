@@ -79,9 +79,10 @@ impl Topic {
     /// Fails if the topic was deleted or recreated.
     pub(super) async fn check(&self, origin: Origin, began: Time) -> Result<(), Error> {
         let (is, _) = self.lookup_with(&self.client_of(Some(origin), began).await?).await?;
-        match is.id == origin.id {
-            true => Ok(()),
-            false => Err(Refusal::TopicRemade { was: origin.id, is: is.id }.into()),
+        if is.id == origin.id {
+            Ok(())
+        } else {
+            Err(Refusal::TopicRemade { was: origin.id, is: is.id }.into())
         }
     }
 

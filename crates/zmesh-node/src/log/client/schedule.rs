@@ -269,9 +269,10 @@ impl Topic {
     }
 
     async fn schedule_client(&self) -> Result<Client, Error> {
-        match self.reaches_level(LEVEL).await? {
-            true => Ok(self.client().await?.into_owned()),
-            false => Err(Error::NoSchedule),
+        if self.reaches_level(LEVEL).await? {
+            Ok(self.client().await?.into_owned())
+        } else {
+            Err(Error::NoSchedule)
         }
     }
 }

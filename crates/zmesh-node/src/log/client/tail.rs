@@ -447,9 +447,10 @@ impl Source {
 fn records(page: &Page, from: u64) -> Result<Found, Error> {
     let records = stored(page, from)?;
     let is_valid = records.first().is_some_and(|(first, _)| first.offset == from || page.gaps);
-    match is_valid || page.batches.is_empty() {
-        true => Ok((records, page.next)),
-        false => Err(Refusal::Damaged.into()),
+    if is_valid || page.batches.is_empty() {
+        Ok((records, page.next))
+    } else {
+        Err(Refusal::Damaged.into())
     }
 }
 

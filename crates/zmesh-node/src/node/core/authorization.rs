@@ -70,9 +70,10 @@ impl<T> Core<T> {
 
     /// Passes the current trust to discovery, which then dials whatever is allowed and unlinked.
     pub(super) fn update_discovery(&mut self, now: Time) {
-        let trust = match self.admission.is_held {
-            true => Trust::Listed(Arc::default()),
-            false => self.settings.trust.clone(),
+        let trust = if self.admission.is_held {
+            Trust::Listed(Arc::default())
+        } else {
+            self.settings.trust.clone()
         };
         self.discovery.handle(now, discovery::Input::Trust(trust));
         self.drain_discovery(now);
@@ -144,9 +145,10 @@ impl<T> Core<T> {
 
     /// The role of the owner of a key.
     pub(super) fn role_of(&self, key: Option<&PublicKey>) -> Role {
-        match key.is_some_and(|key| self.discoverable.contains_key(key)) {
-            true => Role::Client,
-            false => self.settings.trust.role(key),
+        if key.is_some_and(|key| self.discoverable.contains_key(key)) {
+            Role::Client
+        } else {
+            self.settings.trust.role(key)
         }
     }
 
@@ -170,9 +172,10 @@ impl<T> Core<T> {
         // key's routing id.
         let joined = self.keys.get(&route);
         let known = joined.is_some_and(|joined| *joined == key);
-        match known || joined.is_none() && list.role(&key) > Role::Revoked {
-            true => Ok(()),
-            false => Err(ForeignKey),
+        if known || joined.is_none() && list.role(&key) > Role::Revoked {
+            Ok(())
+        } else {
+            Err(ForeignKey)
         }
     }
 

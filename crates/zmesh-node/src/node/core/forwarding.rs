@@ -392,12 +392,11 @@ impl<T> Core<T> {
             return;
         }
         let is_relay = forward.is_some_and(|forward| !self.is_itself(forward.to.as_str()));
-        match is_relay {
-            true => {
-                let message = forward::refusal(&self.settings.identity.node, message);
-                self.reply_error(now, to.route, to.request, code, &message);
-            }
-            false => self.reply_error(now, to.route, to.request, code, message),
+        if is_relay {
+            let message = forward::refusal(&self.settings.identity.node, message);
+            self.reply_error(now, to.route, to.request, code, &message);
+        } else {
+            self.reply_error(now, to.route, to.request, code, message)
         }
     }
 

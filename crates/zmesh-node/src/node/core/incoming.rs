@@ -81,24 +81,27 @@ impl<T> Core<T> {
         let bytes_max = payload_max + HEADER_BYTES + SUBJECT_BYTES_MAX;
         match self.queues.add_part(now, route, part, bytes_max, self.settings.queue) {
             Added::Whole(envelope) => return Some(envelope),
-            Added::More => match self.queues.is_answer_due(now, route, ARRIVING_HEARTBEAT_INTERVAL)
-            {
-                true => self.arriving(now, route),
-                false => self.alive(now, route),
-            },
+            Added::More => {
+                if self.queues.is_answer_due(now, route, ARRIVING_HEARTBEAT_INTERVAL) {
+                    self.arriving(now, route)
+                } else {
+                    self.alive(now, route)
+                }
+            }
             Added::Misplaced => self.counters.reject("part"),
             Added::Refused(begin) => {
-                let (code, reason, message) = match part.total > bytes_max {
-                    true => (
+                let (code, reason, message) = if part.total > bytes_max {
+                    (
                         ErrorCode::PayloadTooLarge,
                         "payload_too_large",
                         format!("{} bytes are over the limit of {payload_max}", part.total),
-                    ),
-                    false => (
+                    )
+                } else {
+                    (
                         ErrorCode::Busy,
                         "too_many_large",
                         "too many large messages are arriving".to_owned(),
-                    ),
+                    )
                 };
                 self.counters.reject(reason);
                 if let Some(request) = Envelope::partial_request_id(&begin) {
@@ -357,18 +360,17 @@ impl<T> Core<T> {
         let Some(waiting) = self.requests.complete(envelope.request, route) else { return };
         self.request_ended(&waiting);
         let Waiting { caller, peer, .. } = waiting;
-        let result = match envelope.kind == Kind::Error {
-            true => {
-                let code = ErrorCode::from_number(envelope.code);
-                let message = String::from_utf8_lossy(&envelope.payload).into_owned();
-                let answers = self.queues.peek(route).and_then(|link| link.peer.as_ref());
-                let (peer, message) = match answers.filter(|answers| **answers != peer) {
-                    Some(relay) => forward::refused_by(relay, &message),
-                    None => (peer, message),
-                };
-                Err(RequestError::Handler { peer, code, message })
-            }
-            false => Ok(Reply { peer, format: envelope.format, payload: envelope.payload }),
+        let result = if envelope.kind == Kind::Error {
+            let code = ErrorCode::from_number(envelope.code);
+            let message = String::from_utf8_lossy(&envelope.payload).into_owned();
+            let answers = self.queues.peek(route).and_then(|link| link.peer.as_ref());
+            let (peer, message) = match answers.filter(|answers| **answers != peer) {
+                Some(relay) => forward::refused_by(relay, &message),
+                None => (peer, message),
+            };
+            Err(RequestError::Handler { peer, code, message })
+        } else {
+            Ok(Reply { peer, format: envelope.format, payload: envelope.payload })
         };
         self.notify_caller(caller, result);
     }
@@ -423,9 +425,10 @@ impl<T> Core<T> {
             return Err(InvalidMessage::SystemSubject(subject()));
         }
         let max = self.payload_bytes_max(message.system);
-        match message.payload.len() > max {
-            true => Err(InvalidMessage::TooLarge { bytes: message.payload.len(), max }),
-            false => Ok(()),
+        if message.payload.len() > max {
+            Err(InvalidMessage::TooLarge { bytes: message.payload.len(), max })
+        } else {
+            Ok(())
         }
     }
 
@@ -482,9 +485,10 @@ impl<T> Core<T> {
             subject: message.subject,
             payload: message.payload,
         };
-        let message = match link.supports_headers {
-            true => outgoing.encode_with(message.headers),
-            false => outgoing.encode(),
+        let message = if link.supports_headers {
+            outgoing.encode_with(message.headers)
+        } else {
+            outgoing.encode()
         };
         self.queues.push(route, Queued { message, request, kind });
     }
@@ -525,10 +529,7 @@ impl<T> Core<T> {
         }
         .encode();
         let queued = Queued::new(self.charged(encoded), kind);
-        match joined {
-            true => self.queues.push(route, queued),
-            false => self.send_stray(route, queued),
-        }
+        if joined { self.queues.push(route, queued) } else { self.send_stray(route, queued) }
     }
 
     /// Queues a system message, or drops it if the peer is not reading and too many are queued.
@@ -566,24 +567,23 @@ impl<T> Core<T> {
         }
         .encode();
         let queued = Queued::new(encoded, kind);
-        match stray {
-            true => self.send_stray(route, queued),
-            false => self.queues.push(route, queued),
-        }
+        if stray { self.send_stray(route, queued) } else { self.queues.push(route, queued) }
     }
 
     pub(super) fn send_stray(&mut self, route: Route, message: Queued) {
-        match self.stray_sends.len() < super::STRAY_SENDS_MAX {
-            true => self.stray_sends.push_back((route, message)),
-            false => self.counters.dropped_full += 1,
+        if self.stray_sends.len() < super::STRAY_SENDS_MAX {
+            self.stray_sends.push_back((route, message))
+        } else {
+            self.counters.dropped_full += 1
         }
     }
 
     /// Counts a message that could not be sent, and fails its request immediately.
     pub(super) fn unsent(&mut self, queued: &Queued) {
-        match queued.is_system() {
-            true => self.counters.dropped_full += 1,
-            false => self.counters.dropped_not_connected += 1,
+        if queued.is_system() {
+            self.counters.dropped_full += 1;
+        } else {
+            self.counters.dropped_not_connected += 1;
         }
         if let Some(waiting) = self.requests.cancel(queued.request) {
             let error = RequestError::NotConnected { peer: waiting.peer.clone() };

@@ -119,25 +119,25 @@ impl<T> Core<T> {
     ) {
         let Some(waiting) = self.requests.complete(request, LOOPBACK) else { return };
         let (peer, payload) = (waiting.peer.clone(), message.payload);
-        let result = match kind == Kind::Error {
-            true => Err(RequestError::Handler {
+        let result = if kind == Kind::Error {
+            Err(RequestError::Handler {
                 peer,
                 code: ErrorCode::from_number(code),
                 message: String::from_utf8_lossy(payload).into_owned(),
-            }),
-            false => {
-                let payload = Bytes::copy_from_slice(payload);
-                Ok(Reply { peer, format: message.format, payload })
-            }
+            })
+        } else {
+            let payload = Bytes::copy_from_slice(payload);
+            Ok(Reply { peer, format: message.format, payload })
         };
         self.resolve(waiting, result);
     }
 
     /// Decrements the in-flight count of a completed request.
     pub(super) fn request_ended(&mut self, waiting: &Waiting<T>) {
-        match self.is_itself(waiting.peer.as_str()) {
-            true => self.loopback.in_flight = self.loopback.in_flight.saturating_sub(1),
-            false => self.peers.request_ended(&waiting.peer),
+        if self.is_itself(waiting.peer.as_str()) {
+            self.loopback.in_flight = self.loopback.in_flight.saturating_sub(1)
+        } else {
+            self.peers.request_ended(&waiting.peer)
         }
     }
 }

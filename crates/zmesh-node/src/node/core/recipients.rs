@@ -55,9 +55,10 @@ impl<T> Core<T> {
         };
         // A sticky choice must be the same on every node, so it ignores locality.
         let may_differ = zone.is_some() || self.peers.has_remote();
-        let nearest = match may_differ && !matches!(choice, Choice::Sticky(_)) {
-            true => candidates().map(|candidate| distance(&candidate)).min(),
-            false => None,
+        let nearest = if may_differ && !matches!(choice, Choice::Sticky(_)) {
+            candidates().map(|candidate| distance(&candidate)).min()
+        } else {
+            None
         };
         let candidates = candidates()
             .filter(|candidate| nearest.is_none_or(|nearest| distance(candidate) == nearest));

@@ -150,9 +150,10 @@ impl<T> Core<T> {
 
     #[inline]
     fn cached(&self, route: Route, remote: Option<&NodeId>, behalf: Option<&str>) -> Sender {
-        match behalf.is_none() && self.is_unnamed(route) {
-            true => Sender::default(),
-            false => self.look_up(route, remote, behalf),
+        if behalf.is_none() && self.is_unnamed(route) {
+            Sender::default()
+        } else {
+            self.look_up(route, remote, behalf)
         }
     }
 

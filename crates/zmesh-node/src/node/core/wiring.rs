@@ -323,10 +323,7 @@ impl<T> Core<T> {
             (_, Route::Upstream(_)) => self.queues.reset(route),
         };
         for queued in waiting {
-            match queued.is_system() {
-                true => self.send_stray(route, queued),
-                false => self.unsent(&queued),
-            }
+            if queued.is_system() { self.send_stray(route, queued) } else { self.unsent(&queued) }
         }
         // Requests that were still queued have failed above without effect. The rest were sent, so
         // their effect is unknown.

@@ -124,9 +124,10 @@ pub(super) struct Receipt {
 
 impl Drop for Receipt {
     fn drop(&mut self) {
-        let outcome = match self.dropped.load(Ordering::Relaxed) {
-            true => Err(HandlerError::new(ErrorCode::Busy, "the handler queue is full")),
-            false => Ok((Format::Raw, Bytes::new())),
+        let outcome = if self.dropped.load(Ordering::Relaxed) {
+            Err(HandlerError::new(ErrorCode::Busy, "the handler queue is full"))
+        } else {
+            Ok((Format::Raw, Bytes::new()))
         };
         finish(&self.shared, self.reply_to, outcome);
     }

@@ -142,14 +142,16 @@ impl Lane {
             while !has_slot && self.must_wait(&message) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            let entered = match has_slot {
-                true => Some(message),
-                false => self.backlog.push(self.order, &self.queue, message),
+            let entered = if has_slot {
+                Some(message)
+            } else {
+                self.backlog.push(self.order, &self.queue, message)
             };
             let Some(message) = entered else { continue };
-            let (rest, is_current) = match self.begin_unless_slow() {
-                true => (self.start(message, Some(generation)), self.end(generation)),
-                false => (Some(Rest::Waiting(message)), true),
+            let (rest, is_current) = if self.begin_unless_slow() {
+                (self.start(message, Some(generation)), self.end(generation))
+            } else {
+                (Some(Rest::Waiting(message)), true)
             };
             if let Some(rest) = rest {
                 tokio::spawn(Arc::clone(&self).keep_slot(rest));

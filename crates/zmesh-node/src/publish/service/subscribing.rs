@@ -111,9 +111,10 @@ impl Service {
         pattern: &str,
     ) -> Result<u64, SubscribeError> {
         let Subscribing { table, guarded, .. } = &mut *self.subscribing.lock();
-        match table.is_withdrawn(subscription) || !guarded.contains_key(&subscription) {
-            true => Err(SubscribeError::Stopped),
-            false => table.add(subscription, pattern).ok_or(SubscribeError::TooMany),
+        if table.is_withdrawn(subscription) || !guarded.contains_key(&subscription) {
+            Err(SubscribeError::Stopped)
+        } else {
+            table.add(subscription, pattern).ok_or(SubscribeError::TooMany)
         }
     }
 

@@ -82,9 +82,10 @@ impl Client {
         let deadline = self.clock.now() + limit;
         let route = self.route(deadline).await?;
         ClientError::check(belongs_to, route.cluster)?;
-        let (node, applied) = match operation == Operation::Query {
-            true => self.read(&route, bytes, deadline).await?,
-            false => self.request_leader(&route, operation, bytes, deadline).await?,
+        let (node, applied) = if operation == Operation::Query {
+            self.read(&route, bytes, deadline).await?
+        } else {
+            self.request_leader(&route, operation, bytes, deadline).await?
         };
         route.locator.hear_of(applied.term);
         Ok(Answer { node, cluster: route.cluster, applied })

@@ -204,10 +204,13 @@ impl Client {
                         }
                         continue;
                     }
-                    Some(Outcome::Refused(error)) => match attempts.is_uncertain() {
-                        true => ClientError::unknown_by_session(error, id),
-                        false => ClientError::refused_by_session(error),
-                    },
+                    Some(Outcome::Refused(error)) => {
+                        if attempts.is_uncertain() {
+                            ClientError::unknown_by_session(error, id)
+                        } else {
+                            ClientError::refused_by_session(error)
+                        }
+                    }
                     None => ClientError::InvalidAnswer { node },
                 },
             };

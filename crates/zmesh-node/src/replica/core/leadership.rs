@@ -161,14 +161,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Feeds the leader's log state to the slow-disk detector.
     pub(super) fn observe_disk_latency(&mut self) {
         let consensus = &self.consensus;
-        match consensus.role() == Role::Leader {
-            true => self.slow_disk.observe(
+        if consensus.role() == Role::Leader {
+            self.slow_disk.observe(
                 self.now,
                 consensus.last_index(),
                 consensus.commit(),
                 consensus.persisted_index(),
-            ),
-            false => self.slow_disk.follow(),
+            )
+        } else {
+            self.slow_disk.follow()
         }
     }
 

@@ -42,9 +42,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             let applied = Applied { index: 0, term, level: AckLevel::None, response };
             self.answer(operation.ticket.take(), Ok(applied));
         }
-        match self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_clock() {
-            true => self.await_preparation(operation),
-            false => self.queued.push(operation),
+        if self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_clock() {
+            self.await_preparation(operation)
+        } else {
+            self.queued.push(operation)
         }
     }
 
@@ -131,9 +132,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             }
             Err(error) => {
                 for operation in operations {
-                    let error = match error == ProposeError::NotLeader {
-                        true => self.not_leader(),
-                        false => ReplicaError::ProposalsFull,
+                    let error = if error == ProposeError::NotLeader {
+                        self.not_leader()
+                    } else {
+                        ReplicaError::ProposalsFull
                     };
                     self.reject(operation, error);
                 }

@@ -42,8 +42,9 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<String>> {
     let bytes = usize::try_from(file.len()?).unwrap_or(usize::MAX).min(REASON_BYTES_MAX);
     let mut reason = vec![0; bytes];
     file.read_at(&mut reason, 0)?;
-    match reason.is_empty() {
-        true => Ok(Some("it was found to be damaged".to_owned())),
-        false => Ok(Some(String::from_utf8_lossy(&reason).into_owned())),
+    if reason.is_empty() {
+        Ok(Some("it was found to be damaged".to_owned()))
+    } else {
+        Ok(Some(String::from_utf8_lossy(&reason).into_owned()))
     }
 }

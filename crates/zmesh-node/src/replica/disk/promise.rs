@@ -35,10 +35,7 @@ pub(crate) fn begin(disk: &dyn Disk, dir: &Path, promise: Duration) -> io::Resul
 ///
 /// Any disk error. The next start may then honour the previous promise again.
 pub(crate) fn end(disk: &dyn Disk, dir: &Path, promise: Duration) -> io::Result<()> {
-    match read(disk, dir)? > promise {
-        true => write(disk, dir, promise),
-        false => Ok(()),
-    }
+    if read(disk, dir)? > promise { write(disk, dir, promise) } else { Ok(()) }
 }
 
 fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Duration> {

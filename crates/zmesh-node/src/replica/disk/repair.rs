@@ -191,9 +191,10 @@ impl Plan<'_> {
     fn segment(&self, file: &Path, offset: u64, reason: &str) -> Action {
         if let Some(found) = reason.strip_prefix("it was renamed: it is ") {
             let to = file.with_file_name(found);
-            return match self.names.contains(&to) {
-                true => hopeless(file, "another file has its name"),
-                false => Action::Rename { file: file.to_path_buf(), to },
+            return if self.names.contains(&to) {
+                hopeless(file, "another file has its name")
+            } else {
+                Action::Rename { file: file.to_path_buf(), to }
             };
         }
         let segments = self.report.files.iter().filter(|it| it.kind == FileKind::Segment);

@@ -186,9 +186,10 @@ impl Report {
             }
             let bytes = read_only.open(&file, OpenMode::Reading).and_then(|file| file.len());
             let bytes = bytes.unwrap_or(0);
-            let condemned = match name == condemned::FILE {
-                true => condemned::read(read_only.as_ref(), &self.dir)?,
-                false => None,
+            let condemned = if name == condemned::FILE {
+                condemned::read(read_only.as_ref(), &self.dir)?
+            } else {
+                None
             };
             let (kind, content, verdict) = match cluster {
                 _ if condemned.is_some() => {

@@ -50,9 +50,10 @@ impl Worker {
     ) -> Pending<T> {
         let (sender, result) = oneshot::channel();
         let job = move || drop(sender.send(catch_unwind(AssertUnwindSafe(work))));
-        match self.blocks {
-            true => self.submit(Box::new(job)),
-            false => drop(tokio::spawn(async { job() })),
+        if self.blocks {
+            self.submit(Box::new(job));
+        } else {
+            drop(tokio::spawn(async { job() }));
         }
         Pending { result }
     }

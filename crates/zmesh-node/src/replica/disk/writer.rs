@@ -269,10 +269,7 @@ pub(crate) fn spawn_background<T: Send + 'static>(
     blocks: bool,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
-    match blocks {
-        true => tokio::task::spawn_blocking(work),
-        false => tokio::spawn(async { work() }),
-    }
+    if blocks { tokio::task::spawn_blocking(work) } else { tokio::spawn(async { work() }) }
 }
 
 #[cfg(test)]

@@ -130,9 +130,10 @@ impl<M: Machine> Driver<M> {
                 if level < agreed {
                     return Err(ReplicaError::MemberOutdated { node, level, agreed });
                 }
-                match verb == Verb::Replace {
-                    true => MemberChange::Replace { node, former, raft_id },
-                    false => MemberChange::AddLearner { node, raft_id },
+                if verb == Verb::Replace {
+                    MemberChange::Replace { node, former, raft_id }
+                } else {
+                    MemberChange::AddLearner { node, raft_id }
                 }
             }
             Verb::Promote => MemberChange::Promote(node),

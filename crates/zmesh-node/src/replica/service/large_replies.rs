@@ -27,9 +27,10 @@ pub(super) fn encode_if_fits(
     response: Response,
 ) -> Result<Bytes, HandlerError> {
     let is_read = matches!(operation, Operation::ParallelQuery | Operation::Query);
-    match !is_read || fits(node, route, &response) {
-        true => Ok(response.encode()),
-        false => Err(busy(&response)),
+    if !is_read || fits(node, route, &response) {
+        Ok(response.encode())
+    } else {
+        Err(busy(&response))
     }
 }
 

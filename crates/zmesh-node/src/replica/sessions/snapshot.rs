@@ -137,9 +137,10 @@ fn read_names(
         last = index;
         names.keep(Named { id, owner, index, began, response }, limits);
     }
-    match names.forgotten() == forgotten {
-        true => Ok(names),
-        false => Err(InvalidSnapshot::new("command names exceed the limit")),
+    if names.forgotten() == forgotten {
+        Ok(names)
+    } else {
+        Err(InvalidSnapshot::new("command names exceed the limit"))
     }
 }
 

@@ -41,9 +41,10 @@ impl World {
     fn uplink(&mut self, from: &str, to: &str, is_up: bool) {
         for (one, other) in [(from, to), (to, from)] {
             let linked = &mut self.nodes.get_mut(&id(one)).unwrap().linked;
-            match is_up {
-                true => drop(linked.insert(id(other), Side::Outside)),
-                false => drop(linked.remove(&id(other))),
+            if is_up {
+                drop(linked.insert(id(other), Side::Outside))
+            } else {
+                drop(linked.remove(&id(other)))
             }
         }
     }

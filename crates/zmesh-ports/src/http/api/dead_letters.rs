@@ -91,9 +91,10 @@ async fn settle(
     group: &Group,
     offsets: &[u64],
 ) -> Result<Vec<(u64, Outcome)>, GroupError> {
-    let outcomes = match request.method == Method::DELETE {
-        true => group.drop_dead(offsets).await?,
-        false => group.requeue(offsets).await?,
+    let outcomes = if request.method == Method::DELETE {
+        group.drop_dead(offsets).await?
+    } else {
+        group.requeue(offsets).await?
     };
     Ok(offsets.iter().copied().zip(outcomes).collect())
 }

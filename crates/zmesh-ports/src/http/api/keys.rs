@@ -66,9 +66,12 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
         let (prefix, next) = (quoted(&prefix), quoted(next));
         format!("/v1/keys?prefix={prefix}&from={next}&at={at}&limit={limit}&keys_only={keys_only}")
     });
-    let key = |writer: &mut Writer<'_>, (found, attributes): (&Entry, _)| match keys_only {
-        true => writer.json(&with_attributes(found, attributes)),
-        false => writer.valued(with_attributes(found, attributes), &found.value),
+    let key = |writer: &mut Writer<'_>, (found, attributes): (&Entry, _)| {
+        if keys_only {
+            writer.json(&with_attributes(found, attributes))
+        } else {
+            writer.valued(with_attributes(found, attributes), &found.value)
+        }
     };
     let fields = json!({ "revision": page.revision, "next": next.map(|it| request.link(&it)) });
     Ok(response::written(&mesh.replies, |writer| {

@@ -27,9 +27,10 @@ pub(super) async fn one(
 ) -> Result<Response<Body>, Problem> {
     let id = checked(decode_text(id)?.parse().map_err(|_| no_lease())?)?;
     let kv = idempotency::store(mesh, request)?.of_revision(id);
-    Ok(match request.method == Method::DELETE {
-        true => revision_response(kv.revoke(id.number).await?.revision),
-        false => lease_response(StatusCode::OK, &kv, kv.keep_alive(id.number).await?),
+    Ok(if request.method == Method::DELETE {
+        revision_response(kv.revoke(id.number).await?.revision)
+    } else {
+        lease_response(StatusCode::OK, &kv, kv.keep_alive(id.number).await?)
     })
 }
 
@@ -73,10 +74,11 @@ pub(super) async fn lock(
 /// Converts the error of a failed lock request. If the store stopped responding, the request may
 /// already be in the wait queue, so its lease may still acquire the lock later.
 fn lock_error(error: Error) -> Problem {
-    match error.is_retryable() {
-        true => Problem::new(error.code(), Effect::Unknown, error.to_string())
-            .next("retry with the same lease, or revoke the lease"),
-        false => error.into(),
+    if error.is_retryable() {
+        Problem::new(error.code(), Effect::Unknown, error.to_string())
+            .next("retry with the same lease, or revoke the lease")
+    } else {
+        error.into()
     }
 }
 

@@ -76,9 +76,10 @@ pub(super) async fn list(
     let (topic, parameters) = (mesh.log.topic(decode_text(name)?), request.query()?);
     let (after, records) = (parameters.parsed("after")?.unwrap_or(0), parameters.flag("records")?);
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
-    let page = match records {
-        true => topic.scheduled_with_records(after, limit).await?,
-        false => topic.scheduled(after, limit).await?,
+    let page = if records {
+        topic.scheduled_with_records(after, limit).await?
+    } else {
+        topic.scheduled(after, limit).await?
     };
     let next = page.last().map(|last| {
         let (name, after) = (topic.name(), last.id);

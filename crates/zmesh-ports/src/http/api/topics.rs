@@ -117,9 +117,10 @@ async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Prob
     let parameters = request.query()?;
     // Forward trace headers only if all members support record headers. Otherwise they would cause
     // the record to be rejected.
-    let headers = match topic.takes_headers().await? {
-        true => request.forwarded_headers()?,
-        false => request.message_headers()?,
+    let headers = if topic.takes_headers().await? {
+        request.forwarded_headers()?
+    } else {
+        request.message_headers()?
     };
     let records = input::records(request, headers)?;
     if let Some(when) = When::of(request)? {

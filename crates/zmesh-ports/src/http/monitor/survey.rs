@@ -50,9 +50,10 @@ impl Surveyor {
             let is_asked = via.is_none() && queries.len() < ASKED_MAX;
             let sighting =
                 Sighting { node: peer.node, labels: peer.labels, via, answer: Answer::Unavailable };
-            match is_asked {
-                true => drop(queries.spawn(ask(self.node.clone(), sighting))),
-                false => found.push(sighting),
+            if is_asked {
+                drop(queries.spawn(ask(self.node.clone(), sighting)))
+            } else {
+                found.push(sighting)
             }
         }
         found.extend(own.remote.iter().map(|it| Sighting {

@@ -36,9 +36,10 @@ impl Session<'_> {
             // A second `CONNECT` must not pass subscriptions on to another identity.
             let is_other =
                 self.credentials.is_some() && self.node.behalf() != Some(credentials.identity());
-            match is_other || user.zip(credentials.user()).is_some_and(|(it, own)| it != own) {
-                true => Err(Rejection::Invalid),
-                false => self.caller.admit(credentials),
+            if is_other || user.zip(credentials.user()).is_some_and(|(it, own)| it != own) {
+                Err(Rejection::Invalid)
+            } else {
+                self.caller.admit(credentials)
             }
         });
         let credentials = credentials.map_err(|rejection| match rejection {

@@ -68,10 +68,11 @@ prop_compose! {
                 .filter(|_| kind.is_addressed())
                 .map(|ms| Duration::from_millis(ms.into())),
             sent_ms,
-            subject: match kind.is_addressed() {
-                true => Subject::new(&subject).unwrap(),
-                false => Subject::default(),
-            },
+            subject: if kind.is_addressed() {
+Subject::new(&subject).unwrap()
+} else {
+Subject::default()
+},
             payload: payload.into(),
         }
     }

@@ -130,9 +130,10 @@ impl<'de, S: Serializer> Visitor<'de> for Render<'_, S> {
 
     /// Also receives a 32-bit float, as the double of the same value.
     fn visit_f64<E: de::Error>(self, value: f64) -> Result<S::Ok, E> {
-        match value.is_finite() {
-            true => self.to.serialize_f64(value).map_err(E::custom),
-            false => Err(self.place.refuse(format!("JSON cannot express the number {value}"))),
+        if value.is_finite() {
+            self.to.serialize_f64(value).map_err(E::custom)
+        } else {
+            Err(self.place.refuse(format!("JSON cannot express the number {value}")))
         }
     }
 
@@ -299,9 +300,10 @@ struct KeyText(Vec<u8>);
 
 impl io::Write for KeyText {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.0.len() + bytes.len() <= KEY_TEXT_BYTES_MAX {
-            true => self.0.write(bytes),
-            false => Err(io::ErrorKind::OutOfMemory.into()),
+        if self.0.len() + bytes.len() <= KEY_TEXT_BYTES_MAX {
+            self.0.write(bytes)
+        } else {
+            Err(io::ErrorKind::OutOfMemory.into())
         }
     }
 

@@ -81,14 +81,15 @@ impl Gauge {
 /// Logs the limits after a change of the ceiling.
 pub(super) fn report_ceiling(store: &Store) {
     let Limits { bytes_max, history_bytes_max, .. } = store.limits;
-    match store.limits == store.configured {
-        true => tracing::info!("the store's limits fit into the memory of every member"),
-        false => tracing::warn!(
+    if store.limits == store.configured {
+        tracing::info!("the store's limits fit into the memory of every member")
+    } else {
+        tracing::warn!(
             bytes_max,
             history_bytes_max,
             "the store's limits are lowered to fit into the memory of its smallest member; to \
              raise them, give every member more (--memory-max)"
-        ),
+        )
     }
 }
 

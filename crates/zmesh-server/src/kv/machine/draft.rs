@@ -288,9 +288,10 @@ impl<'a> Draft<'a> {
         range: &KeyRange,
         is_reverse: bool,
     ) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_, 'a> {
-        let end = match range.end.is_empty() {
-            true => Bound::Unbounded,
-            false => Bound::Excluded((&range.end[..]).max(&range.start[..])),
+        let end = if range.end.is_empty() {
+            Bound::Unbounded
+        } else {
+            Bound::Excluded((&range.end[..]).max(&range.start[..]))
         };
         let changed = self.changes.range::<[u8], _>((Bound::Included(&range.start[..]), end));
         let changed = directed(changed, is_reverse)

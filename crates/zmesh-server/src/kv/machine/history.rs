@@ -76,9 +76,10 @@ impl Latest {
     pub(super) fn change(&mut self, now: Version, number: u64) -> Event {
         let before = Some(std::mem::replace(&mut self.version, now.clone()));
         let previous = distance(std::mem::replace(&mut self.number, number), number);
-        let mark = match number / BLOCK == self.mark / BLOCK {
-            true => 0,
-            false => distance(std::mem::replace(&mut self.mark, number), number),
+        let mark = if number / BLOCK == self.mark / BLOCK {
+            0
+        } else {
+            distance(std::mem::replace(&mut self.mark, number), number)
         };
         Event { now, before, previous, mark }
     }

@@ -46,9 +46,10 @@ impl Object {
 
     /// Whether the header has anything to say.
     pub(super) fn is_needed(&self) -> bool {
-        match self.is_collection() {
-            true => self.length > 0 || self.kind == Kind::Stream,
-            false => self.expiry.is_some(),
+        if self.is_collection() {
+            self.length > 0 || self.kind == Kind::Stream
+        } else {
+            self.expiry.is_some()
         }
     }
 
@@ -105,9 +106,10 @@ impl<'a> Keyspace<'a> {
 
     /// Writes a header. An empty collection is deleted, unless it is a stream.
     pub(super) fn save(&mut self, object: &Object) {
-        match object.is_needed() {
-            true => self.draft.put(header_row(&object.key), object.encode()),
-            false => self.remove_header(object),
+        if object.is_needed() {
+            self.draft.put(header_row(&object.key), object.encode())
+        } else {
+            self.remove_header(object)
         }
     }
 

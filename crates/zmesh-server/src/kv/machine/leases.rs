@@ -143,10 +143,12 @@ impl Leases {
 
     /// Checks that `more` additional keys can be attached to a lease.
     pub(super) fn check(&self, lease: u64, more: usize) -> Result<(), Failure> {
-        match self.open.contains_key(&lease) {
-            false => Err(Failure::LeaseUnknown { lease }),
-            true if self.keys(lease) + more > LEASE_KEYS_MAX => Err(Failure::LeaseFull),
-            true => Ok(()),
+        if !self.open.contains_key(&lease) {
+            Err(Failure::LeaseUnknown { lease })
+        } else if self.keys(lease) + more > LEASE_KEYS_MAX {
+            Err(Failure::LeaseFull)
+        } else {
+            Ok(())
         }
     }
 

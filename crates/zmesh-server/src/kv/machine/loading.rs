@@ -73,10 +73,7 @@ impl Keyspace<'_> {
     fn save_as(&mut self, mut object: Object, Shape { kind, length, head }: Shape) {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         object.header = Header { kind, length, head, ..object.header };
-        match object.is_needed() {
-            true => self.save(&object),
-            false => self.remove(&object),
-        }
+        if object.is_needed() { self.save(&object) } else { self.remove(&object) }
     }
 }
 

@@ -147,9 +147,10 @@ impl Meter {
         for database in 0..DATABASE_COUNT {
             let stored = KeyRange::between(
                 stored_key(database, start),
-                match end.is_empty() {
-                    true => KeyRange::prefix(stored_key(database, b"")).end,
-                    false => stored_key(database, end),
+                if end.is_empty() {
+                    KeyRange::prefix(stored_key(database, b"")).end
+                } else {
+                    stored_key(database, end)
                 },
             );
             let ranges = string_rows(&stored).into_iter().chain([header_rows(&stored)]);

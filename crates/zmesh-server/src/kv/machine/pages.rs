@@ -62,17 +62,16 @@ impl PageBuilder<'_> {
     /// Adds the next key, or returns false if the page is full.
     fn take(&mut self, found: Found<'_>) -> bool {
         let page = &mut self.page;
-        let size = match self.selection.keys_only {
-            true => found.key.len() + ENTRY_BYTES,
-            false => found.key.len() + found.row.value().len() + ENTRY_BYTES,
+        let size = if self.selection.keys_only {
+            found.key.len() + ENTRY_BYTES
+        } else {
+            found.key.len() + found.row.value().len() + ENTRY_BYTES
         };
-        let is_full = match self.selection.count_only {
-            true => page.matched >= COUNTED_MAX as u64,
-            false => {
-                let is_over =
-                    page.entries.len() >= self.limit || self.bytes + size > self.bytes_max;
-                is_over && !page.entries.is_empty()
-            }
+        let is_full = if self.selection.count_only {
+            page.matched >= COUNTED_MAX as u64
+        } else {
+            let is_over = page.entries.len() >= self.limit || self.bytes + size > self.bytes_max;
+            is_over && !page.entries.is_empty()
         };
         if is_full {
             return false;
@@ -81,9 +80,10 @@ impl PageBuilder<'_> {
         if !self.selection.count_only {
             self.bytes += size;
             self.annotations.extend(found.annotation(page.entries.len()));
-            page.entries.push(match self.selection.keys_only {
-                true => found.entry_without_value(),
-                false => found.entry(),
+            page.entries.push(if self.selection.keys_only {
+                found.entry_without_value()
+            } else {
+                found.entry()
             });
         }
         true

@@ -211,16 +211,15 @@ impl Reader<'_> {
 
     fn view<'a>(&'a self, revision: u64, then: &'a Moment) -> Result<View<'a>, Failure> {
         let KvMachine { store: current, pins, .. } = self.machine;
-        let view = match revision == 0 || (revision == current.revision && self.as_of == 0) {
-            true => self.machine.view(self.moment),
-            false => {
-                let store = pins.reader(current, revision);
-                View {
-                    store,
-                    revision: store.readable(revision)?,
-                    moment: Some(then),
-                    has_headers: true,
-                }
+        let view = if revision == 0 || (revision == current.revision && self.as_of == 0) {
+            self.machine.view(self.moment)
+        } else {
+            let store = pins.reader(current, revision);
+            View {
+                store,
+                revision: store.readable(revision)?,
+                moment: Some(then),
+                has_headers: true,
             }
         };
         Ok(View { moment: view.moment.filter(|_| self.lens == Lens::Keys), ..view })

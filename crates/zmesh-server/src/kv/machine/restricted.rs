@@ -37,9 +37,10 @@ impl KvMachine {
             0 => keys.peek().is_some(),
             owner => owner == restriction.owner,
         };
-        match is_own && keys.all(|key| restriction.writable.contains(name(key))) {
-            true => Ok(()),
-            false => Err(denied(Failure::LeaseUnknown { lease })),
+        if is_own && keys.all(|key| restriction.writable.contains(name(key))) {
+            Ok(())
+        } else {
+            Err(denied(Failure::LeaseUnknown { lease }))
         }
     }
 

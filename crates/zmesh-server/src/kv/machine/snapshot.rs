@@ -190,10 +190,7 @@ fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), In
                 attach(&mut machine.leases, &last)?;
             }
         }
-        match is_change {
-            true => changes.push(version),
-            false => store.restore_base(version),
-        }
+        if is_change { changes.push(version) } else { store.restore_base(version) }
     }
     last.map_or(Ok(()), |last| attach(&mut machine.leases, &last))?;
     // A stable sort keeps the changes of one revision in key order.

@@ -255,9 +255,10 @@ impl Store {
             self.live_bytes -= before.charge();
             self.count_past(before);
         }
-        match event.now.is_clear() {
-            true => self.count_past(&event.now),
-            false => self.live_bytes += event.now.charge(),
+        if event.now.is_clear() {
+            self.count_past(&event.now);
+        } else {
+            self.live_bytes += event.now.charge();
         }
         self.events.push(event);
     }
@@ -350,9 +351,10 @@ impl Store {
     /// exist.
     pub(super) fn replay(&mut self, version: Version) -> bool {
         let made = version.clone();
-        let event = match version.is_clear() {
-            true => self.clear(version.key(), |_| made),
-            false => Some(self.put(version.key(), |_| made)),
+        let event = if version.is_clear() {
+            self.clear(version.key(), |_| made)
+        } else {
+            Some(self.put(version.key(), |_| made))
         };
         let has_existed = event.is_some();
         let event = event.unwrap_or_else(|| self.trace(version));

@@ -82,9 +82,10 @@ fn list(machine: &KvMachine, selection: &Selection) -> Result<Vec<Entry>, Error>
         assert_eq!(matched, entries.len() as u64);
         all.extend(entries);
         let Some(next) = next else { return Ok(all) };
-        selection.range = match selection.is_reverse {
-            true => KeyRange::between(selection.range.start, [&next[..], &[0]].concat()),
-            false => KeyRange::between(next, selection.range.end),
+        selection.range = if selection.is_reverse {
+            KeyRange::between(selection.range.start, [&next[..], &[0]].concat())
+        } else {
+            KeyRange::between(next, selection.range.end)
         };
     }
 }

@@ -76,9 +76,10 @@ impl<'a> Transactor<'a> {
         let (store, stamp) = (self.before.store, Stamp::new(self.revision, self.keys.moment.time));
         let of_outputs = outputs.map(|it| it.write(&mut self.keys.draft, stamp, unmet.is_none()));
         let priority = steps.iter().map(priority).chain(of_outputs).min().unwrap_or_default();
-        let fits = match self.is_logical() {
-            true => self.keys.make_fit(0, priority),
-            false => self.keys.draft.fits_quota(),
+        let fits = if self.is_logical() {
+            self.keys.make_fit(0, priority)
+        } else {
+            self.keys.draft.fits_quota()
         };
         if !fits {
             let failure = Failure::Quota { bytes_max: store.limits.bytes_max };
@@ -130,9 +131,10 @@ impl<'a> Transactor<'a> {
                     self.leases.check(lease, self.keys.draft.changes.len() + 1)?;
                 }
                 self.named.push(key.clone());
-                match self.is_logical() {
-                    true => self.keys.set_leased(key, value.clone(), lease),
-                    false => self.keys.draft.put_leased(key.clone(), value.clone(), lease),
+                if self.is_logical() {
+                    self.keys.set_leased(key, value.clone(), lease);
+                } else {
+                    self.keys.draft.put_leased(key.clone(), value.clone(), lease);
                 }
                 StepResult::Set { previous }
             }
@@ -215,9 +217,12 @@ impl<'a> Transactor<'a> {
 
     /// The keys in a range that the transaction has changed so far, in order.
     fn changed(&self, range: &KeyRange) -> Vec<Bytes> {
-        let keys = self.keys.draft.changes.keys().filter_map(|row| match self.is_logical() {
-            true => Row::of(row).key().map(|key| row.slice_ref(key)),
-            false => Some(row.clone()),
+        let keys = self.keys.draft.changes.keys().filter_map(|row| {
+            if self.is_logical() {
+                Row::of(row).key().map(|key| row.slice_ref(key))
+            } else {
+                Some(row.clone())
+            }
         });
         let mut keys: Vec<Bytes> = keys.filter(|key| range.contains(key)).collect();
         keys.sort_unstable();
@@ -244,9 +249,8 @@ impl<'a> Transactor<'a> {
                 page.entries.extend(now);
             }
         }
-        page.entries.sort_by(|left, right| match selection.is_reverse {
-            true => right.key.cmp(&left.key),
-            false => left.key.cmp(&right.key),
+        page.entries.sort_by(|left, right| {
+            if selection.is_reverse { right.key.cmp(&left.key) } else { left.key.cmp(&right.key) }
         });
         let bytes = page.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
         self.count(bytes)?;
@@ -265,9 +269,10 @@ impl<'a> Transactor<'a> {
     }
 
     fn find(&mut self, key: &Bytes) -> Option<Object> {
-        match self.is_logical() {
-            true => self.keys.find(key),
-            false => self.keys.draft.has(key).then(|| Object::string(key)),
+        if self.is_logical() {
+            self.keys.find(key)
+        } else {
+            self.keys.draft.has(key).then(|| Object::string(key))
         }
     }
 
@@ -276,10 +281,12 @@ impl<'a> Transactor<'a> {
         let object = self.find(key)?;
         let row = if object.is_collection() { header_row(key) } else { key.clone() };
         let (draft, stored) = (&self.keys.draft, self.before.store.get(&row));
-        let value = match object.is_collection() {
-            _ if !wants_value => Bytes::new(),
-            true => object.kind.describe(object.length as u64),
-            false => Bytes::copy_from_slice(draft.get(&row)?),
+        let value = if !wants_value {
+            Bytes::new()
+        } else if object.is_collection() {
+            object.kind.describe(object.length as u64)
+        } else {
+            Bytes::copy_from_slice(draft.get(&row)?)
         };
         let Some(new) = draft.changes.get(&row).and_then(Option::as_ref) else {
             return Some(Entry {
@@ -305,13 +312,16 @@ impl<'a> Transactor<'a> {
 /// How much of the reserve a step may use. Steps that take no space do not restrict the others.
 fn priority(step: &Step) -> Priority {
     match step {
-        Step::Operation(Operation::Set { key, value, lease, .. }) => match is_note(key) {
-            false if is_of_system(key) => Priority::Lock,
-            is_note if (is_note || lease.is_some()) && value.len() <= LEASED_BYTES_MAX => {
+        Step::Operation(Operation::Set { key, value, lease, .. }) => {
+            let is_note = is_note(key);
+            if !is_note && is_of_system(key) {
+                Priority::Lock
+            } else if (is_note || lease.is_some()) && value.len() <= LEASED_BYTES_MAX {
                 Priority::Leased
+            } else {
+                Priority::Ordinary
             }
-            _ => Priority::Ordinary,
-        },
+        }
         Step::Expire { .. } => Priority::Transient,
         Step::Operation(Operation::Add { .. }) | Step::Patch { .. } | Step::Stage { .. } => {
             Priority::Ordinary

@@ -85,9 +85,10 @@ impl KvMachine {
 
     pub(super) fn next_work(&self, after: u64) -> Option<u64> {
         let needs_first_tick = !self.has_clock() && self.index.headers > 0;
-        match after == 0 && (self.index.garbage > 0 || needs_first_tick) {
-            true => Some(1),
-            false => self.index.timers.next(after),
+        if after == 0 && (self.index.garbage > 0 || needs_first_tick) {
+            Some(1)
+        } else {
+            self.index.timers.next(after)
         }
     }
 

@@ -80,9 +80,10 @@ impl<'a> View<'a> {
     }
 
     fn row(&self, name: &[u8]) -> Option<&'a Version> {
-        match self.revision == self.store.revision {
-            true => self.store.get(name),
-            false => self.store.get_at(name, self.revision),
+        if self.revision == self.store.revision {
+            self.store.get(name)
+        } else {
+            self.store.get_at(name, self.revision)
         }
     }
 

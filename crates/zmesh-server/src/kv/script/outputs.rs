@@ -130,9 +130,10 @@ impl Output {
             Self::Append { topic, must_exist, record } => {
                 let (topic, record) = (log.topic(topic), record.clone());
                 let topic = if *must_exist { topic.existing() } else { topic };
-                match is_then {
-                    true => txn.then_append(&topic, record),
-                    false => txn.otherwise_append(&topic, record),
+                if is_then {
+                    txn.then_append(&topic, record)
+                } else {
+                    txn.otherwise_append(&topic, record)
                 }
             }
             Self::Ack { topic, group, receipt } => {

@@ -44,9 +44,10 @@ impl Groups {
         group
             .dead
             .extend(dead.iter().map(|it| (it.offset, tried(it.tries.min(options.tries_max)))));
-        match policy.ordered_by_key {
-            true => group.order = Some(Order::placed(group.dead.keys().copied(), open, &keys)),
-            false => group.available.extend(open.into_iter().map(|offset| (offset, tried(0)))),
+        if policy.ordered_by_key {
+            group.order = Some(Order::placed(group.dead.keys().copied(), open, &keys));
+        } else {
+            group.available.extend(open.into_iter().map(|offset| (offset, tried(0))));
         }
         group.deliveries = u64::from(!group.dead.is_empty() || !group.available.is_empty());
         self.groups.insert(name, Arc::new(group));

@@ -72,9 +72,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
         return Err(InvalidSnapshot::new("inconsistent consumer group state"));
     }
     let groups = groups.into_iter().map(|(name, group)| (name, Arc::new(group))).collect();
-    match version == version_of(&groups) {
-        true => Ok(groups),
-        false => Err(InvalidSnapshot::new("the consumer group version does not match the content")),
+    if version == version_of(&groups) {
+        Ok(groups)
+    } else {
+        Err(InvalidSnapshot::new("the consumer group version does not match the content"))
     }
 }
 

@@ -236,59 +236,60 @@ mod tests {
     }
 
     proptest! {
-        /// The index behaves as a queue across chunk boundaries, and changes do not affect clones.
-        #[test]
-        fn points_are_a_queue(steps in prop::collection::vec((0_usize..700, 0_usize..700), 1..6)) {
-            let (mut points, mut model) = (Points::default(), VecDeque::new());
-            let mut next = 0;
-            for (pushed, popped) in steps {
-                for _ in 0..pushed {
-                    points.push(point(next));
-                    model.push_back(point(next));
-                    next += 1;
-                }
-                let (copy, before) = (points.clone(), model.clone());
-                for _ in 0..popped {
-                    prop_assert_eq!(points.pop_front(), model.pop_front());
-                }
-                if let (Some(last), Some(expected)) = (points.last_mut(), model.back_mut()) {
-                    (last.span, expected.span) = (9, 9);
-                }
-                let half = next / 2;
-                let older = model.iter().filter(|point| point.offset < half).count();
-                prop_assert_eq!(points.partition(|point| point.offset < half), older);
-                for _ in 0..pushed / 3 {
-                    let Some(swept) = points.sweep() else { break };
-                    let position = points.swept();
-                    prop_assert_eq!(Some(&swept), model.get(position));
-                    if swept.offset % 3 == 0 {
-                        // Compaction removed all of its records.
-                        model.remove(position);
-                    } else {
-                        model[position].span = 5;
-                        points.push_swept(Point { span: 5, ..swept });
+            /// The index behaves as a queue across chunk boundaries, and changes do not affect clones.
+            #[test]
+            fn points_are_a_queue(steps in prop::collection::vec((0_usize..700, 0_usize..700), 1..6)) {
+                let (mut points, mut model) = (Points::default(), VecDeque::new());
+                let mut next = 0;
+                for (pushed, popped) in steps {
+                    for _ in 0..pushed {
+                        points.push(point(next));
+                        model.push_back(point(next));
+                        next += 1;
                     }
-                    points.settle();
-                }
-                prop_assert!(points.iter().eq(model.iter()));
-                prop_assert!(copy.iter().eq(before.iter()), "a clone was modified");
-                prop_assert_eq!(points.len(), model.len());
-                prop_assert_eq!(points.front(), model.front());
-                prop_assert_eq!(points.last(), model.back());
-                for at in [0, model.len() / 2, model.len()] {
-                    prop_assert_eq!(points.at(at), model.get(at));
-                }
-                let floor = points.iter().map(|point| point.index).min();
-                prop_assert_eq!(points.floor(), floor);
-                let mut rebuilt = Points::default();
-                for (position, point) in model.iter().enumerate() {
-                    match position < points.swept() {
-                        true => rebuilt.push_swept(*point),
-                        false => rebuilt.push(*point),
+                    let (copy, before) = (points.clone(), model.clone());
+                    for _ in 0..popped {
+                        prop_assert_eq!(points.pop_front(), model.pop_front());
                     }
+                    if let (Some(last), Some(expected)) = (points.last_mut(), model.back_mut()) {
+                        (last.span, expected.span) = (9, 9);
+                    }
+                    let half = next / 2;
+                    let older = model.iter().filter(|point| point.offset < half).count();
+                    prop_assert_eq!(points.partition(|point| point.offset < half), older);
+                    for _ in 0..pushed / 3 {
+                        let Some(swept) = points.sweep() else { break };
+                        let position = points.swept();
+                        prop_assert_eq!(Some(&swept), model.get(position));
+                        if swept.offset % 3 == 0 {
+                            // Compaction removed all of its records.
+                            model.remove(position);
+                        } else {
+                            model[position].span = 5;
+                            points.push_swept(Point { span: 5, ..swept });
+                        }
+                        points.settle();
+                    }
+                    prop_assert!(points.iter().eq(model.iter()));
+                    prop_assert!(copy.iter().eq(before.iter()), "a clone was modified");
+                    prop_assert_eq!(points.len(), model.len());
+                    prop_assert_eq!(points.front(), model.front());
+                    prop_assert_eq!(points.last(), model.back());
+                    for at in [0, model.len() / 2, model.len()] {
+                        prop_assert_eq!(points.at(at), model.get(at));
+                    }
+                    let floor = points.iter().map(|point| point.index).min();
+                    prop_assert_eq!(points.floor(), floor);
+                    let mut rebuilt = Points::default();
+                    for (position, point) in model.iter().enumerate() {
+                        if position < points.swept() {
+    rebuilt.push_swept(*point)
+    } else {
+    rebuilt.push(*point)
+    }
+                    }
+                    prop_assert_eq!(&rebuilt, &points);
                 }
-                prop_assert_eq!(&rebuilt, &points);
             }
         }
-    }
 }

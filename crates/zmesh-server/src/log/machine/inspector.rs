@@ -80,10 +80,13 @@ impl Inspector for LogInspector {
             match query {
                 ScheduleQuery::Counts { .. } => return Ok(Some(filtered(inspection, bytes))),
                 ScheduleQuery::Due { .. } => upkeep(inspection),
-                ScheduleQuery::List { topic, with_records, .. } => match with_records {
-                    true => inspection.require(Consume, &topic),
-                    false => require_any(inspection, &topic),
-                },
+                ScheduleQuery::List { topic, with_records, .. } => {
+                    if with_records {
+                        inspection.require(Consume, &topic)
+                    } else {
+                        require_any(inspection, &topic)
+                    }
+                }
             }
         } else {
             match Query::decode_with_headers(bytes).map(|(query, _)| query) {

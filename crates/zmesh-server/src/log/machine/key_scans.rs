@@ -117,9 +117,10 @@ impl LogMachine {
 
     /// Records whether a consumer group of this topic needs a scan. `name` is the stored name.
     pub(super) fn update_key_scans(&mut self, name: &Bytes) {
-        match self.topics.get(name).is_some_and(|topic| topic.key_scans().next().is_some()) {
-            true => self.key_scans.insert(name.clone()),
-            false => self.key_scans.remove(name),
+        if self.topics.get(name).is_some_and(|topic| topic.key_scans().next().is_some()) {
+            self.key_scans.insert(name.clone())
+        } else {
+            self.key_scans.remove(name)
         };
     }
 }

@@ -237,14 +237,14 @@ impl LogMachine {
         let is_held = self.is_held(name);
         let (is_new, is_set) = self.with(name, |topic| {
             let is_new = !topic.groups.contains(&position.name);
-            let may_set = match is_new {
-                true => !is_full,
-                false if topic.is_mirror() => {
-                    topic.copied.groups.contains(&position.name)
-                        || topic.groups.is_unused(&position.name)
-                }
+            let may_set = if is_new {
+                !is_full
+            } else if topic.is_mirror() {
+                topic.copied.groups.contains(&position.name)
+                    || topic.groups.is_unused(&position.name)
+            } else {
                 // Consumers that are waiting join again.
-                false => is_held || !topic.groups.has_delivered(&position.name),
+                is_held || !topic.groups.has_delivered(&position.name)
             };
             let is_set = may_set && topic.groups.place(index, topic.bounds(), position);
             if is_set && topic.is_mirror() {

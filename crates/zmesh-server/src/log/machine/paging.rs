@@ -76,9 +76,8 @@ impl LogMachine {
     pub(super) fn page(&mut self, index: u64, paging: &Paging) -> Changed {
         let Paging { is_in, topic: name, id, points } = paging;
         self.topics.get(name).filter(|topic| topic.id == *id).ok_or(Refusal::TopicUnknown)?;
-        let is_done = self.with(name, |topic| match is_in {
-            true => topic.page_in(points),
-            false => topic.points.page_out(points, index),
+        let is_done = self.with(name, |topic| {
+            if is_in { topic.page_in(points) } else { topic.points.page_out(points, index) }
         })?;
         self.extent.thin();
         if is_done { Ok(Answer::Done) } else { Err(Refusal::Invalid) }

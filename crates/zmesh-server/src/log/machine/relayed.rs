@@ -217,9 +217,10 @@ impl Relayed {
             Some(Reply::Number(offsets[at].1))
         };
         // A transaction's records precede the feed's records of the same revision.
-        match self.through(topic, source) < sequence(revision, 0) {
-            true => Reply::Pending,
-            false => self.recent.iter().rev().find_map(find).unwrap_or(Reply::Unknown),
+        if self.through(topic, source) < sequence(revision, 0) {
+            Reply::Pending
+        } else {
+            self.recent.iter().rev().find_map(find).unwrap_or(Reply::Unknown)
         }
     }
 

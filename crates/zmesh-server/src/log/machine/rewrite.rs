@@ -65,9 +65,10 @@ impl<'a> Relocation<'a> {
             let free = SCHEDULED_BYTES.saturating_sub(self.out.len());
             let records = || topic.schedule.unswept().copied();
             let fits = |(_, first): (u64, Pending)| first.bytes as usize <= free;
-            let items = match self.out.is_empty() || records().next().is_some_and(fits) {
-                true => self.payloads.read(records(), free)?,
-                false => Vec::new(),
+            let items = if self.out.is_empty() || records().next().is_some_and(fits) {
+                self.payloads.read(records(), free)?
+            } else {
+                Vec::new()
             };
             release::put_part(&mut self.out, name, topic.id, &items);
             self.is_full = records().nth(items.len()).is_some();

@@ -63,9 +63,10 @@ impl Schedules {
     }
 
     fn check_capacity(&self, more: usize) -> Result<(), Refusal> {
-        match self.count + more as u64 <= SCHEDULED_MAX {
-            true => Ok(()),
-            false => Err(Refusal::ScheduleFull { limit: SCHEDULED_MAX }),
+        if self.count + more as u64 <= SCHEDULED_MAX {
+            Ok(())
+        } else {
+            Err(Refusal::ScheduleFull { limit: SCHEDULED_MAX })
         }
     }
 }
@@ -116,9 +117,10 @@ impl LogMachine {
             None => (name, None, false),
         };
         self.timers.set(Timer::Scheduled(name.clone()), due.filter(|_| !is_due));
-        match is_due {
-            true => self.schedules.due.insert(name.clone()),
-            false => self.schedules.due.remove(name),
+        if is_due {
+            self.schedules.due.insert(name.clone())
+        } else {
+            self.schedules.due.remove(name)
         };
     }
 
@@ -200,9 +202,10 @@ impl LogMachine {
             Due::After(delay) => delay,
             Due::At(time) => time.saturating_add(self.time.ahead).saturating_sub(now),
         };
-        match u128::from(delay) <= SCHEDULE_DELAY_MAX.as_millis() {
-            true => Ok(now + delay),
-            false => Err(Refusal::ScheduleTooFar),
+        if u128::from(delay) <= SCHEDULE_DELAY_MAX.as_millis() {
+            Ok(now + delay)
+        } else {
+            Err(Refusal::ScheduleTooFar)
         }
     }
 

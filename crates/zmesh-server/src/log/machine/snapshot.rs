@@ -184,9 +184,10 @@ fn read_topic(input: &mut Input<'_>, clock: u32, position: u64) -> Result<Topic,
     let mut last = None;
     for position in 0..points {
         let point = read_point(input, &mut topic, last.filter(|_| position != swept), last)?;
-        match position < swept {
-            true => topic.points.push_swept(point),
-            false => topic.points.push(point),
+        if position < swept {
+            topic.points.push_swept(point);
+        } else {
+            topic.points.push(point);
         }
         last = Some(point);
     }

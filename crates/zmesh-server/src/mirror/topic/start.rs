@@ -104,9 +104,10 @@ pub(in crate::mirror) async fn check_can_begin(
     is_in_use: bool,
 ) -> Result<(), MirrorError> {
     target::view(&target::topic(&mirror.source, name)).await?.ok_or_else(|| missing(mirror))?;
-    match is_in_use && !target::gains_controls(&target::topic(&mirror.target, name)).await? {
-        true => Err(MirrorError::CannotSetAside(mirror.what.clone())),
-        false => Ok(()),
+    if is_in_use && !target::gains_controls(&target::topic(&mirror.target, name)).await? {
+        Err(MirrorError::CannotSetAside(mirror.what.clone()))
+    } else {
+        Ok(())
     }
 }
 
@@ -124,9 +125,10 @@ pub(super) fn missing(mirror: &Mirror) -> MirrorError {
 
 fn other_source(mirror: &Mirror, former: Bookmark, present: Bookmark) -> MirrorError {
     let [former, present] = [former, present].map(|bookmark| bookmark.to_string());
-    let reason = match checkpoint::cluster_of(&former) == checkpoint::cluster_of(&present) {
-        true => "the source's topic was deleted and recreated",
-        false => "the source is another cluster",
+    let reason = if checkpoint::cluster_of(&former) == checkpoint::cluster_of(&present) {
+        "the source's topic was deleted and recreated"
+    } else {
+        "the source is another cluster"
     };
     MirrorError::OtherSource { what: mirror.what.clone(), reason: reason.to_owned() }
 }

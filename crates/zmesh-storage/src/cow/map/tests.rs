@@ -53,9 +53,10 @@ fn compare<K: Clone + fmt::Debug + SortKey>(
         let is_within = |key: &&K| RangeBounds::<K>::contains::<K>(&bounds, key);
         let mut expected = model.keys().filter(is_within).peekable();
         while expected.peek().is_some() {
-            match rng.bool() {
-                true => assert_eq!(found.next(), expected.next()),
-                false => assert_eq!(found.next_back(), expected.next_back()),
+            if rng.bool() {
+                assert_eq!(found.next(), expected.next())
+            } else {
+                assert_eq!(found.next_back(), expected.next_back())
             }
         }
         assert_eq!((found.next(), found.next_back()), (None, None));
@@ -71,9 +72,10 @@ fn exercise<K: Clone + fmt::Debug + SortKey>(seed: u64, count: u64, key_of: fn(u
         let order = rng.usize(..3);
         for step in 0..count {
             let key = key_of([step, count - 1 - step, rng.u64(..count)][order]);
-            match rng.u8(..10) < inserts {
-                true => assert_eq!(map.insert(key.clone(), step), model.insert(key, step)),
-                false => assert_eq!(map.remove(&key), model.remove_entry(&key)),
+            if rng.u8(..10) < inserts {
+                assert_eq!(map.insert(key.clone(), step), model.insert(key, step));
+            } else {
+                assert_eq!(map.remove(&key), model.remove_entry(&key));
             }
             let key = key_of(rng.u64(..count));
             map.get_mut(&key).into_iter().chain(model.get_mut(&key)).for_each(|it| *it += 1);

@@ -285,10 +285,13 @@ impl Link {
         }
         let endpoint = match &mut self.target {
             Target::Fixed(endpoint) => Some(endpoint.clone()),
-            Target::Inproc(watch) => match watch.is_bound() {
-                true => None,
-                false => return Step::Idle,
-            },
+            Target::Inproc(watch) => {
+                if watch.is_bound() {
+                    None
+                } else {
+                    return Step::Idle;
+                }
+            }
             Target::Named { host, port, candidates, resolving } => {
                 match next_candidate(host, *port, candidates, resolving, &mut cx) {
                     Poll::Pending => return Step::Idle,

@@ -87,10 +87,11 @@ impl Receiver {
             self.record_drop("no body");
             return Received::Dropped;
         }
-        let key = match keys {
+        let key = if keys {
             // The user id that the ZAP handler returned for this connection.
-            true => body.gets("User-Id").and_then(|key| key.parse().ok()),
-            false => None,
+            body.gets("User-Id").and_then(|key| key.parse().ok())
+        } else {
+            None
         };
         self.check(router, body, routing_id).map_or(Received::Dropped, |(body, routing_id)| {
             Received::Message((routing_id, key, body))
@@ -140,9 +141,10 @@ impl Receiver {
 }
 
 fn into_bytes(body: ::zmq::Message) -> Bytes {
-    match body.len() < ZERO_COPY_BYTES {
-        true => Bytes::copy_from_slice(&body),
-        false => Bytes::from_owner(Body(body)),
+    if body.len() < ZERO_COPY_BYTES {
+        Bytes::copy_from_slice(&body)
+    } else {
+        Bytes::from_owner(Body(body))
     }
 }
 

@@ -75,13 +75,12 @@ impl Zap {
             return Err("CURVE only");
         }
         let key = PublicKey::from_bytes(key).map_err(|_| "not a key")?;
-        match self.allowed.admits(&key) {
-            true => Ok(key),
-            false => {
-                let address = String::from_utf8_lossy(address);
-                self.refusals.of_key(&address, key, &self.allowed);
-                Err("the key is not allowed")
-            }
+        if self.allowed.admits(&key) {
+            Ok(key)
+        } else {
+            let address = String::from_utf8_lossy(address);
+            self.refusals.of_key(&address, key, &self.allowed);
+            Err("the key is not allowed")
         }
     }
 }

@@ -197,9 +197,10 @@ async fn connect(address: &Address, candidates: &mut Candidates) -> io::Result<S
 /// A human-readable reason for a failed connection attempt.
 fn cause(error: &io::Error) -> String {
     let is_refused = [io::ErrorKind::ConnectionRefused, io::ErrorKind::NotFound];
-    match is_refused.contains(&error.kind()) {
-        true => "nothing is listening (connection refused)".to_owned(),
-        false => error.to_string(),
+    if is_refused.contains(&error.kind()) {
+        "nothing is listening (connection refused)".to_owned()
+    } else {
+        error.to_string()
     }
 }
 
@@ -209,9 +210,10 @@ pub(super) fn permanent_failure(
     encrypted: bool,
     handshake_closes: u32,
 ) -> Option<&'static str> {
-    let wrong_peer = match encrypted {
-        true => "the peer did not prove the key in the address",
-        false => "the peer uses another protocol, or requires a key: HOST:PORT#KEY",
+    let wrong_peer = if encrypted {
+        "the peer did not prove the key in the address"
+    } else {
+        "the peer uses another protocol, or requires a key: HOST:PORT#KEY"
     };
     match loss {
         Loss::Wire(WireError::Refused) if encrypted => Some("the peer does not allow our key"),

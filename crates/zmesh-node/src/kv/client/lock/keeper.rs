@@ -117,9 +117,10 @@ impl Keeper {
 
     /// How long the lock remains held without another renewal.
     pub(super) fn time_left(&self) -> Duration {
-        match self.claim.node().has_reached(Phase::Stopped) {
-            true => Duration::ZERO,
-            false => self.claim.held.until().saturating_since(self.clock.now()),
+        if self.claim.node().has_reached(Phase::Stopped) {
+            Duration::ZERO
+        } else {
+            self.claim.held.until().saturating_since(self.clock.now())
         }
     }
 

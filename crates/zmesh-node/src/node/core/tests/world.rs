@@ -268,9 +268,10 @@ impl World {
     fn flush(&mut self, node: usize) -> bool {
         let mut busy = false;
         while let Some(outbound) = self.nodes[node].core.poll_send() {
-            let result = match self.nodes[node].full {
-                true => Err(SendError::Full),
-                false => self.transmit(node, outbound.route, &outbound.frame),
+            let result = if self.nodes[node].full {
+                Err(SendError::Full)
+            } else {
+                self.transmit(node, outbound.route, &outbound.frame)
             };
             busy |= result != Err(SendError::Full);
             self.nodes[node].core.sent(self.now, outbound, result);

@@ -70,9 +70,12 @@ impl SnapshotError {
 
     /// The error for a failed read; a file that ends too early is damaged.
     pub(crate) fn read(file: &Path, offset: u64) -> impl Fn(io::Error) -> Self {
-        move |source| match source.kind() == io::ErrorKind::UnexpectedEof {
-            true => Self::corrupt(file, offset, "it is truncated"),
-            false => Self::io("read", file)(source),
+        move |source| {
+            if source.kind() == io::ErrorKind::UnexpectedEof {
+                Self::corrupt(file, offset, "it is truncated")
+            } else {
+                Self::io("read", file)(source)
+            }
         }
     }
 

@@ -45,14 +45,16 @@ impl<'a> Draft<'a> {
             loop {
                 let (row, value) = rows.next()?;
                 let Some(trim) = self.trim_over(row) else {
-                    match self.is_trimmed_member(row, value) {
-                        true => continue,
-                        false => return Some((row, value)),
+                    if self.is_trimmed_member(row, value) {
+                        continue;
+                    } else {
+                        return Some((row, value));
                     }
                 };
-                match is_reverse {
-                    true => rest.end = trim.rows().start,
-                    false => rest.start = trim.rows().end,
+                if is_reverse {
+                    rest.end = trim.rows().start;
+                } else {
+                    rest.start = trim.rows().end;
                 }
                 rows = self.stored_range(rest, is_reverse);
             }

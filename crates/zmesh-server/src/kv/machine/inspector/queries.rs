@@ -48,9 +48,10 @@ impl Check<'_, '_> {
             (Query::Events(events), Lens::Keys) => self.filter(&events.range),
             (Query::Events(events), Lens::Rows) => {
                 // Redis ports watch these for blocked commands and keyspace notifications.
-                match [HEADERS, NOTIFICATIONS].iter().any(|it| strip(it, &events.range).is_some()) {
-                    true => self.filter(&KeyRange::all()),
-                    false => self.rows(&events.range),
+                if [HEADERS, NOTIFICATIONS].iter().any(|it| strip(it, &events.range).is_some()) {
+                    self.filter(&KeyRange::all())
+                } else {
+                    self.rows(&events.range)
                 }
             }
             (Query::Events(events), Lens::RowsOfKeys) => {
@@ -64,9 +65,10 @@ impl Check<'_, '_> {
             (Query::List(selection), Lens::Keys) => self.filter(&selection.range),
             (Query::List(selection), Lens::Rows | Lens::RowsOfKeys) => {
                 // Only the state tells to which key an element belongs.
-                match [ELEMENTS, TRIMS].iter().any(|it| strip(it, &selection.range).is_some()) {
-                    true => self.filter(&KeyRange::all()),
-                    false => self.rows(&selection.range),
+                if [ELEMENTS, TRIMS].iter().any(|it| strip(it, &selection.range).is_some()) {
+                    self.filter(&KeyRange::all())
+                } else {
+                    self.rows(&selection.range)
                 }
             }
             (Query::State, _) => Ok(()),

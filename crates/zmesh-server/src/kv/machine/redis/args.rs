@@ -30,9 +30,10 @@ impl<'a> Args<'a> {
     /// Checks the number of words, including the name. A negative `arity` is a minimum.
     pub fn check_arity(&self, arity: i8) -> Answer<()> {
         let wanted = usize::from(arity.unsigned_abs());
-        match self.all.len() == wanted || arity < 0 && self.all.len() > wanted {
-            true => Ok(()),
-            false => Err(self.wrong_number()),
+        if self.all.len() == wanted || arity < 0 && self.all.len() > wanted {
+            Ok(())
+        } else {
+            Err(self.wrong_number())
         }
     }
 

@@ -172,9 +172,10 @@ impl Outcome {
             }),
             _ => return Err(Malformed),
         };
-        let (published, lookups) = match input.is_empty() {
-            true => Default::default(),
-            false => (input.list(words)?, [input.u32()?, input.u32()?]),
+        let (published, lookups) = if input.is_empty() {
+            Default::default()
+        } else {
+            (input.list(words)?, [input.u32()?, input.u32()?])
         };
         input.end().map(|()| Self { replies, numbered, end, published, lookups })
     }

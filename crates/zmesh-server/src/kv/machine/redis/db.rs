@@ -73,13 +73,12 @@ impl<'a> Db<'a> {
 
     /// Fails if a limit was reached, or the changes since `mark` do not fit.
     pub(super) fn check(&mut self, mark: usize) -> Answer<()> {
-        let fits = match self.draft.has_clock {
+        let fits = if self.draft.has_clock {
             // Eviction uses stored names.
-            true => {
-                self.draft.limit().is_some()
-                    || self.within(0, |db| db.keyspace.make_fit(mark, db.priority))
-            }
-            false => self.draft.fits_quota(),
+            self.draft.limit().is_some()
+                || self.within(0, |db| db.keyspace.make_fit(mark, db.priority))
+        } else {
+            self.draft.fits_quota()
         };
         if !fits {
             self.draft.fail(Limit::Full);
@@ -278,9 +277,10 @@ impl<'a> Db<'a> {
 
 /// The rows that are `prefix` followed by a suffix in `range`.
 pub(super) fn prefixed(prefix: &Bytes, range: &KeyRange) -> KeyRange {
-    let end = match range.end.is_empty() {
-        true => KeyRange::prefix(prefix.clone()).end,
-        false => [&prefix[..], &range.end].concat().into(),
+    let end = if range.end.is_empty() {
+        KeyRange::prefix(prefix.clone()).end
+    } else {
+        [&prefix[..], &range.end].concat().into()
     };
     KeyRange::between([&prefix[..], &range.start].concat(), end)
 }

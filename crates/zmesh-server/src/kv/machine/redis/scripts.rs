@@ -125,9 +125,10 @@ impl Scripting {
 impl Record {
     pub(in crate::kv::machine) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let reply = input.value()?;
-        let cached = match input.flag()? {
-            true => Some(cache::Script { is_loaded: input.flag()?, source: input.value()? }),
-            false => None,
+        let cached = if input.flag()? {
+            Some(cache::Script { is_loaded: input.flag()?, source: input.value()? })
+        } else {
+            None
         };
         let calls = input.list(|input| Ok((batch::words(input)?, input.value()?)))?;
         input.end().map(|()| Self { reply, cached, calls })
@@ -208,8 +209,9 @@ fn encoded(reply: &Reply, is_resp3: bool) -> Bytes {
 
 /// A short reply itself, and the hash of a longer one.
 fn digest(reply: &Bytes) -> Bytes {
-    match reply.len() < HASH_BYTES {
-        true => reply.clone(),
-        false => Bytes::copy_from_slice(&sha1_smol::Sha1::from(reply).digest().bytes()),
+    if reply.len() < HASH_BYTES {
+        reply.clone()
+    } else {
+        Bytes::copy_from_slice(&sha1_smol::Sha1::from(reply).digest().bytes())
     }
 }

@@ -272,9 +272,10 @@ impl World {
 
     fn dead_letter(&mut self, offset: u64, requeue: bool) {
         let offsets = vec![offset];
-        let response = self.apply(match requeue {
-            true => GroupCommand::Requeue { group: g(), offsets },
-            false => GroupCommand::Drop { group: g(), offsets },
+        let response = self.apply(if requeue {
+            GroupCommand::Requeue { group: g(), offsets }
+        } else {
+            GroupCommand::Drop { group: g(), offsets }
         });
         let now = self.now;
         let mut nothing = State::Done;
@@ -289,9 +290,10 @@ impl World {
             return;
         }
         assert_eq!(response, GroupResponse::Settled(vec![Outcome::Done]));
-        *state = match requeue {
-            true => State::Waiting { tries: 0, delivery, not_before: now },
-            false => State::Done,
+        *state = if requeue {
+            State::Waiting { tries: 0, delivery, not_before: now }
+        } else {
+            State::Done
         };
     }
 
@@ -413,9 +415,10 @@ impl World {
 }
 
 fn failed(tries: u32, delivery: u64, not_before: u64) -> State {
-    match tries >= tight().tries_max {
-        true => State::Dead { delivery },
-        false => State::Waiting { tries, delivery, not_before },
+    if tries >= tight().tries_max {
+        State::Dead { delivery }
+    } else {
+        State::Waiting { tries, delivery, not_before }
     }
 }
 

@@ -148,12 +148,11 @@ impl Queue {
         let response = self.query(GroupQuery::Dead { group: g(), from: 0, max: 1_024 }.encode());
         let Ok(GroupResponse::Dead(dead)) = GroupResponse::decode(&response) else { panic!() };
         let offsets = Vec::from_iter(dead.iter().map(|letter| letter.offset));
-        let command = match requeue {
-            true => GroupCommand::Requeue { group: g(), offsets },
-            false => {
-                offsets.iter().for_each(|offset| self.finish(*offset));
-                GroupCommand::Drop { group: g(), offsets }
-            }
+        let command = if requeue {
+            GroupCommand::Requeue { group: g(), offsets }
+        } else {
+            offsets.iter().for_each(|offset| self.finish(*offset));
+            GroupCommand::Drop { group: g(), offsets }
         };
         self.send(command.encode());
     }

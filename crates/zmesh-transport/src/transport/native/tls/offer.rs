@@ -106,9 +106,10 @@ struct Pinned(Vec<u8>);
 
 impl Pinned {
     fn check_key(&self, key: &[u8]) -> Result<(), Error> {
-        match key == self.0 {
-            true => Ok(()),
-            false => Err(CertificateError::ApplicationVerificationFailure.into()),
+        if key == self.0 {
+            Ok(())
+        } else {
+            Err(CertificateError::ApplicationVerificationFailure.into())
         }
     }
 

@@ -133,9 +133,10 @@ fn keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn memory(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(args.flag("USAGE"), args.unknown_subcommand())?;
     let Some(object) = db.find(args.word()?) else { return Ok(Reply::Null) };
-    let range = match object.kind == Kind::String {
-        true => KeyRange::key(db.draft.scoped(object.key)),
-        false => KeyRange::prefix(object.element(&[])),
+    let range = if object.kind == Kind::String {
+        KeyRange::key(db.draft.scoped(object.key))
+    } else {
+        KeyRange::prefix(object.element(&[]))
     };
     Ok(db
         .draft

@@ -280,12 +280,11 @@ fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         }
     }
     args.end()?;
-    let zero = match db.draft.has_clock {
-        true => {
-            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
+    let zero = if db.draft.has_clock {
+        "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
              use negative to start from the end of the list"
-        }
-        false => "ERR RANK can't be zero: use 1 to start from the first match, or -1 from the last",
+    } else {
+        "ERR RANK can't be zero: use 1 to start from the first match, or -1 from the last"
     };
     require(rank != 0, zero)?;
     require(rank > i64::MIN || !db.draft.has_clock, "ERR value is out of range")?;

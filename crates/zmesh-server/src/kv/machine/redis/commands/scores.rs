@@ -152,9 +152,10 @@ impl Selection {
         if db.draft.has_clock && skip > 0 {
             let Some([b's', first @ ..]) = self.part(db, set, 0) else { return Vec::new() };
             let first = KeyRange::key(Bytes::copy_from_slice(first));
-            match self.is_reverse {
-                true => range.end = first.end,
-                false => range.start = first.start,
+            if self.is_reverse {
+                range.end = first.end;
+            } else {
+                range.start = first.start;
             }
             skip = 0;
         }

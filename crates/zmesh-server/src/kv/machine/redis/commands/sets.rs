@@ -74,9 +74,12 @@ pub(super) fn limited(count: usize, args: &mut Args<'_>) -> Answer {
 }
 
 fn count_common(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let keys = args.keys().map_err(|error| match db.draft.has_clock && error == Error::SYNTAX {
-        true => "ERR Number of keys can't be greater than number of args".into(),
-        false => error,
+    let keys = args.keys().map_err(|error| {
+        if db.draft.has_clock && error == Error::SYNTAX {
+            "ERR Number of keys can't be greater than number of args".into()
+        } else {
+            error
+        }
     })?;
     limited(combine(db, keys, Intersection)?.len(), args)
 }

@@ -75,11 +75,12 @@ fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
 }
 
 fn reply((found, with_scores): Found) -> Reply {
-    match with_scores {
-        true => Reply::Pairs(
+    if with_scores {
+        Reply::Pairs(
             found.into_iter().map(|(member, score)| (member.into(), score.into())).collect(),
-        ),
-        false => Reply::array(found.into_iter().map(|(member, _)| member)),
+        )
+    } else {
+        Reply::array(found.into_iter().map(|(member, _)| member))
     }
 }
 

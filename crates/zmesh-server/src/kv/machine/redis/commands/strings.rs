@@ -58,9 +58,10 @@ fn get_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 /// Like [`positions`], but for strings: an end index that lies before the start of the string is
 /// clamped to the first byte.
 pub(super) fn part(first: i64, last: i64, length: usize) -> Range<usize> {
-    match first < 0 && first > last {
-        true => 0..0,
-        false => positions(first, last.max(0_i64.saturating_sub_unsigned(length as u64)), length),
+    if first < 0 && first > last {
+        0..0
+    } else {
+        positions(first, last.max(0_i64.saturating_sub_unsigned(length as u64)), length)
     }
 }
 
@@ -131,9 +132,10 @@ fn set_many_for(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set_if_absent(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    match args.clone().pairs()?.iter().all(|[key, _]| db.find(key).is_none()) {
-        true => set_many(db, args).map(|_| true.into()),
-        false => Ok(false.into()),
+    if args.clone().pairs()?.iter().all(|[key, _]| db.find(key).is_none()) {
+        set_many(db, args).map(|_| true.into())
+    } else {
+        Ok(false.into())
     }
 }
 

@@ -22,9 +22,10 @@ fn common(left: &[u8], right: &[u8]) -> Vec<[usize; 2]> {
     let mut lengths = vec![0_u32; (left.len() + 1) * width];
     for (row, left) in (1..).zip(left) {
         for (at, right) in (row * width + 1..).zip(right) {
-            lengths[at] = match left == right {
-                true => lengths[at - width - 1] + 1,
-                false => lengths[at - width].max(lengths[at - 1]),
+            lengths[at] = if left == right {
+                lengths[at - width - 1] + 1
+            } else {
+                lengths[at - width].max(lengths[at - 1])
             };
         }
     }

@@ -240,10 +240,13 @@ impl Encoder<'_> {
     fn array_length(&self, table: &Table) -> mlua::Result<Option<usize>> {
         let Some((count, last)) = super::positions(table)? else { return Ok(None) };
         let (converts, ratio, safe) = self.settings.sparse;
-        match ratio > 0 && last > count.saturating_mul(ratio) && last > safe {
-            true if converts => Ok(None),
-            true => raise("Cannot serialise table: excessively sparse array"),
-            false => Ok((last > 0).then_some(last)),
+        let is_sparse = ratio > 0 && last > count.saturating_mul(ratio) && last > safe;
+        if !is_sparse {
+            Ok((last > 0).then_some(last))
+        } else if converts {
+            Ok(None)
+        } else {
+            raise("Cannot serialise table: excessively sparse array")
         }
     }
 
@@ -277,9 +280,12 @@ fn general(number: f64, precision: usize) -> String {
     let Some((digits, exponent)) = scientific.split_once('e') else {
         return scientific.to_ascii_lowercase();
     };
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
+    let trimmed = |text: &str| {
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        } else {
+            text.to_owned()
+        }
     };
     let exponent: isize = exponent.parse().unwrap_or(0);
     match (precision - 1).checked_add_signed(-exponent).filter(|_| exponent >= -4) {

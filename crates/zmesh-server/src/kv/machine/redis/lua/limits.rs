@@ -169,9 +169,10 @@ pub(super) fn caught(lua: &Lua, error: Value) -> mlua::Result<Value> {
         Some(native) => Value::String(lua.create_string(message(native))?),
         None => error,
     };
-    match error.as_string().is_some_and(|text| *text.as_bytes() == *NO_MEMORY.as_bytes()) {
-        true => Err(exceed(lua, MEMORY)),
-        false => Ok(error),
+    if error.as_string().is_some_and(|text| *text.as_bytes() == *NO_MEMORY.as_bytes()) {
+        Err(exceed(lua, MEMORY))
+    } else {
+        Ok(error)
     }
 }
 

@@ -50,9 +50,10 @@ fn search(lua: &Lua, arguments: Arguments, is_find: bool) -> mlua::Result<MultiV
     let is_anchored = !is_plain && pattern.starts_with(b"^");
     let mut matcher = Matcher { lua, text: &text, pattern: &pattern, captures: vec![], steps: 0 };
     for start in first..=if is_anchored { first } else { text.len() } {
-        let end = match is_plain {
-            true => matcher.literal(start, &pattern)?,
-            false => matcher.matches(start, is_anchored.into(), 0)?,
+        let end = if is_plain {
+            matcher.literal(start, &pattern)?
+        } else {
+            matcher.matches(start, is_anchored.into(), 0)?
         };
         let Some(end) = end else { continue };
         let mut values = MultiValue::new();

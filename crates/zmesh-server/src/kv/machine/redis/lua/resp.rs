@@ -121,18 +121,20 @@ impl Encoder<'_> {
         } else if let Some(number) = number(&table.raw_get("double")?) {
             self.reply(number.into());
         } else if let Some(digits) = text(table, "big_number")? {
-            match self.is_resp3 {
-                true => self.line(b'(', &digits.as_bytes()),
-                false => self.bulk(b'$', &[&one_line(&digits.as_bytes())]),
+            if self.is_resp3 {
+                self.line(b'(', &digits.as_bytes())
+            } else {
+                self.bulk(b'$', &[&one_line(&digits.as_bytes())])
             }
         } else if let Some(verbatim) = inner("verbatim_string")?
             && let (Some(format), Some(string)) =
                 (text(&verbatim, "format")?, text(&verbatim, "string")?)
         {
             let format = [&format.as_bytes()[..], b"   "].concat();
-            match self.is_resp3 {
-                true => self.bulk(b'=', &[&format[..3], b":", &string.as_bytes()]),
-                false => self.bulk(b'$', &[&string.as_bytes()]),
+            if self.is_resp3 {
+                self.bulk(b'=', &[&format[..3], b":", &string.as_bytes()])
+            } else {
+                self.bulk(b'$', &[&string.as_bytes()])
             }
         } else if let Some(map) = inner("map")? {
             self.entries(&map, true, depth)?;
