@@ -3,6 +3,7 @@
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 pub mod error;
+pub mod feature;
 pub mod id;
 pub mod member;
 pub mod memory;

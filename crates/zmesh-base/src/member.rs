@@ -1,4 +1,4 @@
-//! Feature levels and roles of replicas, which clients need as well.
+//! Roles of replicas, which clients need as well.
 //!
 //! Pure.
 
@@ -27,9 +27,3 @@ pub enum FollowerState {
     /// The follower is waiting for a snapshot.
     Snapshot,
 }
-
-/// The feature level of the first release, which members use until they agree on a higher one.
-pub const LEVEL_MIN: u32 = 1;
-/// The highest feature level that this build supports. The build rejects entries and snapshots of a
-/// higher level rather than misinterpret them.
-pub const LEVEL_MAX: u32 = 4;

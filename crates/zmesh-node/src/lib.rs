@@ -27,7 +27,7 @@ pub mod site;
 mod start;
 pub mod status;
 
-use zmesh_base::{error, id, member, memory, time};
+use zmesh_base::{error, feature, id, member, memory, time};
 use zmesh_protocol::{codec, link, protocol};
 #[cfg(feature = "replica")]
 use zmesh_storage::{consensus, cow, wal};

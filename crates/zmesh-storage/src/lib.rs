@@ -7,4 +7,4 @@ pub mod consensus;
 pub mod cow;
 pub mod wal;
 
-use zmesh_base::{id, member, time};
+use zmesh_base::{feature, id, member, time};

@@ -6,7 +6,7 @@ use super::labels::{
 use super::levels::{AGREED_LABEL, APPLIED_LABEL, LEVEL_LABEL, with_number};
 use super::machine::own_level;
 use crate::consensus::membership::Bootstrap;
-use crate::member::LEVEL_MIN;
+use crate::feature::LEVEL_MIN;
 use crate::node::Node;
 use crate::protocol::system::LABELS_MAX;
 

@@ -11,7 +11,7 @@
 //!
 //! Pure.
 
-use crate::member::LEVEL_MIN;
+use crate::feature::LEVEL_MIN;
 use crate::protocol::system::{LABEL_BYTES_MAX, Labels};
 
 /// The label in which a node announces the newest feature level it supports.

@@ -14,7 +14,7 @@ use super::inspection::Inspector;
 use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
-use crate::member::{LEVEL_MAX, LEVEL_MIN};
+use crate::feature::{LEVEL_MAX, LEVEL_MIN};
 
 /// A state that only changes by committed commands.
 ///

@@ -18,8 +18,8 @@ use protobuf::Message as _;
 use raft::prelude::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
 use uuid::Uuid;
 
+pub use crate::feature::{LEVEL_MAX, LEVEL_MIN};
 use crate::id::NodeId;
-pub use crate::member::{LEVEL_MAX, LEVEL_MIN};
 
 /// One member of a Raft group.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Serialize)]

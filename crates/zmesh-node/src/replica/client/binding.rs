@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use crate::feature::LEVEL_MIN;
 use crate::id::NodeId;
-use crate::member::LEVEL_MIN;
 use crate::protocol::system::Labels;
 use crate::replica::error::ClientError;
 use crate::replica::locator::{Locator, Locators};

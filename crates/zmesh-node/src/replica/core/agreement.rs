@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::Core;
 use crate::consensus::{Log, Role};
-use crate::member::LEVEL_MIN;
+use crate::feature::LEVEL_MIN;
 use crate::replica::machine::{Machine, own_level};
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {

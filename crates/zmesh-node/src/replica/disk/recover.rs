@@ -26,7 +26,7 @@ use crate::consensus::membership::{
     Bootstrap, InvalidBootstrap, Member, Membership, decode_level, encode_level,
 };
 use crate::consensus::{Log, LogError};
-use crate::member::LEVEL_MIN;
+use crate::feature::LEVEL_MIN;
 use crate::replica::machine::{Effects, FEATURE_LEVEL, Machine};
 use crate::wal::{self, Disk, Entry, EntryKind, Point, Wal};
 

@@ -1,0 +1,89 @@
+//! The features that members must agree on, and the level that introduces each.
+//!
+//! Members of different builds apply the same log and must reach the same state. So a member treats
+//! a feature as unknown until all have agreed on its level. Code asks for a feature, and only this
+//! table knows the numbers.
+//!
+//! Pure.
+
+/// The feature level of the first release, which members use until they agree on a higher one.
+pub const LEVEL_MIN: u32 = 1;
+/// The highest feature level that this build supports. The build rejects entries and snapshots of a
+/// higher level rather than misinterpret them.
+pub const LEVEL_MAX: u32 = 4;
+
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident = $level:literal,)*) => {
+        /// Something that a replicated service does only from a certain feature level on.
+        #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+        pub enum Feature {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Feature {
+            /// The level that introduces the feature.
+            pub const fn level(self) -> u32 {
+                match self {
+                    $(Self::$name => $level,)*
+                }
+            }
+        }
+
+        $(const _: () = assert!(LEVEL_MIN <= $level && $level <= LEVEL_MAX);)*
+    };
+}
+
+features! {
+    /// Everything in the first release.
+    Initial = 1,
+
+    /// Raising the numbers that a state machine assigns, to continue another history.
+    RaisedNumbers = 2,
+    /// Commands that are bound to one incarnation of a topic.
+    TopicIds = 2,
+    /// The result `stale` for a delivery of a consumer group that was recreated.
+    StaleSettlements = 2,
+
+    /// Commands that are deduplicated by name instead of by session.
+    NamedCommands = 3,
+    /// Topics and keys that only their mirror may write.
+    Mirrors = 3,
+    /// Records with headers.
+    RecordHeaders = 3,
+    /// Batches of Redis commands.
+    RedisBatches = 3,
+
+    /// The replicated clock, which the leader stamps on commands.
+    LogTime = 4,
+    /// Commands that are limited to their caller's rights, and sessions that have an owner.
+    Permissions = 4,
+    /// Admission of the oldest command to a session whose response cache is full.
+    OldestCommandAdmission = 4,
+
+    /// Keys with a type and an expiry that all clients share; trims, pins and eviction.
+    LogicalKeys = 4,
+    /// A limit on the store's size that follows the members' memory.
+    StoreCeiling = 4,
+    /// The access policy, kept in the store.
+    AccessPolicy = 4,
+    /// Transactions and feeds that append records, and their relay to the log.
+    Outbox = 4,
+    /// Lua scripts, and other commands that the leader prepares.
+    Scripts = 4,
+
+    /// Replacing and promoting mirrors.
+    MirrorPromotion = 4,
+    /// Backoff and ordering by key in consumer groups.
+    ConsumerPolicies = 4,
+    /// Records that are appended when they are due.
+    ScheduledRecords = 4,
+    /// Moving a topic's index to disk.
+    IndexPaging = 4,
+}
+
+impl Feature {
+    /// Whether a service whose members have agreed on `level` has the feature.
+    pub const fn is_enabled_at(self, level: u32) -> bool {
+        level >= self.level()
+    }
+}
