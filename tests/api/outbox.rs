@@ -16,7 +16,6 @@ use zmesh::transport::Options;
 use zmesh::transport::memory::Network;
 use zmesh::wal::MemoryDisk;
 use zmesh::{Address, ErrorCode, Headers, Node, Wall};
-use zmesh_server::mutant;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// The clients of a cluster.
@@ -183,12 +182,17 @@ async fn zombie_is_refused() -> bool {
     site.process(&zombie).await.unwrap().was_processed && site.count().await == 1
 }
 
+#[cfg(feature = "__mutants")]
+#[tokio::test(start_paused = true)]
+async fn store_that_forgets_processes_a_record_twice() {
+    zmesh_server::mutant::store_forgets_processed::plant(true);
+    assert!(!zombie_is_refused().await);
+    zmesh_server::mutant::store_forgets_processed::plant(false);
+}
+
 #[tokio::test(start_paused = true)]
 async fn record_is_processed_once_whoever_holds_it() {
     assert!(zombie_is_refused().await);
-    mutant::store_forgets_processed::plant(true);
-    assert!(!zombie_is_refused().await);
-    mutant::store_forgets_processed::plant(false);
 
     let site = Site::start().await;
     let group = site.jobs(&["a"]).await;
@@ -298,14 +302,15 @@ async fn records_wait_for_a_missing_topic_and_block_no_other() {
     assert_eq!(committed.offsets().await.unwrap()[0], ("missing".to_owned(), 0..1));
 }
 
+#[cfg(feature = "__mutants")]
 #[tokio::test(start_paused = true)]
 async fn relay_that_trims_too_early_loses_records() {
-    mutant::relay_trims_unconfirmed::plant(true);
+    zmesh_server::mutant::relay_trims_unconfirmed::plant(true);
     let site = Site::start().await;
     let missing = site.log.topic("missing").existing();
     site.kv.txn().then_append(&missing, Record::new("lost")).await.unwrap();
     site.drained().await;
-    mutant::relay_trims_unconfirmed::plant(false);
+    zmesh_server::mutant::relay_trims_unconfirmed::plant(false);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,25 +3,26 @@
 /// Declares a module for one deliberate bug. Outside unit tests, its `is_planted` is constant
 /// `false`. This is a macro because `cfg(test)` only applies to the crate under test.
 ///
-/// A `shared` bug is for the tests of other crates, and needs the declaring crate's `testing` feature.
+/// A `shared` bug is for the tests of other crates. It exists only with the declaring crate's feature
+/// `__mutants`, which no other feature enables.
 #[macro_export]
 macro_rules! mutant {
     ($(#[$doc:meta])* shared mod $name:ident) => {
         $(#[$doc])*
         pub mod $name {
-            #[cfg(feature = "testing")]
+            #[cfg(feature = "__mutants")]
             thread_local!(static PLANTED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) });
 
             /// Whether the bug is switched on in this thread.
             pub(crate) fn is_planted() -> bool {
-                #[cfg(feature = "testing")]
+                #[cfg(feature = "__mutants")]
                 return PLANTED.get();
-                #[cfg(not(feature = "testing"))]
+                #[cfg(not(feature = "__mutants"))]
                 false
             }
 
             /// Switches the bug on or off in this thread.
-            #[cfg(feature = "testing")]
+            #[cfg(feature = "__mutants")]
             pub fn plant(is_on: bool) {
                 PLANTED.set(is_on);
             }

@@ -9,7 +9,6 @@ pub mod host;
 pub mod kv;
 pub mod log;
 pub mod mirror;
-#[doc(hidden)]
 pub mod mutant;
 mod relay;
 mod restriction;

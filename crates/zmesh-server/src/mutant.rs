@@ -1,5 +1,5 @@
 //! Deliberate bugs in the outbox, which tests of whole clusters switch on to prove that they detect
-//! them. Without the `testing` feature, they do not exist.
+//! them. Without the feature `__mutants`, they do not exist.
 
 zmesh_base::mutant! {
     /// The log appends whatever a relay sends, even if it has appended it before.

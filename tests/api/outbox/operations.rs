@@ -6,7 +6,6 @@ use zmesh::log::{Append, Record, TopicOptions};
 use zmesh::replica::Admin;
 use zmesh::testing::TestCluster;
 use zmesh_node::log::relayed::{RelayCommand, RelayedAppend};
-use zmesh_server::mutant;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Site, join};
@@ -103,9 +102,13 @@ async fn after_repeated_appends() -> Vec<String> {
 async fn log_appends_each_entry_once() {
     let expected = ["first", "plain", "plain", "other store"];
     assert_eq!(after_repeated_appends().await, expected);
-    mutant::log_appends_duplicates::plant(true);
-    assert_ne!(after_repeated_appends().await, expected);
-    mutant::log_appends_duplicates::plant(false);
+    #[cfg(feature = "__mutants")]
+    {
+        use zmesh_server::mutant::log_appends_duplicates::plant;
+        plant(true);
+        assert_ne!(after_repeated_appends().await, expected);
+        plant(false);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -37,9 +37,7 @@ fn run(seed: u64, mistake: Option<Mistake>, trace: Trace) -> Result<(u64, Counts
     let bank = Bank::new(mistake, trace.clone());
     // A cluster that is lost takes committed transfers with it.
     let never_lost = |plan| Plan { rebuild: None, ..plan };
-    Mistake::plant_in_members(mistake);
     let report = World::run_with(seed, never_lost, trace, Some(bank.clone()));
-    Mistake::plant_in_members(None);
     report.map(|report| (report.sum, bank.counts()))
 }
 
@@ -70,12 +68,15 @@ fn same_seed_sends_the_same_bytes() {
     }
 }
 
+#[cfg(feature = "__mutants")]
 #[test]
 #[ignore = "full tier: searches up to 60 seeds for each mistake"]
 fn planted_mistakes_are_caught() {
     for mistake in Mistake::ALL {
         let failure = |seed| run(seed, Some(mistake), Trace::default()).err();
+        Mistake::plant_in_members(Some(mistake));
         let caught = (0..60).find_map(|seed| Some((seed, failure(seed)?)));
+        Mistake::plant_in_members(None);
         let (seed, failure) = caught.unwrap_or_else(|| panic!("{mistake:?} was not caught"));
         println!("{mistake:?} is caught by seed {seed}: {failure}");
         // The same seed must pass without the mistake.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use zmesh::log::Record;
-use zmesh_server::mutant;
 use zmesh_testkit::trace::Trace;
 
 pub(super) const TRANSFERS: &str = "transfers";
@@ -46,6 +45,7 @@ pub(super) enum Promise {
 
 /// A deliberate bug in the members or the workers, which the audit must detect.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(not(feature = "__mutants"), allow(dead_code, reason = "no test makes a mistake"))]
 pub(super) enum Mistake {
     /// A worker acknowledges after its transaction instead of within it.
     AckAfterwards,
@@ -114,6 +114,7 @@ impl Receipt {
     }
 }
 
+#[cfg(feature = "__mutants")]
 impl Mistake {
     pub(super) const ALL: [Self; 6] = [
         Self::AckAfterwards,
@@ -126,6 +127,7 @@ impl Mistake {
 
     /// Affects the members that this thread simulates.
     pub(super) fn plant_in_members(mistake: Option<Self>) {
+        use zmesh_server::mutant;
         mutant::log_appends_duplicates::plant(mistake == Some(Self::LogAppendsDuplicates));
         mutant::relay_trims_unconfirmed::plant(mistake == Some(Self::RelayTrimsUnconfirmed));
         mutant::store_forgets_processed::plant(mistake == Some(Self::StoreForgetsProcessed));
