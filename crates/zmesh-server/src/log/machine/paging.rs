@@ -77,7 +77,7 @@ impl LogMachine {
         let Paging { is_in, topic: name, id, points } = paging;
         self.topics.get(name).filter(|topic| topic.id == *id).ok_or(Refusal::TopicUnknown)?;
         let is_done = self.with(name, |topic| {
-            if is_in { topic.page_in(points) } else { topic.points.page_out(points, index) }
+            if *is_in { topic.page_in(points) } else { topic.points.page_out(points, index) }
         })?;
         self.extent.thin();
         if is_done { Ok(Answer::Done) } else { Err(Refusal::Invalid) }
