@@ -67,7 +67,7 @@ impl Lists {
     /// Returns the normalized value of a variable, if it differs.
     fn variable(&self, name: &OsStr, value: &str) -> Option<String> {
         let normalize =
-            if self.variables.get(name)? { list(value) } else { value.trim().to_owned() };
+            if *self.variables.get(name)? { list(value) } else { value.trim().to_owned() };
         (normalize != value).then_some(normalize)
     }
 

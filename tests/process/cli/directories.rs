@@ -34,7 +34,7 @@ pub(super) fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         if path.is_dir() {
             files.extend(image(&path))
         } else {
-            drop(files.insert(path.clone(), std::fs::read(&path).unwrap()))
+            files.insert(path.clone(), std::fs::read(&path).unwrap());
         }
     }
     files

@@ -272,7 +272,7 @@ impl Service {
         if std::mem::replace(&mut state.has_task, true) {
             self.work.notify_one()
         } else {
-            drop(node.spawn(Arc::clone(self).run(node.weak().itself(), node.events())))
+            node.spawn(Arc::clone(self).run(node.weak().itself(), node.events()));
         }
     }
 

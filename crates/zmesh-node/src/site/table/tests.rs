@@ -42,9 +42,9 @@ impl World {
         for (one, other) in [(from, to), (to, from)] {
             let linked = &mut self.nodes.get_mut(&id(one)).unwrap().linked;
             if is_up {
-                drop(linked.insert(id(other), Side::Outside))
+                linked.insert(id(other), Side::Outside);
             } else {
-                drop(linked.remove(&id(other)))
+                linked.remove(&id(other));
             }
         }
     }

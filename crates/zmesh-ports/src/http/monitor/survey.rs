@@ -51,7 +51,7 @@ impl Surveyor {
             let sighting =
                 Sighting { node: peer.node, labels: peer.labels, via, answer: Answer::Unavailable };
             if is_asked {
-                drop(queries.spawn(ask(self.node.clone(), sighting)))
+                queries.spawn(ask(self.node.clone(), sighting));
             } else {
                 found.push(sighting)
             }
