@@ -15,7 +15,8 @@ use imports::Imports;
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
     &["feature", "memory", "origin", "tier", "timestamp", "watch"],
-    &["keys"],
+    &["keys", "layout"],
+    &["expand"],
     &["transport"],
     &["protocol"],
     &["link"],

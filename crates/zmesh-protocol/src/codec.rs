@@ -1,10 +1,25 @@
 //! Reads and writes the fields of commands, responses and snapshots.
 //!
+//! A message derives [`Wire`], and a state machine lists its commands in a [`table!`](crate::table).
+//!
 //! Numbers are little endian. Byte strings have a length prefix: one byte for names, two for keys,
 //! four for values. Pure; reading never panics, never copies out of [`Bytes`], and never allocates
 //! based on a declared length that exceeds the input.
 
+mod encodings;
+mod table;
+mod wire;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+
+pub use encodings::{
+    Contents, Key, Length, List, Name, NonDefault, Optional, Padded, Prefixed, Repeated, Rest,
+    Tagged, Trailing, Value,
+};
+pub use table::Row;
+pub use wire::{Encoding, Plain, Wire};
+pub use zmesh_base::feature::Feature;
+pub use zmesh_derive::Wire;
 
 /// The input is truncated, has trailing bytes, or is otherwise invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -145,27 +160,4 @@ impl Writer for BytesMut {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Every field round-trips, and no declared length reads past the end.
-    #[test]
-    fn fields_are_read_as_written_and_never_beyond_the_end() {
-        let mut out = BytesMut::new();
-        out.put_name(b"n");
-        out.put_key(b"key");
-        out.put_value(b"value");
-        out.put_list(&[1_u8, 2], |out, item| out.put_u8(*item));
-        let whole = out.freeze();
-        let read = |mut input: Bytes| {
-            let fields = (input.text()?, input.key()?, input.value()?, input.list(Bytes::u8)?);
-            input.end().map(|()| fields)
-        };
-        let (name, key, value) = ("n".to_owned(), Bytes::from("key"), Bytes::from("value"));
-        assert_eq!(read(whole.clone()), Ok((name, key, value, vec![1, 2])));
-        for end in 0..whole.len() {
-            assert_eq!(read(whole.slice(..end)), Err(Malformed), "{end} bytes");
-        }
-        assert_eq!(read([&whole[..], b"x"].concat().into()), Err(Malformed));
-    }
-}
+mod tests;

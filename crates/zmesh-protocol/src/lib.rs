@@ -2,6 +2,10 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
+// Derived code names this crate.
+#[cfg(test)]
+extern crate self as zmesh_protocol;
+
 pub mod access;
 #[doc(hidden)]
 pub mod codec;
