@@ -22,3 +22,6 @@ pub mod groups {
 pub use machine::{CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPIC_CURSORS_MAX, TOPICS_MAX};
 pub use upkeep::{Upkeep, keep, start, start_on, try_start_on};
 pub use zmesh_node::log::*;
+
+#[cfg(test)]
+mod golden;
