@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
+use zmesh_base::feature::Feature;
 
 use crate::consensus::Role;
 use crate::kv::command::outbox::{Backlog, Lane, OutboxQuery, OutboxResponse};
-use crate::log::relayed::LEVEL;
 use crate::log::{group_of, service};
 use crate::node::Node;
 use crate::replica::{Client, Replica};
@@ -75,7 +75,11 @@ impl Ends {
     fn log_of(&self, topic: &[u8]) -> Option<&Client> {
         let groups = u16::try_from(self.log.len()).ok().filter(|groups| *groups > 0)?;
         let group = self.log.get(usize::from(group_of(&String::from_utf8_lossy(topic), groups)))?;
-        Some(if group.local.agreed_level() >= LEVEL { &group.local } else { &group.remote })
+        Some(if Feature::Outbox.is_enabled_at(group.local.agreed_level()) {
+            &group.local
+        } else {
+            &group.remote
+        })
     }
 }
 

@@ -7,8 +7,9 @@
 //! Pure; decoding never panics and copies nothing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use zmesh_base::feature::LEVEL_MAX;
 
-use super::record::{self, HEADERS_LEVEL, InvalidRecord, Record, WithHeaders};
+use super::record::{self, InvalidRecord, Record, WithHeaders};
 use crate::codec::{Malformed, Reader};
 
 /// Records that were appended together, as encoded by the producer.
@@ -57,7 +58,7 @@ impl Batch {
     /// Strips the headers, for readers that do not support them.
     #[doc(hidden)]
     pub fn without_headers(self) -> Self {
-        match record::length(&self.records, self.count, HEADERS_LEVEL) {
+        match record::length(&self.records, self.count, LEVEL_MAX) {
             Some((_, true)) => {}
             Some((_, false)) | None => return self,
         }

@@ -24,6 +24,7 @@ pub(super) mod consumers;
 mod cursor;
 mod known_topic;
 mod lag;
+mod legacy;
 mod lookup;
 pub(super) mod relayed;
 mod schedule;

@@ -55,10 +55,6 @@ pub const CARRY: u8 = 10;
 #[doc(hidden)]
 pub const COMPACT: u8 = 11;
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) at which commands may include a topic
-/// id.
-#[doc(hidden)]
-pub const TOPIC_ID_LEVEL: u32 = 2;
 const TOPIC_ID_BYTES: usize = 8;
 
 const EXPECTS: u8 = 1;

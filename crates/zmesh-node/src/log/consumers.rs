@@ -7,13 +7,14 @@ pub mod command;
 pub mod extended;
 #[doc(hidden)]
 pub mod fields;
+mod legacy;
 pub mod options;
 pub mod policy;
 pub mod refusal;
 pub mod response;
-pub mod wheel;
 
 pub use command::{GroupCommand, GroupQuery};
+pub use legacy::WheelKind;
 pub use options::{
     BATCH_MAX, Bounds, GROUPS_MAX, GroupOptions, MEMBERS_MAX, PENDING_MAX, Start, TIMEOUT_MAX,
     TIMEOUT_MIN,
@@ -24,4 +25,3 @@ pub use response::{
     Counts, DeadLetter, Delivered, GroupResponse, GroupStatus, InvalidGroupResponse, MemberStatus,
     Outcome, Settlement, Verdict,
 };
-pub use wheel::WheelKind;

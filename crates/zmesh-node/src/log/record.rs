@@ -15,6 +15,7 @@
 use std::borrow::Borrow;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use zmesh_base::feature::{Feature, LEVEL_MAX};
 
 use crate::protocol::headers::Headers;
 
@@ -33,9 +34,6 @@ const RECORD_HEADER_BYTES: usize = 6;
 const HEADERS_LENGTH_BYTES: usize = 2;
 /// The bit in the key length that indicates headers.
 const HAS_HEADERS: u16 = 1 << 15;
-/// The first [feature level](crate::replica::FEATURE_LEVEL) that supports record headers.
-#[doc(hidden)]
-pub const HEADERS_LEVEL: u32 = 3;
 
 /// A record: an opaque value and an optional key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -181,7 +179,7 @@ impl WithHeaders {
 
 /// The length of the key, and whether headers follow the value.
 fn key_bytes(field: u16, level: u32) -> (usize, bool) {
-    let has_headers = level >= HEADERS_LEVEL && field & HAS_HEADERS != 0;
+    let has_headers = Feature::RecordHeaders.is_enabled_at(level) && field & HAS_HEADERS != 0;
     let key_bytes = if has_headers { field & !HAS_HEADERS } else { field };
     (usize::from(key_bytes), has_headers)
 }
@@ -224,14 +222,14 @@ pub(super) fn encode_borrowed(
 /// [`InvalidRecord`]: the input is malformed.
 pub(super) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
     let mut records = Vec::with_capacity(bytes.len().min(count as usize * 64) / 64);
-    walk(bytes, count, HEADERS_LEVEL, |record| records.push(record))?;
+    walk(bytes, count, LEVEL_MAX, |record| records.push(record))?;
     Ok(records)
 }
 
 /// Decodes the record at the start of `bytes`.
 #[doc(hidden)]
 pub fn first(bytes: &Bytes) -> Result<WithHeaders, InvalidRecord> {
-    WithHeaders::take(&mut bytes.clone(), HEADERS_LEVEL)
+    WithHeaders::take(&mut bytes.clone(), LEVEL_MAX)
 }
 
 /// The encoded size of the first `count` records and whether any has headers, or `None` if the
@@ -329,10 +327,10 @@ mod tests {
         let records = [plain(Record::new("v")), Record::with_key("k", "v").with_headers(headers)];
         let bytes = encode(&records).unwrap();
         assert_eq!(decode(&bytes, 2).unwrap(), records);
-        assert_eq!(length(&bytes, 2, HEADERS_LEVEL), Some((bytes.len(), true)));
-        assert_eq!(length(&bytes, 1, HEADERS_LEVEL), Some((7, false)));
-        assert!(walk(&bytes, 2, HEADERS_LEVEL - 1, |_| {}).is_err());
-        assert_eq!(length(&bytes, 2, HEADERS_LEVEL - 1), None);
+        assert_eq!(length(&bytes, 2, LEVEL_MAX), Some((bytes.len(), true)));
+        assert_eq!(length(&bytes, 1, LEVEL_MAX), Some((7, false)));
+        assert!(walk(&bytes, 2, Feature::RecordHeaders.level() - 1, |_| {}).is_err());
+        assert_eq!(length(&bytes, 2, Feature::RecordHeaders.level() - 1), None);
     }
 
     proptest! {

@@ -24,18 +24,16 @@
 mod lineage;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use zmesh_base::feature::LEVEL_MAX;
 
 use super::command::answer::{Answer, TopicView};
 use super::command::refusal::Refusal;
 use super::command::{Append, Command, InvalidCommand};
 use super::name::take_name;
 use super::options::TopicOptions;
-use super::record::{self, HEADERS_LEVEL, InvalidRecord, WithHeaders};
+use super::record::{self, InvalidRecord, WithHeaders};
 use crate::codec::{Malformed, Reader, Writer};
 pub use lineage::{Lineage, Run};
-
-/// The first [feature level](crate::replica::FEATURE_LEVEL) that has the outbox.
-pub const LEVEL: u32 = 4;
 
 const APPEND: u8 = 20;
 const ACK: u8 = 21;
@@ -148,7 +146,7 @@ impl Parcel {
     pub fn read(input: &mut Bytes) -> Result<Self, Malformed> {
         let (topic, must_exist) = (name(input)?, input.flag()?);
         let (count, records) = (input.u32()?, input.value()?);
-        record::walk(&records, count, HEADERS_LEVEL, drop).map_err(|_| Malformed)?;
+        record::walk(&records, count, LEVEL_MAX, drop).map_err(|_| Malformed)?;
         Ok(Self { topic, must_exist, count, records })
     }
 }
@@ -166,7 +164,7 @@ impl Intake {
 
     /// Predicts whether the topic accepts these records.
     pub fn check(&self, parcel: &Parcel) -> Result<(), Refusal> {
-        self.options(parcel.must_exist)?.admit(&parcel.records, parcel.count, HEADERS_LEVEL)
+        self.options(parcel.must_exist)?.admit(&parcel.records, parcel.count, LEVEL_MAX)
     }
 }
 

@@ -34,8 +34,6 @@ pub const SCHEDULED_MAX: u64 = 5_000_000;
 /// How far in the future a record can be scheduled: 100 years.
 pub const SCHEDULE_DELAY_MAX: Duration = AGE_MAX;
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) with scheduled records.
-pub const LEVEL: u32 = 4;
 /// Maximum ids per listing and per cancellation.
 pub const IDS_MAX: u32 = 10_000;
 /// Ids and due times of copied records are below this, which keeps them far from overflow.

@@ -176,7 +176,8 @@ impl Moved {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::record::{HEADERS_LEVEL as LEVEL, Record, encode};
+    use crate::log::record::{Record, encode};
+    use crate::replica::FEATURE_LEVEL;
     use proptest::prelude::*;
 
     fn batch(base: u64, values: &[&'static str]) -> Batch {
@@ -203,7 +204,7 @@ mod tests {
     #[test]
     fn step_can_only_remove_records() {
         let sources = [source(0, 4, 100), source(4, 8, 100)];
-        let points = |batches: &[Batch]| compact(batches).points(50, &sources, LEVEL);
+        let points = |batches: &[Batch]| compact(batches).points(50, &sources, FEATURE_LEVEL);
         let left = [batch(1, &["a"]), batch(3, &["b"]), batch(6, &["c", "d"])];
         let one = points(&left).unwrap();
         assert_eq!(one.len(), 1, "small batches share one point");
@@ -230,7 +231,7 @@ mod tests {
     fn large_step_is_split_into_points() {
         let value: &'static str = "x".repeat(1_500).leak();
         let batches: Vec<_> = (0..6).map(|at| batch(at, &[value])).collect();
-        let points = compact(&batches).points(50, &[source(0, 6, 10_000)], LEVEL).unwrap();
+        let points = compact(&batches).points(50, &[source(0, 6, 10_000)], FEATURE_LEVEL).unwrap();
         assert_eq!(points.iter().map(|point| point.offset).collect::<Vec<_>>(), [0, 2, 4]);
         assert!(points.iter().all(|point| point.bytes <= POINT_BYTES));
     }
@@ -241,7 +242,7 @@ mod tests {
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..90)) {
             if let Some(compact) = Compact::take(Bytes::from(bytes)) {
                 prop_assert_eq!(Compact::take(compact.encode()), Some(compact.clone()));
-                drop(compact.points(7, &[source(0, 9, 50)], LEVEL));
+                drop(compact.points(7, &[source(0, 9, 50)], FEATURE_LEVEL));
             }
         }
     }

@@ -13,16 +13,20 @@
 
 mod clock;
 mod compacted;
+mod dead_letters;
 mod group;
 pub(super) mod keys;
+mod legacy;
 mod machine;
 mod order;
 mod position;
 mod relayed;
 mod snapshot;
 mod timing;
+mod wheel;
 
-pub use machine::{AlarmChange, GroupAlarm, Groups};
+pub use legacy::{AlarmChange, GroupAlarm};
+pub use machine::Groups;
 pub(super) use machine::{Context, Extension};
 pub(crate) use zmesh_node::log::consumers::*;
 

@@ -20,8 +20,6 @@ use crate::log::name::is_name;
 use crate::log::options::TopicOptions;
 use crate::log::position::GroupPosition;
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) with these commands.
-pub(crate) const LEVEL: u32 = 4;
 /// The value of the [mark](super::copy::MARK) that also protects a mirror's records from other
 /// clients. Earlier releases store 0, and their mirror processes trim and delete like any client.
 pub(crate) const GUARDED: u64 = 1;

@@ -16,8 +16,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crate::log::batch::Batch;
 use crate::log::name::{put_name, take_name};
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) that supports mirrors.
-pub(crate) const LEVEL: u32 = 3;
 /// The cursor that marks a topic as a mirror.
 pub(crate) const MARK: &[u8] = b"_mirror";
 

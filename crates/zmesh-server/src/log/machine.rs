@@ -13,17 +13,18 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::command::answer::{Answer, TopicView};
 use super::command::query::{Query, Read};
 use super::command::refusal::Refusal;
-use super::command::{Append, Command, Expected, TOPIC_ID_LEVEL};
-use super::control::{self, Control};
-use super::copy::{self, Copy};
+use super::command::{Append, Command, Expected};
+use super::control::Control;
+use super::copy::Copy;
 use super::index::ages::Ages;
 use super::index::extent::Extent;
 use super::options::TopicOptions;
-use super::relayed::{LEVEL as RELAY_LEVEL, RelayCommand, RelayQuery, Reply};
+use super::relayed::{RelayCommand, RelayQuery, Reply};
 use super::schedule::{ScheduleQuery, release};
 use crate::log::batch::Batch;
 use crate::log::command::query::PAGE_ROWS_MAX;
@@ -31,8 +32,8 @@ use crate::replica::{
     Alarm, AppliedLog, Effects, Image, Inspector, InvalidSnapshot, Logged, Machine, Stamp,
 };
 use crate::restriction::Restriction;
-use groups::{apply_timer_changes, wrap_timer};
 use key_scans::KeyScan;
+use legacy::apply_timer_changes;
 use part::Part;
 use relayed::Relayed;
 use rewrite::Relocation;
@@ -44,6 +45,7 @@ mod clock;
 mod groups;
 mod inspector;
 pub(in crate::log) mod key_scans;
+mod legacy;
 mod mirrors;
 pub(crate) mod paging;
 pub(crate) mod part;
@@ -460,8 +462,9 @@ type Changed = Result<Answer, Refusal>;
 
 impl Machine for LogMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
+        let level = effects.level();
         if let Some(relayed) =
-            RelayCommand::peek(command).filter(|_| effects.level() >= RELAY_LEVEL)
+            RelayCommand::peek(command).filter(|_| Feature::Outbox.is_enabled_at(level))
         {
             let reply = self.apply_relayed(index, relayed, effects);
             self.extent.add(index, command.len(), self.log_floor());
@@ -471,15 +474,19 @@ impl Machine for LogMachine {
             self.extent.add(index, command.len(), self.log_floor());
             return response;
         }
-        let decoded = match effects.level() {
-            ..TOPIC_ID_LEVEL => Command::decode(command).map(|command| (command, None)),
-            level @ TOPIC_ID_LEVEL.. => Command::decode_with_id(command, level),
+        let decoded = if Feature::TopicIds.is_enabled_at(level) {
+            Command::decode_with_id(command, level)
+        } else {
+            Command::decode(command).map(|command| (command, None))
         };
-        if let Some(paging) = paging::Paging::peek(command, effects.level()) {
+        if let Some(paging) =
+            paging::Paging::peek(command).filter(|_| Feature::IndexPaging.is_enabled_at(level))
+        {
             return self.page(index, &paging).unwrap_or_else(Answer::Refused).encode();
         }
-        let copy = Copy::peek(command).filter(|_| effects.level() >= copy::LEVEL);
-        let control = Control::peek(command).filter(|_| effects.level() >= control::LEVEL);
+        let copy = Copy::peek(command).filter(|_| Feature::Mirrors.is_enabled_at(level));
+        let control =
+            Control::peek(command).filter(|_| Feature::MirrorPromotion.is_enabled_at(level));
         let changed = match (copy, control) {
             (Some(copy), _) => self.copy(index, &copy),
             (None, Some(control)) => self.control(index, control, effects),
@@ -563,10 +570,7 @@ impl Machine for LogMachine {
     }
 
     fn alarms(&self) -> Vec<Alarm> {
-        let of_groups = self.topics.iter().flat_map(|(name, topic)| {
-            topic.groups.alarms().filter_map(|alarm| wrap_timer(name, &alarm))
-        });
-        self.age_alarm().into_iter().chain(of_groups).collect()
+        self.all_alarms()
     }
 
     fn log_time(&self) -> Option<Logged> {

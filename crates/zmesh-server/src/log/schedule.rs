@@ -8,5 +8,5 @@ pub(crate) mod pending;
 pub(crate) mod release;
 
 pub use zmesh_node::log::schedule::{
-    Added, Due, IDS_MAX, LEVEL, Listing, NUMBER_MAX, ScheduleCommand, ScheduleQuery,
+    Added, Due, IDS_MAX, Listing, NUMBER_MAX, ScheduleCommand, ScheduleQuery,
 };

@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::checkpoint::{self, Checkpoint};
 use super::checks::{Clusters, check_start, first_contact};
@@ -29,7 +30,6 @@ use crate::kv::whole::{Key, Mark, Value, View, Writer, expire_step};
 use crate::kv::{
     self, EventQuery, Failure, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
 };
-use crate::log::copy::LEVEL;
 
 /// The longest collection that is copied from the source's history, without pinning it first.
 const UNPINNED_LENGTH_MAX: usize = 10_000;
@@ -204,7 +204,7 @@ impl Keys<'_> {
     /// Marks the prefix as a mirror, unless the target has keys there that it may not replace.
     async fn begin(&mut self) -> Result<(), MirrorError> {
         let what = self.mirror.what.clone();
-        if self.target.client().agreed_level() < LEVEL {
+        if !Feature::Mirrors.is_enabled_at(self.target.client().agreed_level()) {
             return Err(MirrorError::Outdated);
         }
         let (source, source_pin) = View::pinned(&self.source).await?;

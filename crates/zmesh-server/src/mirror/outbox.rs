@@ -8,13 +8,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use zmesh_base::feature::Feature;
+
 use super::checkpoint::{self, Checkpoint, Jobs, Outbox, Promoted};
 use super::{MirrorError, REPORT_INTERVAL, What, status, target};
 use crate::kv::command::outbox::{GroupId, Lane};
 use crate::kv::outbox::{PROCESSED, SOURCE, entry_of, entry_rows};
 use crate::kv::whole::View;
 use crate::kv::{self, KeyRange, Kv, Revision};
-use crate::log::relayed::{LEVEL, Run, revision_of};
+use crate::log::relayed::{Run, revision_of};
 
 /// Maximum rows of processed jobs in a checkpoint, which every edit writes.
 const JOB_ROWS_MAX: usize = 4_096;
@@ -172,7 +174,7 @@ async fn pairs(store: &Kv, what: &What, own: &Promoted) -> Result<Vec<Pair>, kv:
 }
 
 async fn has_rows(store: &Kv, prefix: &'static [u8]) -> Result<bool, kv::Error> {
-    if (1..LEVEL).contains(&store.client().agreed_level()) {
+    if (1..Feature::Outbox.level()).contains(&store.client().agreed_level()) {
         return Ok(false);
     }
     Ok(!store.rows().list(KeyRange::prefix(prefix)).limit(1).await?.entries.is_empty())

@@ -3,12 +3,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use zmesh_base::feature::Feature;
+
 use super::OPERATION_TIMEOUT;
 use crate::id::NodeId;
 use crate::log::batch::Batch;
 use crate::log::command::answer::Answer;
-use crate::log::control::{self, Action, Control};
-use crate::log::copy::{Copy, LEVEL, MARK};
+use crate::log::control::{Action, Control};
+use crate::log::copy::{Copy, MARK};
 use crate::log::groups::{GroupError, GroupStatus};
 use crate::log::record::{self, InvalidRecord, WithHeaders};
 use crate::log::{Cursor, Error, Log, PAGE_ROWS_MAX, ReadLimits, Records, Refusal, Stored};
@@ -106,12 +108,12 @@ pub(super) fn mark(topic: &Topic) -> Cursor {
 
 /// Whether the agreed feature level supports mirrors.
 pub(super) async fn may_mirror(topic: &Topic) -> Result<bool, Error> {
-    Ok(topic.client().await?.agreed_level() >= LEVEL)
+    Ok(Feature::Mirrors.is_enabled_at(topic.client().await?.agreed_level()))
 }
 
-/// Whether the agreed feature level has the [control commands](control).
+/// Whether the agreed feature level has the [control commands](Control).
 pub(super) async fn has_controls(topic: &Topic) -> Result<bool, Error> {
-    Ok(topic.client().await?.agreed_level() >= control::LEVEL)
+    Ok(Feature::MirrorPromotion.is_enabled_at(topic.client().await?.agreed_level()))
 }
 
 /// Like [`has_controls`], but gives the members of a new cluster time to agree.

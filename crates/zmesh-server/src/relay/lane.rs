@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::Feature;
 
 use super::{Ends, TIMEOUT};
 use crate::error::Effect;
@@ -12,7 +13,7 @@ use crate::kv::command::outbox::{
     Entry, GroupId, Item, Lane, OutboxCommand, OutboxQuery, OutboxResponse, REASON_BYTES_MAX,
 };
 use crate::log::relayed::{
-    Intake, LEVEL, RelayCommand, RelayQuery, RelayedAppend, Reply, Run, revision_of,
+    Intake, RelayCommand, RelayQuery, RelayedAppend, Reply, Run, revision_of,
 };
 use crate::log::{self, Append, decode_reply, unexpected_answer};
 use crate::mutant::relay_trims_unconfirmed;
@@ -31,7 +32,7 @@ enum Failure {
     Log(#[from] log::Error),
     #[error("the cluster has no log")]
     NoLog,
-    #[error("the members of the log have not agreed on feature level {LEVEL}")]
+    #[error("the members of the log have not agreed on feature level {}", Feature::Outbox.level())]
     Outdated,
     #[error(transparent)]
     Store(#[from] ReplicaError),
@@ -174,7 +175,8 @@ impl Sender {
     fn client(&self) -> Result<Client, Failure> {
         let client = self.ends.log_of(&self.lane.topic).ok_or(Failure::NoLog)?;
         // Asking for the level binds a remote client to its cluster.
-        let is_ready = client.agreed_level() >= LEVEL && client.cluster().is_some();
+        let is_ready =
+            Feature::Outbox.is_enabled_at(client.agreed_level()) && client.cluster().is_some();
         is_ready.then(|| client.clone()).ok_or(Failure::Outdated)
     }
 

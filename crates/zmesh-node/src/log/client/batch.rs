@@ -96,7 +96,8 @@ impl Batcher {
         topic: &impl Appender,
         records: Vec<WithHeaders>,
         departure: Option<Departure>,
-        (_permit, _pending): (OwnedSemaphorePermit, PendingWrite),
+        _permit: OwnedSemaphorePermit,
+        _pending: PendingWrite,
     ) -> oneshot::Receiver<Result<Appended, Error>> {
         let (reply, answer) = oneshot::channel();
         let bytes = records.iter().map(WithHeaders::encoded_bytes).sum();

@@ -1,6 +1,7 @@
 //! Shell: Cursors: named, durable offsets in a topic.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::known_topic::KnownTopic;
 use super::topic::Topic;
@@ -8,8 +9,7 @@ use super::{decode_answer, unexpected_answer};
 use crate::log::bookmark::Origin;
 use crate::log::command::answer::Answer;
 use crate::log::command::query::Query;
-use crate::log::command::refusal::Refusal;
-use crate::log::command::{Command, Expected, TOPIC_ID_LEVEL};
+use crate::log::command::{Command, Expected};
 use crate::log::error::Error;
 
 /// A named offset that is replicated with the topic, so that a reader can resume after a restart,
@@ -146,24 +146,13 @@ impl Cursor {
         let (topic, cursor) = (self.topic.name_bytes(), self.name.clone());
         let origin = self.origin().await?;
         let client = self.topic.client_of(Some(origin), self.topic.clock().now()).await?;
-        let replicas_check = client.agreed_level() >= TOPIC_ID_LEVEL;
+        let replicas_check = Feature::TopicIds.is_enabled_at(client.agreed_level());
         self.change(&Command::SetCursor { topic, cursor, expected, offset }).await?;
-        if replicas_check { Ok(()) } else { self.undo_if_recreated(origin, offset).await }
-    }
-
-    /// Resets the cursor to 0 if the topic was recreated, so that no record of the new topic is
-    /// skipped. This is needed because replicas of the first zmesh release store an offset without
-    /// checking the topic id.
-    async fn undo_if_recreated(&self, origin: Origin, offset: u64) -> Result<(), Error> {
-        let checked = self.topic.check(origin, self.topic.clock().now()).await;
-        let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
-        let (topic, cursor) = (self.topic.name_bytes(), self.name.clone());
-        let expected = Expected::Offset(offset);
-        // A refusal means that the offset was not stored in the new topic.
-        self.topic
-            .command_of(None, &Command::SetCursor { topic, cursor, expected, offset: 0 })
-            .await?;
-        checked
+        if replicas_check {
+            Ok(())
+        } else {
+            self.topic.undo_if_recreated(origin, &self.name, offset).await
+        }
     }
 
     async fn change(&self, command: &Command) -> Result<(), Error> {

@@ -5,18 +5,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
+use zmesh_base::feature::Feature;
 
+use super::legacy;
 use super::topic::{ReadLimits, Records, Stored, Topic};
 use super::{decode_answer, unexpected_answer};
 use crate::id::NodeId;
 use crate::log::batch::Batch;
 use crate::log::bookmark::Origin;
+use crate::log::command::Command;
 use crate::log::command::answer::{Answer, Page, TopicView};
 use crate::log::command::query::{Query, Read};
 use crate::log::command::refusal::Refusal;
-use crate::log::command::{Command, TOPIC_ID_LEVEL};
 use crate::log::error::Error;
-use crate::log::record::{HEADERS_LEVEL, WithHeaders};
+use crate::log::record::WithHeaders;
 use crate::protocol::headers::Headers;
 use crate::replica::{Applied, Client};
 use crate::time::{Clock, Time};
@@ -104,7 +106,8 @@ impl Topic {
     /// That replica needs no majority for it. If it cannot serve the page, this is an ordinary read.
     pub(super) async fn page_after(
         &self,
-        (replica, index): (&NodeId, u64),
+        replica: &NodeId,
+        index: u64,
         from: u64,
         limits: ReadLimits,
     ) -> Result<(Origin, Page), Error> {
@@ -163,13 +166,10 @@ impl Topic {
         };
         let began = self.clock().now();
         let client = self.client_of(of, began).await?;
-        if client.agreed_level() >= TOPIC_ID_LEVEL {
+        if Feature::TopicIds.is_enabled_at(client.agreed_level()) {
             return Ok(client.command(command.encode_with_id(origin.id)?).await?);
         }
-        // Below feature level 2, a command cannot include the topic id. This separate check is best
-        // effort: the topic may be recreated between the check and the command.
-        self.check(origin, began).await?;
-        Ok(self.client_of(of, began).await?.command(command.encode()?).await?)
+        self.command_without_id(origin, command, began).await
     }
 
     pub(super) fn read_query(&self, of: Option<Origin>, from: u64, limits: ReadLimits) -> Query {
@@ -180,9 +180,6 @@ impl Topic {
 }
 
 /// Encodes a read for `send`, so that it returns the headers of every record that has any.
-///
-/// Older replicas reject a request for headers. But a client may not know the agreed level yet, or
-/// the level may rise while the read waits, so a read without headers is checked afterwards.
 pub(super) async fn read_with<T, F>(
     client: &Client,
     read: &Query,
@@ -193,17 +190,10 @@ where
 {
     // An invalid name yields an empty query, which every replica rejects.
     let with_headers = read.encode_with_headers().unwrap_or_default();
-    if client.agreed_level() >= HEADERS_LEVEL {
+    if Feature::RecordHeaders.is_enabled_at(client.agreed_level()) {
         return send(with_headers).await;
     }
-    let found = send(read.encode().unwrap_or_default()).await?;
-    if client.agreed_level() < HEADERS_LEVEL && client.has_replica_below(HEADERS_LEVEL) {
-        return Ok(found);
-    }
-    match send(with_headers).await {
-        Err(Error::Refused(Refusal::Invalid)) => Ok(found),
-        repeated => repeated,
-    }
+    legacy::read(client, read, with_headers, send).await
 }
 
 /// Reads the page at offset `from`, from another replica if the chosen one lacks it.

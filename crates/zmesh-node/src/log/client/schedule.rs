@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::topic::Topic;
 use super::{Log, decode_answer, unexpected_answer};
@@ -15,7 +16,7 @@ use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::log::command::refusal::Refusal;
 use crate::log::error::Error;
 use crate::log::record::{self, InvalidRecord, WithHeaders};
-use crate::log::schedule::{Added, Due, LEVEL, Listing, ScheduleCommand, ScheduleQuery};
+use crate::log::schedule::{Added, Due, Listing, ScheduleCommand, ScheduleQuery};
 use crate::replica::session::IdempotencyKey;
 use crate::replica::{Acks, Applied, Client};
 
@@ -269,7 +270,7 @@ impl Topic {
     }
 
     async fn schedule_client(&self) -> Result<Client, Error> {
-        if self.reaches_level(LEVEL).await? {
+        if self.gains(Feature::ScheduledRecords).await? {
             Ok(self.client().await?.into_owned())
         } else {
             Err(Error::NoSchedule)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
+use zmesh_base::feature::Feature;
 
 use super::appended::{Accepted, Appended};
 use super::batch::{Appender, Batcher};
@@ -17,7 +18,7 @@ use crate::log::command::answer::{Answer, TopicView};
 use crate::log::command::{Append, Command};
 use crate::log::error::Error;
 use crate::log::options::TopicOptions;
-use crate::log::record::{HEADERS_LEVEL, InvalidRecord, Record, WithHeaders};
+use crate::log::record::{InvalidRecord, Record, WithHeaders};
 use crate::protocol::headers::Headers;
 #[cfg(feature = "replica")]
 use crate::protocol::json;
@@ -138,7 +139,7 @@ impl Topic {
         let pending = node.admit_write().ok_or(ClientError::Stopped { effect: Effect::None })?;
         let bytes = self.check_records(&records).await?;
         let permit = self.batcher.reserve(bytes, self.log.timeout).await.ok_or_else(full)?;
-        let put = |departure| self.batcher.put(node, self, records, departure, (permit, pending));
+        let put = |departure| self.batcher.put(node, self, records, departure, permit, pending);
         let appended = delegate(put).await;
         appended.map_err(|_| ClientError::Stopped { effect: Effect::Unknown })?
     }
@@ -246,16 +247,16 @@ impl Topic {
         let bytes = check(records)?;
         let has_headers = records.iter().any(|record| !record.headers.is_empty());
         // Boxed, because it would be most of the future of every append.
-        if has_headers && !Box::pin(self.reaches_level(HEADERS_LEVEL)).await? {
+        if has_headers && !Box::pin(self.gains(Feature::RecordHeaders)).await? {
             return Err(Error::NoHeaders);
         }
         Ok(bytes)
     }
 
-    /// Whether the members agree on this feature level. Those of a new cluster get a moment to.
-    pub(super) async fn reaches_level(&self, level: u32) -> Result<bool, Error> {
+    /// Whether the members agree on this feature. Those of a new cluster get a moment to.
+    pub(super) async fn gains(&self, feature: Feature) -> Result<bool, Error> {
         let began = self.clock().now();
-        while self.client_of(None, began).await?.agreed_level() < level {
+        while !feature.is_enabled_at(self.client_of(None, began).await?.agreed_level()) {
             if self.clock().now().saturating_since(began) >= FEATURE_LEVEL_TIMEOUT {
                 return Ok(false);
             }
@@ -268,7 +269,7 @@ impl Topic {
     #[doc(hidden)]
     pub async fn takes_headers(&self) -> Result<bool, Error> {
         let client = self.client_of(None, self.clock().now()).await?;
-        Ok(client.agreed_level() >= HEADERS_LEVEL)
+        Ok(Feature::RecordHeaders.is_enabled_at(client.agreed_level()))
     }
 
     /// Decodes the result of an applied append of `count` records.

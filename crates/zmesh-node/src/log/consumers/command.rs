@@ -31,10 +31,10 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::fields::{put_millis, put_options, put_text, read_options};
+use super::legacy::WheelKind;
 use super::options::{BATCH_MAX, GroupOptions, Start, TIMEOUT_MAX, check_name};
 use super::refusal::Refusal;
 use super::response::{Settlement, Verdict};
-use super::wheel::WheelKind;
 use crate::codec::{Malformed, Reader, Writer};
 
 /// A command that modifies the consumer groups of a topic.

@@ -25,8 +25,6 @@ use super::refusal::Refusal;
 use super::response::Settlement;
 use crate::codec::{Malformed, Reader, Writer};
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) with these operations.
-pub const LEVEL: u32 = 4;
 /// The query for the [`Policies`] of a topic.
 pub const POLICIES_QUERY: &[u8] = &[POLICIES];
 

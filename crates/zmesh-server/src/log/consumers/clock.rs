@@ -3,6 +3,7 @@
 //! Pure.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// A consumer group's view of the replicated clock.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -22,4 +23,9 @@ pub(super) enum Timer {
     Delay(u64),
     /// The session timeout of the consumer with this id.
     Session(u64),
+}
+
+/// The first log time at which `duration` has certainly passed: a stamp is rounded down.
+pub(super) fn due(now: u64, duration: Duration) -> u64 {
+    now.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)).saturating_add(1)
 }

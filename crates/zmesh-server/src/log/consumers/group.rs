@@ -1,7 +1,7 @@
 //! The state of one consumer group: record assignments and pending redeliveries.
 //!
-//! Pure and deterministic. Timers are in [`timing`](super::timing), and ordering by key is in
-//! [`order`](super::order).
+//! Pure and deterministic. Timers are in [`timing`](super::timing), failures in
+//! [`dead_letters`](super::dead_letters), and ordering by key in [`order`](super::order).
 //!
 //! Invariant: every offset from the start position up to `next` is either done or in exactly one of
 //! `in_flight`, `available`, `delayed`, `dead` and `order`, so completed records use no memory.
@@ -17,9 +17,7 @@ use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX};
 use super::order::Order;
 use super::policy::{GroupPolicy, PolicyStatus};
 use super::refusal::Refusal;
-use super::response::{
-    Counts, DeadLetter, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict,
-};
+use super::response::{Counts, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
 use super::wheel::Wheel;
 
 /// A topic's consumer groups by name. Each is copy-on-write between clones.
@@ -189,7 +187,8 @@ impl State {
     pub(super) fn settle(
         &mut self,
         member: u64,
-        (verdict, backs_off): (Verdict, bool),
+        verdict: Verdict,
+        backs_off: bool,
         deliveries: &[Settlement],
         bounds: Bounds,
     ) -> Vec<Outcome> {
@@ -200,25 +199,6 @@ impl State {
         let outcomes = outcomes.collect();
         self.stop_idle_wheels();
         outcomes
-    }
-
-    /// Makes dead letters available again, with their attempt counts reset.
-    pub(super) fn requeue(&mut self, offsets: &[u64], bounds: Bounds) -> Vec<Outcome> {
-        self.trim(bounds.first);
-        offsets.iter().map(|offset| self.requeue_one(*offset)).collect()
-    }
-
-    /// Discards dead letters.
-    pub(super) fn drop_dead(&mut self, offsets: &[u64]) -> Vec<Outcome> {
-        let drop_one = |offset: &u64| match self.dead.remove(offset) {
-            Some(_) => {
-                self.counts.dropped += 1;
-                self.finish(*offset);
-                Outcome::Done
-            }
-            None => Outcome::Stale,
-        };
-        offsets.iter().map(drop_one).collect()
     }
 
     /// Drops the state of records that the topic no longer retains.
@@ -271,12 +251,6 @@ impl State {
             in_flight: member.in_flight,
         };
         members.map(status).collect()
-    }
-
-    /// Lists dead letters, starting at offset `from`.
-    pub(super) fn dead_letters(&self, from: u64, max: usize) -> Vec<DeadLetter> {
-        let dead = self.dead.range(from..).take(max);
-        dead.map(|(offset, tried)| DeadLetter { offset: *offset, tries: tried.tries }).collect()
     }
 
     /// The low-water mark: the lowest offset that is neither done nor a dead letter.
@@ -400,44 +374,10 @@ impl State {
     }
 
     /// Frees the key of a record that is done.
-    fn finish(&mut self, offset: u64) {
+    pub(super) fn finish(&mut self, offset: u64) {
         if let Some(order) = &mut self.order {
             order.finish(offset);
         }
-    }
-
-    fn requeue_one(&mut self, offset: u64) -> Outcome {
-        let Some(tried) = self.dead.remove(&offset) else { return Outcome::Stale };
-        if self.pending() >= u64::from(self.options.pending_max) {
-            self.dead.insert(offset, tried);
-            return Outcome::Full;
-        }
-        self.available.insert(offset, Tried { tries: 0, ..tried });
-        Outcome::Done
-    }
-
-    /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used
-    /// up.
-    fn put_back(&mut self, offset: u64, tried: Tried, after: Duration) {
-        if tried.tries >= self.options.tries_max {
-            self.bury(offset, tried);
-        } else if after.is_zero() {
-            self.available.insert(offset, tried);
-        } else {
-            let time = self.start_timer(Timer::Delay(offset), after);
-            self.delayed.insert(offset, Delayed { tried, time });
-        }
-    }
-
-    /// Like [`put_back`](Self::put_back), for a delivery that ended without a verdict.
-    pub(super) fn abandon(&mut self, offset: u64, tried: Tried, after: Duration) {
-        let is_suspect = self.clock.is_some() && tried.tries + 1 == self.options.tries_max;
-        self.put_back(offset, Tried { is_suspect, ..tried }, after);
-    }
-
-    fn bury(&mut self, offset: u64, tried: Tried) {
-        self.dead.insert(offset, Tried { is_suspect: false, ..tried });
-        self.counts.buried += 1;
     }
 
     /// Removes a consumer, and redelivers its records after `delay`.

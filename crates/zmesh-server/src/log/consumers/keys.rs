@@ -7,10 +7,11 @@
 //! Numbers are little endian. Pure; decoding never panics.
 
 use bytes::{BufMut, BytesMut};
+use zmesh_base::feature::LEVEL_MAX;
 
 use crate::codec::{Malformed, Reader, Writer};
 use crate::log::batch::Batch;
-use crate::log::record::{self, HEADERS_LEVEL, InvalidRecord};
+use crate::log::record::{self, InvalidRecord};
 
 /// The hash that stands for a record without a key.
 pub(super) const NO_KEY: u64 = 0;
@@ -32,7 +33,7 @@ impl Keys {
         let mut keys = Self { from, until: from, records: Vec::new() };
         for batch in batches {
             let mut offset = batch.base;
-            let skimmed = record::skim(&batch.records, batch.count, HEADERS_LEVEL, |key| {
+            let skimmed = record::skim(&batch.records, batch.count, LEVEL_MAX, |key| {
                 if offset >= from && keys.records.len() < SCAN_RECORDS_MAX {
                     keys.records.push((offset, if key.is_empty() { NO_KEY } else { hash(key) }));
                     keys.until = offset + 1;

@@ -11,10 +11,11 @@ use crate::replica::InvalidSnapshot;
 use super::extended::{ExtendedCommand, encode_policies};
 use super::group::{GroupMap, State};
 use super::keys::Keys;
+use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::Order;
 use super::{
     BATCH_MAX, Bounds, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy, GroupQuery,
-    GroupResponse, Outcome, Refusal, Start, Verdict, WheelKind, snapshot,
+    GroupResponse, Outcome, Refusal, Start, Verdict, snapshot,
 };
 
 /// The consumer groups of one topic. Cheap to clone, so that taking a snapshot does not block
@@ -23,28 +24,6 @@ use super::{
 pub struct Groups {
     /// Copy-on-write between clones.
     pub(super) groups: GroupMap,
-}
-
-/// A timer requested by a consumer group. The state machine converts it to an
-/// [`Alarm`](crate::replica::Alarm).
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct GroupAlarm {
-    /// The timer id, which is unique within the Raft group. It is twice the consumer group's id,
-    /// plus 0 for the delivery timer or 1 for the session timer.
-    pub id: u64,
-    /// The delay until the timer fires.
-    pub after: Duration,
-    /// The command to apply when the timer fires.
-    pub command: GroupCommand,
-}
-
-/// A timer change caused by a command.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum AlarmChange {
-    /// Cancels the timer with this id.
-    Clear(u64),
-    /// Sets a timer, replacing and restarting any timer with the same id.
-    Set(GroupAlarm),
 }
 
 /// The circumstances in which a command is applied.
@@ -95,10 +74,6 @@ impl Extension {
 }
 
 impl Groups {
-    /// The first [feature level](crate::replica::FEATURE_LEVEL) that rejects consumers of [deleted
-    /// consumer groups](Self::refuse_former).
-    pub(in crate::log) const LEVEL: u32 = 2;
-
     /// Creates an empty set of consumer groups.
     pub fn new() -> Self {
         Self::default()
@@ -286,6 +261,10 @@ impl Groups {
         self.groups.iter().flat_map(|(name, group)| alarms_of(name, group))
     }
 
+    fn alarms_of(&self, name: &str) -> Vec<GroupAlarm> {
+        self.groups.get(name).map_or_else(Vec::new, |group| alarms_of(name, group))
+    }
+
     /// Encodes all consumer groups. Equal states produce equal bytes.
     pub fn encode(&self) -> Bytes {
         snapshot::encode(&self.groups)
@@ -341,8 +320,8 @@ impl Groups {
                     // A gap ends at a record.
                     group.skip(deliveries, if until < bounds.next { from..until } else { 0..0 })
                 } else {
-                    let verdict = (*verdict, extension == Extension::Backoff);
-                    group.settle(*member, verdict, deliveries, bounds)
+                    let backs_off = extension == Extension::Backoff;
+                    group.settle(*member, *verdict, backs_off, deliveries, bounds)
                 };
                 return Ok(GroupResponse::Settled(outcomes));
             }
@@ -411,25 +390,4 @@ impl Groups {
         now.into_iter().for_each(|now| group.set_time(now));
         Ok(group)
     }
-
-    fn alarms_of(&self, name: &str) -> Vec<GroupAlarm> {
-        self.groups.get(name).map_or_else(Vec::new, |group| alarms_of(name, group))
-    }
-}
-
-fn alarms_of(name: &str, group: &State) -> Vec<GroupAlarm> {
-    let alarm = |(wheel, round, after): (WheelKind, u64, Duration)| GroupAlarm {
-        id: group.id * 2 + u64::from(wheel.number()),
-        after,
-        command: GroupCommand::Tick { group: name.to_owned(), id: group.id, wheel, round },
-    };
-    group.wheels().map(alarm).collect()
-}
-
-/// Computes the timer changes. Round numbers are unique, so an unchanged timer is not restarted.
-fn compare(before: &[GroupAlarm], after: &[GroupAlarm], changes: &mut Vec<AlarmChange>) {
-    let cleared = before.iter().filter(|old| !after.iter().any(|new| new.id == old.id));
-    changes.extend(cleared.map(|old| AlarmChange::Clear(old.id)));
-    let set = after.iter().filter(|new| !before.contains(new));
-    changes.extend(set.cloned().map(AlarmChange::Set));
 }

@@ -98,7 +98,9 @@ impl Corpus {
         let (flag, now) = (self.pick(&[0_u8, 1]), START + self.elapsed);
         match self.below(20) {
             0..=3 => fields![16_u8, topic, flag, 1_u8, self.below(9_000), 1_u32, self.record()],
-            4 => fields![16_u8, topic, flag, 0_u8, self.pick(&[now, now * 9]), 1_u32, self.record()],
+            4 => {
+                fields![16_u8, topic, flag, 0_u8, self.pick(&[now, now * 9]), 1_u32, self.record()]
+            }
             5 | 6 => fields![17_u8, topic, id * u64::from(flag), 2_u32, scheduled, 7_u64],
             7 | 8 => fields![18_u8, topic, id, flag, next, self.batch(scheduled + 1)],
             9..=13 => {
@@ -224,10 +226,17 @@ impl Corpus {
         START + self.elapsed
     }
 
-    pub(super) fn learn(&mut self, index: u64, command: &Bytes, response: &Bytes, log: &LogMachine) {
+    pub(super) fn learn(
+        &mut self,
+        index: u64,
+        command: &Bytes,
+        response: &Bytes,
+        log: &LogMachine,
+    ) {
         for topic in TOPICS {
             let known = self.known.entry(topic).or_default();
-            (known.id, known.next) = log.topic(topic.as_bytes()).map_or((0, 0), |it| (it.id, it.next));
+            (known.id, known.next) =
+                log.topic(topic.as_bytes()).map_or((0, 0), |it| (it.id, it.next));
             if !command.get(1..).is_some_and(|rest| rest.starts_with(&fields![topic])) {
                 continue;
             }

@@ -11,9 +11,10 @@ use std::collections::HashMap;
 use std::hash::BuildHasher;
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::LEVEL_MAX;
 
 use crate::log::batch::Batch;
-use crate::log::record::{self, HEADERS_LEVEL, InvalidRecord, Record};
+use crate::log::record::{self, InvalidRecord, Record};
 
 /// Maximum keys tracked per round: 1 million, or about 64 MiB. With more keys the round ends early,
 /// and the next one continues from there.
@@ -37,7 +38,7 @@ impl<S: BuildHasher> Latest<S> {
     pub(crate) fn record_keys(&mut self, batch: &Batch) -> Result<bool, InvalidRecord> {
         let mut offset = batch.base;
         let mut keys = Vec::new();
-        record::walk(&batch.records, batch.count, HEADERS_LEVEL, |found| {
+        record::walk(&batch.records, batch.count, LEVEL_MAX, |found| {
             keys.extend(found.record.key.map(|key| (key, offset)));
             offset += 1;
         })?;
@@ -64,7 +65,7 @@ impl<S: BuildHasher> Latest<S> {
         out: &mut BytesMut,
     ) -> Result<(), InvalidRecord> {
         let mut left = Survivors { of: batch, from: None, at: 0, offset: batch.base };
-        record::walk(&batch.records, batch.count, HEADERS_LEVEL, |found| {
+        record::walk(&batch.records, batch.count, LEVEL_MAX, |found| {
             let stays = self.stays(&found.record, left.offset, tombstones);
             left.step(stays, found.encoded_bytes(), out);
         })?;

@@ -1,8 +1,8 @@
 //! What time does to the log: stamps advance the clock, and ticks run the timers that are due.
 //!
 //! From feature level 4, the leader stamps every command with log time, and proposes a tick when a
-//! [timer](super::timers) is due. Until the first stamp, the leader's [`Alarm`]s propose commands
-//! instead, as in earlier releases.
+//! [timer](super::timers) is due. Until the first stamp, the leader's [alarms](super::legacy)
+//! propose commands instead.
 //!
 //! Record age is counted in seconds, in steps that a timer measures. It is therefore unaffected by
 //! system time changes, and pauses while there is no leader.
@@ -10,21 +10,16 @@
 //! Pure. Invariant: a tick moves or cancels each timer that it runs, or does a part of its work, so
 //! ticks come to an end.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
+use super::legacy::{CLOCK_TIMER, apply_timer_changes};
 use super::timers::Timer;
-use super::{LogMachine, STEP_MAX, apply_timer_changes};
-use crate::log::command::Command;
-use crate::log::command::answer::Answer;
+use super::{LogMachine, STEP_MAX};
 use crate::log::options::TopicOptions;
-use crate::replica::{Alarm, Effects, Stamp};
+use crate::replica::{Effects, Stamp};
 
 /// Steps per shortest age limit. A step is at least one second.
 const STEPS_IN_AGE: u32 = 8;
-/// The id of the alarm that advances record age.
-pub(super) const CLOCK_TIMER: u64 = 0;
 /// The number of timers that a tick runs, so that other commands keep their latency.
 const TICK_TIMERS: usize = 64;
 
@@ -65,16 +60,6 @@ impl LogMachine {
         self.update_schedule_timer(name);
     }
 
-    /// Applies the command of the age alarm, unless age has advanced since the alarm was set.
-    pub(super) fn age_on_alarm(&mut self, seen: u32, step: u32, effects: &mut Effects) -> Answer {
-        match (self.has_clock(), seen == self.clock) {
-            (true, _) => {}
-            (false, true) => self.age_by(step, effects),
-            (false, false) => self.restart_age_step(effects),
-        }
-        Answer::Done
-    }
-
     /// Updates a topic's age limit, and the age timer if its step changes.
     pub(super) fn update_age_limit(
         &mut self,
@@ -89,18 +74,12 @@ impl LogMachine {
         }
     }
 
-    pub(super) fn age_alarm(&self) -> Option<Alarm> {
-        let step = self.step().filter(|_| !self.has_clock())?;
-        let command = Command::Clock { seen: self.clock, step }.encode().ok()?;
-        Some(Alarm { id: CLOCK_TIMER, after: Duration::from_secs(step.into()), command })
-    }
-
     /// The step of record age in seconds, or `None` if no topic has an age limit.
     pub(super) fn step(&self) -> Option<u32> {
         self.ages.shortest().map(|age| (age / STEPS_IN_AGE).clamp(1, STEP_MAX))
     }
 
-    fn age_by(&mut self, step: u32, effects: &mut Effects) {
+    pub(super) fn age_by(&mut self, step: u32, effects: &mut Effects) {
         self.clock = self.clock.saturating_add(step.min(STEP_MAX));
         let due = self.topics.iter().filter(|(_, topic)| topic.is_due(self.clock));
         for name in due.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
@@ -121,14 +100,11 @@ impl LogMachine {
         }
     }
 
-    fn restart_age_step(&mut self, effects: &mut Effects) {
+    pub(super) fn restart_age_step(&mut self, effects: &mut Effects) {
         if self.has_clock() {
             let due = self.step().map(|step| self.time.time + u64::from(step) * 1_000);
             return self.timers.set(Timer::Age, due);
         }
-        match self.age_alarm() {
-            Some(alarm) => effects.set_alarm(alarm),
-            None => effects.clear_alarm(CLOCK_TIMER),
-        }
+        self.restart_age_alarm(effects);
     }
 }

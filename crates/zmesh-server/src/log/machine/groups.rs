@@ -5,18 +5,19 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::Feature;
 
+use super::legacy::apply_timer_changes;
 use super::timers::Timer;
 use super::{CONSUMER_GROUPS_MAX, Changed, LogMachine};
-use crate::log::command::Command;
 use crate::log::command::answer::Answer;
 use crate::log::command::refusal::Refusal;
 use crate::log::consumers::extended::{ExtendedCommand, POLICIES_QUERY};
-use crate::log::consumers::{AlarmChange, Context, Extension, GroupAlarm, Groups};
+use crate::log::consumers::{Context, Extension};
 use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
 use crate::log::options::TopicOptions;
 use crate::log::position::{HOLD, POSITION};
-use crate::replica::{Alarm, Effects};
+use crate::replica::Effects;
 
 impl LogMachine {
     pub(super) fn group(
@@ -50,7 +51,7 @@ impl LogMachine {
             self.insert(index, name, TopicOptions::default())?;
         }
         let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
-        if effects.level() >= Groups::LEVEL
+        if Feature::StaleSettlements.is_enabled_at(effects.level())
             && let Some(response) = topic.groups.refuse_former(&command)
         {
             return Ok(Answer::Group(response.encode()));
@@ -145,25 +146,4 @@ impl LogMachine {
 fn makes_local(command: &GroupCommand) -> bool {
     use GroupCommand::{Delete, Drop, Join, Requeue, Settle};
     matches!(command, Delete { .. } | Drop { .. } | Join { .. } | Requeue { .. } | Settle { .. })
-}
-
-/// Wraps a consumer group timer in a log command.
-pub(super) fn wrap_timer(name: &Bytes, alarm: &GroupAlarm) -> Option<Alarm> {
-    let command = Command::Group { topic: name.clone(), command: alarm.command.encode() };
-    // The topic exists, so its name is valid.
-    let command = command.encode().ok()?;
-    Some(Alarm { id: alarm.id, after: alarm.after, command })
-}
-
-pub(super) fn apply_timer_changes(name: &Bytes, changes: Vec<AlarmChange>, effects: &mut Effects) {
-    for change in changes {
-        match change {
-            AlarmChange::Clear(id) => effects.clear_alarm(id),
-            AlarmChange::Set(alarm) => {
-                if let Some(alarm) = wrap_timer(name, &alarm) {
-                    effects.set_alarm(alarm);
-                }
-            }
-        }
-    }
 }

@@ -6,15 +6,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
+use super::TOPIC_CURSORS_MAX;
+use super::legacy::wrap_timer;
 use super::topic::{Copied, Topic};
 use super::{CONSUMER_GROUPS_MAX, CURSORS_MAX, Changed, LogMachine, TOPICS_MAX};
-use super::{TOPIC_CURSORS_MAX, wrap_timer};
 use crate::log::command::answer::Answer;
 use crate::log::command::refusal::Refusal;
 use crate::log::command::{Command, Expected};
-use crate::log::control::{self, Action, Control, GUARDED};
-use crate::log::copy::{self, Copy, MARK};
+use crate::log::control::{Action, Control, GUARDED};
+use crate::log::copy::{Copy, MARK};
 use crate::log::options::TopicOptions;
 use crate::log::position::GroupPosition;
 use crate::log::record;
@@ -27,9 +29,12 @@ impl LogMachine {
         let Some(topic) = command.topic().and_then(|name| self.topics.get(name)) else {
             return Ok(());
         };
-        let is_guarded = || level >= control::LEVEL && topic.cursors.get(MARK) == Some(&GUARDED);
+        let is_guarded = || {
+            Feature::MirrorPromotion.is_enabled_at(level)
+                && topic.cursors.get(MARK) == Some(&GUARDED)
+        };
         let is_refused = match command {
-            Command::Append(_) => level >= copy::LEVEL && topic.is_mirror(),
+            Command::Append(_) => Feature::Mirrors.is_enabled_at(level) && topic.is_mirror(),
             Command::Configure { options, .. } => {
                 is_guarded() && !retains_as_much(options, &topic.options)
             }
@@ -53,7 +58,7 @@ impl LogMachine {
             return Err(Refusal::OffsetMismatch { current });
         }
         for batch in batches {
-            record::walk(&batch.records, batch.count, copy::LEVEL, |_| {})?;
+            record::walk(&batch.records, batch.count, Feature::Mirrors.level(), |_| {})?;
         }
         let place = self.place(index);
         let next = self.with(name, |topic| {

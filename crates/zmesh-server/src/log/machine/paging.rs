@@ -25,8 +25,6 @@ use crate::log::index::points::{ENCODED_BYTES, PAGE_POINTS, Page, Point};
 use crate::log::name::{put_name, take_name};
 use crate::replica::{AppliedCommands, AppliedLog};
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) with paging.
-pub(crate) const LEVEL: u32 = 4;
 /// The query for the commands that are due.
 pub(crate) const QUERY: &[u8] = &[PAGING];
 
@@ -46,11 +44,9 @@ pub(super) struct Paging {
 }
 
 impl Paging {
-    /// Decodes `command` if it is a valid paging command at this feature level.
-    pub(super) fn peek(command: &Bytes, level: u32) -> Option<Self> {
-        let ([PAGING, direction @ (0 | 1), ..], LEVEL..) = (&command[..], level) else {
-            return None;
-        };
+    /// Decodes `command` if it is a valid paging command .
+    pub(super) fn peek(command: &Bytes) -> Option<Self> {
+        let [PAGING, direction @ (0 | 1), ..] = &command[..] else { return None };
         let mut input = command.slice(2..);
         let (topic, id) = (take_name(&mut input)?, input.try_get_u64_le().ok()?);
         let (points, []) = input.as_chunks::<ENCODED_BYTES>() else { return None };
@@ -113,5 +109,5 @@ pub(crate) fn commands(mut answer: Bytes) -> impl Iterator<Item = Bytes> {
 /// The points of a page, from the log read at its entry; `None` if the log does not have them.
 pub(super) fn points_of(page: &Page, read: &AppliedCommands) -> Option<Vec<Point>> {
     let (_, command) = read.commands.first()?;
-    Some(Paging::peek(command, LEVEL)?.points).filter(|points| page.holds(points))
+    Some(Paging::peek(command)?.points).filter(|points| page.holds(points))
 }

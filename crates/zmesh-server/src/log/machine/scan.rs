@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use zmesh_base::feature::LEVEL_MAX;
 
 use super::paging;
 use super::part::{Part, match_point};
@@ -19,7 +20,6 @@ use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
 use crate::log::compaction::Moved;
 use crate::log::index::points::Point;
-use crate::log::record::HEADERS_LEVEL;
 use crate::log::relayed::RelayedAppend;
 use crate::log::schedule::release;
 use crate::replica::{AppliedLog, AppliedLogError};
@@ -79,7 +79,7 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
         let begin = points.partition_point(|point| point.offset <= read.from).saturating_sub(1);
         for (place, point) in points.iter().enumerate().skip(begin) {
             let next = points.get(place + 1).map_or_else(|| topic.end_of(position), |it| it.offset);
-            let ended = scan.point(topic, (point, next), |batch| {
+            let ended = scan.point(topic, point, next, |batch| {
                 if is_full || batch.end().is_none_or(|end| end <= read.from) {
                     return;
                 }
@@ -139,7 +139,7 @@ pub(crate) fn find(topic: &Topic, timestamp: u64, past: &dyn AppliedLog) -> Resu
     let point = &points[later.saturating_sub(1)];
     let end = points.get(later).map_or_else(|| topic.end_of(position), |next| next.offset);
     let (mut latest, mut found) = (point.timestamp, None);
-    let ended = Scan::new(past).point(topic, (point, end), |batch| {
+    let ended = Scan::new(past).point(topic, point, end, |batch| {
         latest = latest.max(batch.timestamp);
         if found.is_none() && latest >= timestamp {
             found = Some(batch.base);
@@ -154,7 +154,7 @@ pub(crate) fn find(topic: &Topic, timestamp: u64, past: &dyn AppliedLog) -> Resu
 
 /// Takes a point's batches from the remainder of a compaction step, skipping those of earlier
 /// points.
-fn compacted((point, end): (&Point, u64), left: &mut Bytes) -> Option<Vec<Batch>> {
+fn compacted(point: &Point, end: u64, left: &mut Bytes) -> Option<Vec<Batch>> {
     let mut batches = Vec::new();
     while let Some((batch, rest)) = Batch::peek(left).filter(|(batch, _)| batch.base < end) {
         *left = rest;
@@ -171,13 +171,14 @@ fn compacted((point, end): (&Point, u64), left: &mut Bytes) -> Option<Vec<Batch>
 /// applied are skipped here too.
 fn visit_moved(
     topic: &Topic,
-    (point, end): (&Point, u64),
+    point: &Point,
+    end: u64,
     moved: &mut Moved,
     visit: &mut impl FnMut(Batch),
 ) -> u64 {
     let batches = match moved {
-        Moved::Carried(parts) => carried(topic, (point, end), parts),
-        Moved::Compacted(step) if step.id == topic.id => compacted((point, end), &mut step.batches),
+        Moved::Carried(parts) => carried(topic, point, end, parts),
+        Moved::Compacted(step) if step.id == topic.id => compacted(point, end, &mut step.batches),
         Moved::Copied(copy) if copy.id == topic.id => {
             let batches = std::mem::take(&mut copy.batches);
             match_point(&batches, point, end).then_some(batches)
@@ -194,7 +195,7 @@ fn visit_moved(
 }
 
 /// Finds a point's batches among the parts of a relocation.
-fn carried(topic: &Topic, (point, end): (&Point, u64), parts: &mut Bytes) -> Option<Vec<Batch>> {
+fn carried(topic: &Topic, point: &Point, end: u64, parts: &mut Bytes) -> Option<Vec<Batch>> {
     let is_of = |part: &Part| part.id == topic.id;
     std::iter::from_fn(|| Part::take(parts))
         .find_map(|part| if is_of(&part) { part.batches_of(point, end) } else { None })
@@ -216,7 +217,8 @@ impl<'a> Scan<'a> {
     fn point(
         &mut self,
         topic: &Topic,
-        (place, end): (&Point, u64),
+        place: &Point,
+        end: u64,
         mut visit: impl FnMut(Batch),
     ) -> Result<(), End> {
         let damaged = End::Refused(Refusal::Damaged);
@@ -224,7 +226,7 @@ impl<'a> Scan<'a> {
         let (mut name, mut bytes) = (None, 0);
         let mut moved = self.moved.take().filter(|(at, _)| *at == place.index);
         if let Some((_, moved)) = &mut moved {
-            base = visit_moved(topic, (place, end), moved, &mut visit);
+            base = visit_moved(topic, place, end, moved, &mut visit);
         } else {
             self.seek(place.index);
         }
@@ -242,7 +244,7 @@ impl<'a> Scan<'a> {
                 if let Some(mut append) = append.filter(|of| Some(&of.topic) == name.as_ref()) {
                     // Strip the trailing topic id, if any. The append was applied, so its records
                     // are valid and can be parsed at the feature level that supports headers.
-                    append.take_id(HEADERS_LEVEL);
+                    append.take_id(LEVEL_MAX);
                     let Append { timestamp, count, records, .. } = append;
                     bytes += records.len();
                     visit(Batch { base, timestamp, count, records });
@@ -250,7 +252,7 @@ impl<'a> Scan<'a> {
                 } else if index == place.index
                     && let Some(mut found) = Moved::peek(&command)
                 {
-                    base = visit_moved(topic, (place, end), &mut found, &mut visit);
+                    base = visit_moved(topic, place, end, &mut found, &mut visit);
                     moved = Some((index, found));
                 }
             }
@@ -278,7 +280,7 @@ impl<'a> Scan<'a> {
         visit: impl FnMut(Batch),
     ) -> Result<bool, Refusal> {
         let place = topic.points.at(point).ok_or(Refusal::Damaged)?;
-        match self.point(topic, (place, topic.end_of(point)), visit) {
+        match self.point(topic, place, topic.end_of(point), visit) {
             Ok(()) => Ok(true),
             Err(End::ReadLimit) => Ok(false),
             Err(End::Refused(refusal)) => Err(refusal),

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::LogMachine;
 use super::timers::Timer;
@@ -20,9 +21,7 @@ use crate::log::options::TopicOptions;
 use crate::log::record::{self, WithHeaders};
 use crate::log::schedule::payloads::{self, Payloads};
 use crate::log::schedule::pending::{Pending, Schedule};
-use crate::log::schedule::{
-    Added, Due, IDS_MAX, LEVEL, Listing, ScheduleCommand, ScheduleQuery, release,
-};
+use crate::log::schedule::{Added, Due, IDS_MAX, Listing, ScheduleCommand, ScheduleQuery, release};
 use crate::log::{SCHEDULE_DELAY_MAX, SCHEDULED_MAX};
 use crate::replica::AppliedLog;
 
@@ -178,13 +177,14 @@ impl LogMachine {
         let due = self.log_time_of(due)?;
         let first = next_id.max(self.schedules.next_id).max(self.time.time * IDS_PER_MS);
         let (mut decoded, mut from_end) = (Vec::new(), records.len());
-        options.admit(records, count, LEVEL)?;
-        record::walk(records, count, LEVEL, |record| decoded.push(record))?;
+        let level = Feature::ScheduledRecords.level();
+        options.admit(records, count, level)?;
+        record::walk(records, count, level, |record| decoded.push(record))?;
         self.schedules.check_capacity(decoded.len())?;
         let mut added = Vec::with_capacity(decoded.len());
         for (id, record) in (first..).zip(decoded) {
             let bytes = record.encoded_bytes();
-            added.push((id, pending(record, id, due, (index, from_end))?));
+            added.push((id, pending(record, id, due, index, from_end)?));
             from_end -= bytes;
         }
         if !self.topics.contains_key(name) {
@@ -251,7 +251,7 @@ impl LogMachine {
             left -= item.encoded_bytes();
             let record = item.decode_with_headers()?.pop().ok_or(Refusal::Records)?;
             let (due, from_end) = (item.timestamp + self.time.ahead, left + item.records.len());
-            added.push((item.base, pending(record, item.base, due, (index, from_end))?));
+            added.push((item.base, pending(record, item.base, due, index, from_end)?));
         }
         self.push_scheduled(name, added)?;
         Ok(gone as u64)
@@ -303,7 +303,8 @@ fn pending(
     record: WithHeaders,
     id: u64,
     due: u64,
-    (index, from_end): (u64, usize),
+    index: u64,
+    from_end: usize,
 ) -> Result<Pending, Refusal> {
     let delivered = payloads::delivered(record, id)?;
     let size = |bytes: usize| u32::try_from(bytes).map_err(|_| Refusal::Records);

@@ -4,10 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use super::*;
-use crate::log::record::HEADERS_LEVEL;
 use crate::log::{Batch, Page, Record};
 use crate::protocol::headers::Headers;
-use crate::replica::{AppliedCommands, AppliedLogError, image_bytes};
+use crate::replica::{AppliedCommands, AppliedLogError, FEATURE_LEVEL, image_bytes};
 
 /// The retained part of the Raft log.
 #[derive(Default)]
@@ -70,7 +69,7 @@ impl World {
     }
 
     fn apply(&mut self, command: &Command) -> Answer {
-        self.apply_with(command, &mut Effects::default())
+        self.apply_with(command, &mut effects())
     }
 
     /// Logs a command as a duplicate within its session, which is skipped.
@@ -108,6 +107,15 @@ impl World {
     fn view(&self, topic: &str) -> TopicView {
         self.machine.topic(topic.as_bytes()).unwrap()
     }
+}
+
+fn effects() -> Effects {
+    Effects::at_level(FEATURE_LEVEL)
+}
+
+/// Effects at the last level without a feature.
+fn before(feature: Feature) -> Effects {
+    Effects::at_level(feature.level() - 1)
 }
 
 fn append(topic: &str, timestamp: u64, values: &[&str]) -> Append {
@@ -215,13 +223,12 @@ fn headers_require_support_from_all_members() {
     let records = [plain.clone().into(), plain.clone().with_headers(headers)];
     let append = Command::Append(Append::with_headers("a", 1, &records).unwrap());
     let mut world = World::new();
-    for level in 1..HEADERS_LEVEL {
+    for level in 1..Feature::RecordHeaders.level() {
         let refused = world.apply_with(&append, &mut Effects::at_level(level));
         assert_eq!(refused, Answer::Refused(Refusal::Records), "level {level}");
         assert!(world.machine.is_empty());
     }
-    let mut effects = Effects::at_level(HEADERS_LEVEL);
-    assert!(matches!(world.apply_with(&append, &mut effects), Answer::Appended { .. }));
+    assert!(matches!(world.apply(&append), Answer::Appended { .. }));
     let read = Read { topic: name("a"), id: 0, from: 0, bytes_max: 999, records_max: 99 };
     let query = Query::Read(read);
     for (query, expected) in [
@@ -249,7 +256,7 @@ fn rejected_and_duplicate_appends_are_skipped() {
     assert_eq!(records(&world.page("a", 0, 999, 99), 0), [(0, name("x")), (1, name("y"))]);
     let index = world.put(Bytes::from_static(b"\x01\x01"));
     let entry = world.log.entries[&index].clone();
-    let answer = world.machine.apply(index, &entry, &mut Effects::default());
+    let answer = world.machine.apply(index, &entry, &mut effects());
     assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(Refusal::Name)));
 }
 
@@ -302,7 +309,7 @@ fn retention_by_count_is_exact_and_by_bytes_keeps_enough() {
 fn record_expires_soon_after_its_age() {
     for age in [1_u64, 5, 80, 1_000] {
         let mut world = World::new();
-        let mut effects = Effects::default();
+        let mut effects = before(Feature::LogTime);
         let age = Duration::from_secs(age);
         let options = TopicOptions { age: Some(age), ..TopicOptions::default() };
         world.apply_with(&Command::Create { topic: name("a"), options }, &mut effects);

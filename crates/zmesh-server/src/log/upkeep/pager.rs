@@ -3,6 +3,7 @@
 use std::task::Poll;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::{PAUSE, ROUNDS_MAX, TIMEOUT, upgrade};
 use crate::log::command::answer::Answer;
@@ -13,7 +14,7 @@ use crate::replica::{Replica, ReplicaError, WeakReplica};
 pub(super) async fn run(replica: &WeakReplica) -> Result<(), ReplicaError> {
     for _ in 0..ROUNDS_MAX {
         let strong = upgrade(replica)?;
-        if strong.agreed_level() < paging::LEVEL {
+        if !Feature::IndexPaging.is_enabled_at(strong.agreed_level()) {
             break;
         }
         let due = strong.read_stale(Bytes::from_static(paging::QUERY)).await?.response;

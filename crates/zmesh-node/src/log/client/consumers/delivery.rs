@@ -110,7 +110,8 @@ impl Delivery {
         headers: Headers,
         tries: u32,
         ticket: Ticket,
-        (group, origin): (Arc<Group>, Origin),
+        group: Arc<Group>,
+        origin: Origin,
     ) -> Self {
         let Stored { offset, timestamp, record } = stored;
         Self { record, offset, timestamp, tries, headers, ticket, group, origin }

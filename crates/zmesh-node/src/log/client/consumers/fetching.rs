@@ -42,7 +42,9 @@ const GAP_MAX: u64 = 256;
 /// records into `out` until the consumer is closed or fails, and then leaves.
 pub(super) fn start(
     consumer: Arc<Consumer>,
-    (group, name, options): (Group, String, GroupOptions),
+    group: Group,
+    name: String,
+    options: GroupOptions,
     prefetch: u32,
     out: mpsc::Sender<Result<Delivery, GroupError>>,
 ) -> impl Future<Output = Result<(), GroupError>> + Send {
@@ -241,13 +243,13 @@ impl Task {
         let (topic, clock) = (self.group.topic(), self.consumer.node.clock());
         recent.refresh(member, clock.now());
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
-            if let Some((origin, record)) = recent.take(from) {
-                self.deliver(&mut fetched, origin, record).await;
+            if let Some((origin, (stored, headers))) = recent.take(from) {
+                self.deliver(&mut fetched, origin, stored, headers).await;
                 continue;
             }
             let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset), gap);
             let limits = ReadLimits { records, ..ReadLimits::default() };
-            let (origin, read) = match topic.page_after((&node, index), from, limits).await {
+            let (origin, read) = match topic.page_after(&node, index, from, limits).await {
                 // The topic, and so the consumer group, was recreated after this consumer joined.
                 Ok((origin, _)) if origin.id > member => return Err(Refusal::NotMember.into()),
                 Ok(found) => found,
@@ -270,7 +272,9 @@ impl Task {
                 && let Some(batch) = page.batch_from(offset)
             {
                 match page.take(offset) {
-                    Some(record) => self.deliver(&mut fetched, origin, record).await,
+                    Some((stored, headers)) => {
+                        self.deliver(&mut fetched, origin, stored, headers).await
+                    }
                     // Missing records were compacted away.
                     None if offset < batch.start => {
                         compacted = offset..batch.start;
@@ -302,12 +306,13 @@ impl Task {
         &self,
         fetched: &mut VecDeque<(Delivered, Ticket)>,
         origin: Origin,
-        (stored, headers): (Stored, Headers),
+        stored: Stored,
+        headers: Headers,
     ) {
         let Some((Delivered { tries, .. }, ticket)) = fetched.pop_front() else { return };
-        let source = (Arc::clone(&self.group), origin);
+        let group = Arc::clone(&self.group);
         // If the consumer was dropped, this releases the record.
-        self.buffer(Ok(Delivery::new(stored, headers, tries, ticket, source))).await;
+        self.buffer(Ok(Delivery::new(stored, headers, tries, ticket, group, origin))).await;
     }
 
     async fn buffer(&self, item: Result<Delivery, GroupError>) {

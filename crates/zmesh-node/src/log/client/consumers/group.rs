@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
 use crate::id::NodeId;
-use crate::log::consumers::extended::{self, ExtendedCommand};
+use crate::log::consumers::extended::ExtendedCommand;
 use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, GroupPolicy, Start};
 use crate::log::consumers::{GroupCommand, GroupQuery, Settlement, Verdict};
 use crate::log::consumers::{GroupResponse, GroupStatus, MemberStatus, Outcome};
@@ -175,7 +176,7 @@ impl Group {
     ) -> Result<Vec<Outcome>, GroupError> {
         let group = self.name.clone();
         let verdict = match report {
-            Report::Retry if self.topic.client().await?.agreed_level() >= extended::LEVEL => {
+            Report::Retry if self.has_policies().await? => {
                 let retry = ExtendedCommand::Retry { group, member, deliveries };
                 return outcomes(decode_answer(self.propose(retry.encode()).await?)?);
             }
@@ -193,11 +194,15 @@ impl Group {
         deliveries: Vec<Settlement>,
         gap: Range<u64>,
     ) -> Result<(), GroupError> {
-        if self.topic.client().await?.agreed_level() >= extended::LEVEL {
+        if self.has_policies().await? {
             let skip = ExtendedCommand::Skip { group: self.name.clone(), member, deliveries, gap };
             decode_answer(self.propose(skip.encode()).await?)?;
         }
         Ok(())
+    }
+
+    async fn has_policies(&self) -> Result<bool, Error> {
+        Ok(Feature::ConsumerPolicies.is_enabled_at(self.topic.client().await?.agreed_level()))
     }
 
     pub(crate) async fn done(&self, command: &GroupCommand) -> Result<(), GroupError> {

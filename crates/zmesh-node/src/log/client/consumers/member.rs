@@ -126,7 +126,7 @@ impl MemberBuilder {
         if node.has_reached(Phase::Leaving) {
             consumer.close();
         }
-        let task = fetching::start(Arc::clone(&consumer), (group, name, options), prefetch, out);
+        let task = fetching::start(Arc::clone(&consumer), group, name, options, prefetch, out);
         node.spawn(node.internal(async move { drop(leaves.send_replace(Some(task.await))) }));
         Ok(Member {
             consumer,

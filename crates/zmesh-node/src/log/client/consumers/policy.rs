@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
 use super::group::{Group, decode_answer, invalid};
@@ -39,7 +40,7 @@ impl Group {
         }
         // The encoding would hide fractions of a millisecond.
         policy.check()?;
-        if !self.topic().reaches_level(extended::LEVEL).await? {
+        if !self.topic().gains(Feature::ConsumerPolicies).await? {
             return Err(GroupError::NoPolicy);
         }
         let create = ExtendedCommand::Create { group, start, options, policy };

@@ -35,7 +35,7 @@ fn member_waits_for_records_and_gets_them() {
     world.apply(&Command::Append(append("a", 1, &["x", "y"])));
     assert!(world.machine.poll_query(&ready, &world.log).is_some());
     let fetch = GroupCommand::Fetch { group: "g1".to_owned(), member, max: 9 };
-    let mut effects = Effects::default();
+    let mut effects = before(Feature::LogTime);
     let fetched = world.apply_with(&group("a", &fetch), &mut effects);
     let GroupResponse::Fetched(records) = response(&fetched) else { panic!("{fetched:?}") };
     assert_eq!(records.iter().map(|record| record.offset).collect::<Vec<_>>(), [0, 1]);
@@ -53,7 +53,7 @@ fn deleting_a_topic_deletes_its_consumer_groups() {
     world.apply(&group("a", &join(1)));
     let alarms: Vec<u64> = world.machine.alarms().iter().map(|alarm| alarm.id).collect();
     assert!(!alarms.is_empty());
-    let mut effects = Effects::default();
+    let mut effects = before(Feature::LogTime);
     world.apply_with(&Command::Delete { topic: name("a") }, &mut effects);
     let mut cleared: Vec<u64> = effects.take_alarms().into_iter().map(|(id, _)| id).collect();
     cleared.sort_unstable();

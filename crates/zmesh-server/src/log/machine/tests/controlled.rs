@@ -3,15 +3,15 @@
 use super::*;
 use crate::log::consumers::{DeadLetter, GroupOptions, GroupStatus, Start};
 use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
-use crate::log::control::{Action, LEVEL};
+use crate::log::control::Action;
 use crate::log::position::GroupPosition;
 use crate::log::{Compaction, Expected};
 
 impl World {
-    /// Applies a command at the level of the control commands, and checks that a snapshot has all
+    /// Applies a command and checks that a snapshot has all
     /// of the state, from which the derived fields follow.
     fn checked(&mut self, command: Bytes) -> Answer {
-        let answer = self.apply_bytes(command, &mut Effects::at_level(LEVEL));
+        let answer = self.apply_bytes(command, &mut effects());
         let mut restored = LogMachine::new();
         restored.restore(&mut &image_bytes(self.machine.snapshot())[..]).unwrap();
         assert_eq!(restored, self.machine);
@@ -135,7 +135,7 @@ fn other_clients_cannot_take_records_from_a_mirror() {
     }
     assert!(matches!(world.ordinary(&configure(TopicOptions::default())), Answer::Topic(_)));
     let control = Control { topic: name("m"), id: 2, action: Action::Promote { next: 1 } };
-    let refused = world.apply_bytes(control.encode(), &mut Effects::at_level(LEVEL - 1));
+    let refused = world.apply_bytes(control.encode(), &mut before(Feature::MirrorPromotion));
     assert_eq!(refused, Answer::Refused(Refusal::Invalid), "other members may not support it");
 }
 

@@ -1,16 +1,12 @@
 //! A mirror holds another cluster's records, preserving their offsets and gaps.
 
 use super::*;
-use crate::log::copy::{Copy, LEVEL, MARK};
+use crate::log::copy::{Copy, MARK};
 use proptest::prelude::*;
 
 fn batch(base: u64, timestamp: u64, values: &[&str]) -> Batch {
     let Append { count, records, .. } = append("m", timestamp, values);
     Batch { base, timestamp, count, records }
-}
-
-fn effects() -> Effects {
-    Effects::at_level(LEVEL)
 }
 
 /// Creates an empty mirror topic.
@@ -53,7 +49,7 @@ fn mirror_accepts_only_copies_until_unmarked() {
         assert_eq!(refused, Answer::Refused(refusal));
     }
     let older = Copy { topic: name("m"), id, next: 10, batches: vec![batch(10, 1, &["x"])] };
-    let refused = world.apply_bytes(older.encode(), &mut Effects::at_level(LEVEL - 1));
+    let refused = world.apply_bytes(older.encode(), &mut before(Feature::Mirrors));
     assert_eq!(refused, Answer::Refused(Refusal::Invalid), "other members may not support it");
 
     let (topic, cursor) = (name("m"), Bytes::from_static(MARK));

@@ -128,7 +128,7 @@ proptest! {
         let mut world = World::new();
         for (index, command) in (2..).zip(commands) {
             let command = Bytes::from(command);
-            world.machine.apply(index, &command, &mut Effects::default());
+            world.machine.apply(index, &command, &mut effects());
             world.machine.skip(index, &command);
             world.machine.query(&command, &world.log);
             world.machine.poll_query(&command, &world.log);

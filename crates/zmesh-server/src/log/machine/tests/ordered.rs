@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use proptest::prelude::*;
 
 use super::*;
-use crate::log::consumers::extended::{ExtendedCommand, LEVEL, POLICIES_QUERY, decode_policies};
+use crate::log::consumers::extended::{ExtendedCommand, POLICIES_QUERY, decode_policies};
 use crate::log::consumers::{DeadLetter, Delivered, GroupCommand, GroupOptions, GroupPolicy};
 use crate::log::consumers::{GroupQuery, GroupResponse, GroupStatus, Settlement, Start, Verdict};
 use crate::log::control::Action;
@@ -20,10 +20,6 @@ struct Queue {
     /// The offsets that are not done, by key.
     open: BTreeMap<u16, VecDeque<u64>>,
     held: Vec<Delivered>,
-}
-
-fn effects() -> Effects {
-    Effects::at_level(LEVEL)
 }
 
 fn ordered() -> GroupPolicy {

@@ -13,7 +13,7 @@ fn due(world: &World) -> Vec<Bytes> {
 }
 
 fn apply(world: &mut World, command: Bytes) -> Answer {
-    world.apply_bytes(command, &mut Effects::at_level(paging::LEVEL))
+    world.apply_bytes(command, &mut effects())
 }
 
 /// Applies paging commands until none is due.
@@ -139,7 +139,7 @@ fn repeated_altered_and_early_commands_change_nothing() {
         world.apply(&Command::Trim { topic: name("t"), before });
         let command = due(&world).remove(0);
         let topics = world.machine.topics.clone();
-        let early = world.apply_bytes(command.clone(), &mut Effects::at_level(paging::LEVEL - 1));
+        let early = world.apply_bytes(command.clone(), &mut super::before(Feature::IndexPaging));
         assert!(matches!(early, Answer::Refused(_)), "{early:?}");
         for at in (0..60).chain([command.len() - 1]) {
             let mut altered = command.to_vec();

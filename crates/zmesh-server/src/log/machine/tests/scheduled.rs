@@ -1,7 +1,7 @@
 //! Tests of scheduled records.
 
 use super::*;
-use crate::log::schedule::{Added, Due, LEVEL, Listing, ScheduleCommand};
+use crate::log::schedule::{Added, Due, Listing, ScheduleCommand};
 use crate::log::{Compaction, SCHEDULED_HEADER, record};
 
 const START: u64 = 1_800_000_000_000;
@@ -15,7 +15,7 @@ impl World {
 
     /// Advances the clock, and runs the ticks that the leader would propose.
     fn pass_to(&mut self, time: u64) {
-        let effects = &mut Effects::at_level(LEVEL);
+        let effects = &mut effects();
         self.machine.advance(Stamp { time, step: None }, effects);
         while self.machine.next_timer(0).is_some_and(|due| due <= time) {
             self.machine.tick(self.log.next, effects);
@@ -24,7 +24,7 @@ impl World {
 
     fn submit_bytes(&mut self, command: &Bytes) -> Bytes {
         let index = self.put(command.clone());
-        self.machine.apply(index, command, &mut Effects::at_level(LEVEL))
+        self.machine.apply(index, command, &mut effects())
     }
 
     fn try_schedule(&mut self, topic: &str, due: Due, values: &[&str]) -> Result<u64, Refusal> {

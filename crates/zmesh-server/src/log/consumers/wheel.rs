@@ -9,65 +9,19 @@
 
 use std::time::Duration;
 
-/// The timeout that a timer wheel measures.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum WheelKind {
-    /// The ack timeout of deliveries.
-    Deliveries,
-    /// The session timeout of consumers.
-    Members,
-}
+use super::WheelKind;
 
 /// A round counter.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-#[doc(hidden)]
-pub struct Wheel {
+pub(super) struct Wheel {
     /// The current round, or the last one if the wheel is stopped.
-    #[doc(hidden)]
-    pub round: u64,
-    #[doc(hidden)]
-    pub is_turning: bool,
-}
-
-impl WheelKind {
-    pub(super) const ALL: [Self; 2] = [Self::Deliveries, Self::Members];
-
-    /// The number used in commands and timer ids.
-    #[doc(hidden)]
-    pub const fn number(self) -> u8 {
-        match self {
-            Self::Deliveries => 0,
-            Self::Members => 1,
-        }
-    }
-
-    /// The length of one round.
-    #[doc(hidden)]
-    pub fn step(self, timeout: Duration) -> Duration {
-        timeout / self.steps()
-    }
-
-    /// Whether the full timeout has passed since an event in `round`. That round is not counted,
-    /// because it started before the event. Expiry is therefore up to one round late, but never
-    /// early.
-    #[doc(hidden)]
-    pub fn has_expired(self, round: u64, wheel: Wheel) -> bool {
-        wheel.round.saturating_sub(round) > u64::from(self.steps())
-    }
-
-    /// Rounds per timeout. More rounds are more precise but need more log entries.
-    const fn steps(self) -> u32 {
-        match self {
-            Self::Deliveries => 4,
-            Self::Members => 2,
-        }
-    }
+    pub(super) round: u64,
+    pub(super) is_turning: bool,
 }
 
 impl Wheel {
     /// Starts the wheel if it is stopped, and returns the current round.
-    #[doc(hidden)]
-    pub fn start(&mut self) -> u64 {
+    pub(super) fn start(&mut self) -> u64 {
         if !self.is_turning {
             self.is_turning = true;
             self.round += 1;
@@ -75,14 +29,12 @@ impl Wheel {
         self.round
     }
 
-    #[doc(hidden)]
-    pub fn stop(&mut self) {
+    pub(super) fn stop(&mut self) {
         self.is_turning = false;
     }
 
     /// Ends `round`. Returns false if it is not the running round.
-    #[doc(hidden)]
-    pub fn turn(&mut self, round: u64) -> bool {
+    pub(super) fn turn(&mut self, round: u64) -> bool {
         let is_current = self.is_turning && round == self.round;
         if is_current {
             self.round += 1;
@@ -92,21 +44,10 @@ impl Wheel {
 
     /// The first round by whose start the delay `after` is certain to have passed. Applies to the
     /// [`WheelKind::Deliveries`] wheel, and starts it if it is stopped.
-    #[doc(hidden)]
-    pub fn round_after(&mut self, after: Duration, timeout: Duration) -> u64 {
+    pub(super) fn round_after(&mut self, after: Duration, timeout: Duration) -> u64 {
         let step = WheelKind::Deliveries.step(timeout).as_millis().max(1);
         let steps = u64::try_from(after.as_millis().div_ceil(step)).unwrap_or(u64::MAX);
         self.start().saturating_add(steps).saturating_add(1)
-    }
-
-    #[doc(hidden)]
-    pub fn is_turning(self) -> bool {
-        self.is_turning
-    }
-
-    #[doc(hidden)]
-    pub fn round(self) -> u64 {
-        self.round
     }
 }
 
@@ -122,7 +63,7 @@ mod tests {
         let round = wheel.start();
         assert_eq!(wheel.start(), round, "started twice");
         assert!(wheel.turn(round) && !wheel.turn(round), "one tick advanced twice");
-        let old = wheel.round();
+        let old = wheel.round;
         wheel.stop();
         assert!(!wheel.turn(old));
         assert!(wheel.start() > old, "a stale tick would be accepted");
@@ -131,16 +72,16 @@ mod tests {
     /// A timeout counts whole rounds only.
     #[test]
     fn timeout_is_late_by_a_round_at_most_and_never_early() {
-        for kind in WheelKind::ALL {
+        for (kind, steps) in [(WheelKind::Deliveries, 4), (WheelKind::Members, 2)] {
             let mut wheel = Wheel::default();
             let round = wheel.start();
             let mut turns = 0;
-            while !kind.has_expired(round, wheel) {
-                assert!(wheel.turn(wheel.round()));
+            while !kind.has_expired(round, wheel.round) {
+                assert!(wheel.turn(wheel.round));
                 turns += 1;
             }
             // The first tick may immediately follow the timed event.
-            assert_eq!(turns, kind.steps() + 1, "{kind:?}");
+            assert_eq!(turns, steps + 1, "{kind:?}");
         }
     }
 

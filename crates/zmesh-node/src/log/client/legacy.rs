@@ -1,0 +1,68 @@
+//! Shell: What a client does instead while the members have not agreed on topic ids or on record
+//! headers.
+
+use bytes::Bytes;
+use zmesh_base::feature::Feature;
+
+use super::topic::Topic;
+use crate::id::NodeId;
+use crate::log::bookmark::Origin;
+use crate::log::command::query::Query;
+use crate::log::command::refusal::Refusal;
+use crate::log::command::{Command, Expected};
+use crate::log::error::Error;
+use crate::replica::{Applied, Client};
+use crate::time::Time;
+
+impl Topic {
+    /// Checks the topic's id and then submits a command. This is best effort: the topic may be
+    /// recreated in between.
+    pub(super) async fn command_without_id(
+        &self,
+        origin: Origin,
+        command: &Command,
+        began: Time,
+    ) -> Result<(NodeId, Applied), Error> {
+        self.check(origin, began).await?;
+        Ok(self.client_of(Some(origin), began).await?.command(command.encode()?).await?)
+    }
+
+    /// Resets a cursor to 0 if the topic was recreated before `offset` was stored, so that no record
+    /// of the new topic is skipped.
+    pub(super) async fn undo_if_recreated(
+        &self,
+        origin: Origin,
+        cursor: &Bytes,
+        offset: u64,
+    ) -> Result<(), Error> {
+        let checked = self.check(origin, self.clock().now()).await;
+        let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
+        let (topic, cursor) = (self.name_bytes(), cursor.clone());
+        let expected = Expected::Offset(offset);
+        // A refusal means that the offset was not stored in the new topic.
+        self.command_of(None, &Command::SetCursor { topic, cursor, expected, offset: 0 }).await?;
+        checked
+    }
+}
+
+/// Reads without headers, because older replicas reject a request for them. But a client may not
+/// know the agreed level yet, or the level may rise while the read waits, so it is then repeated.
+pub(super) async fn read<T, F>(
+    client: &Client,
+    read: &Query,
+    with_headers: Bytes,
+    send: impl Fn(Bytes) -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let found = send(read.encode().unwrap_or_default()).await?;
+    let headers = Feature::RecordHeaders;
+    if !headers.is_enabled_at(client.agreed_level()) && client.has_replica_below(headers.level()) {
+        return Ok(found);
+    }
+    match send(with_headers).await {
+        Err(Error::Refused(Refusal::Invalid)) => Ok(found),
+        repeated => repeated,
+    }
+}

@@ -1,0 +1,49 @@
+//! What a consumer group command says about the timer wheels of feature levels 1 to 3.
+//!
+//! Pure.
+
+use std::time::Duration;
+
+/// The timeout that a timer wheel measures.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum WheelKind {
+    /// The ack timeout of deliveries.
+    Deliveries,
+    /// The session timeout of consumers.
+    Members,
+}
+
+impl WheelKind {
+    pub(super) const ALL: [Self; 2] = [Self::Deliveries, Self::Members];
+
+    /// The number used in commands and timer ids.
+    #[doc(hidden)]
+    pub const fn number(self) -> u8 {
+        match self {
+            Self::Deliveries => 0,
+            Self::Members => 1,
+        }
+    }
+
+    /// The length of one round.
+    #[doc(hidden)]
+    pub fn step(self, timeout: Duration) -> Duration {
+        timeout / self.steps()
+    }
+
+    /// Whether the full timeout has passed from an event in `round` to the round `now`. The first is
+    /// not counted, because it started before the event. Expiry is therefore up to one round late,
+    /// but never early.
+    #[doc(hidden)]
+    pub fn has_expired(self, round: u64, now: u64) -> bool {
+        now.saturating_sub(round) > u64::from(self.steps())
+    }
+
+    /// Rounds per timeout. More rounds are more precise but need more log entries.
+    const fn steps(self) -> u32 {
+        match self {
+            Self::Deliveries => 4,
+            Self::Members => 2,
+        }
+    }
+}
