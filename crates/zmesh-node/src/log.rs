@@ -10,10 +10,10 @@ pub mod name;
 pub mod options;
 pub mod placement;
 pub mod record;
-#[doc(hidden)]
 pub mod relayed;
-#[doc(hidden)]
+pub mod request;
 pub mod schedule;
+pub mod table;
 
 pub use batch::Batch;
 pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
@@ -38,18 +38,16 @@ pub mod groups {
 }
 
 pub use bookmark::{Bookmark, InvalidBookmark};
+pub use client::ScheduleCommand;
 #[doc(hidden)]
 pub use client::consumers::claim::{Claim, GroupId, Job};
-#[doc(hidden)]
-pub use client::relayed::decode_reply;
 pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
 pub use client::{Appending, Scheduled, ScheduledRecord, Scheduling};
-#[doc(hidden)]
-pub use client::{decode_answer, unexpected_answer};
 pub use command::query::{PAGE_ROWS_MAX, Query, Read};
 pub use command::refusal::Refusal;
+pub use command::valid_name::{NamePrefix, ValidName};
 pub use command::{Append, Command, Expected, InvalidCommand};
 pub use consumers::Start;
 pub use error::Error;

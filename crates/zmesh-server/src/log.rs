@@ -4,12 +4,11 @@ mod compaction;
 #[expect(hidden_glob_reexports, reason = "it extends the module of `zmesh-node`")]
 mod consumers;
 pub(crate) mod control;
-pub(crate) mod copy;
 mod index;
 mod machine;
 pub(crate) mod position;
-#[doc(hidden)]
-pub mod schedule;
+#[expect(hidden_glob_reexports, reason = "it extends the module of `zmesh-node`")]
+pub(crate) mod schedule;
 mod upkeep;
 
 /// Consumer groups: the replicated state, and the client side from `zmesh-node`.

@@ -5,7 +5,8 @@ use zmesh::kv::Operation;
 use zmesh::log::{Append, Record, TopicOptions};
 use zmesh::replica::Admin;
 use zmesh::testing::TestCluster;
-use zmesh_node::log::relayed::{RelayCommand, RelayedAppend};
+use zmesh_node::log::request;
+use zmesh_node::log::table::RelayedAppend;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Site, join};
@@ -83,8 +84,7 @@ async fn after_repeated_appends() -> Vec<String> {
     let relay = async |source, (first, last), value: &'static str| {
         let append = Append::new("events", 0, &[Record::new(value)]).unwrap();
         let append = RelayedAppend { source, first, last, transactions: Vec::new(), append };
-        let command = RelayCommand::Append(append).encode().unwrap();
-        topic.client().await.unwrap().command(command).await.unwrap();
+        request::command(&topic.client().await.unwrap(), append).await.unwrap();
     };
     relay(7, (1, 2), "deleted").await;
     topic.delete().await.unwrap();

@@ -1,19 +1,16 @@
 //! Record batches, in the format used by the Raft log and by read responses.
 //!
-//! ```text
-//! batch     base u64 | timestamp ms u64 | count u32 | bytes u32 | record...
-//! ```
-//!
 //! Pure; decoding never panics and copies nothing.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::LEVEL_MAX;
 
 use super::record::{self, InvalidRecord, Record, WithHeaders};
-use crate::codec::{Malformed, Reader};
+use crate::codec::{Encoding, Malformed, Plain, Repeated, Value, Wire};
 
 /// Records that were appended together, as encoded by the producer.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(ensure = |batch: &Self| batch.count > 0)]
 pub struct Batch {
     /// Offset of the first record. The others follow consecutively.
     pub base: u64,
@@ -22,7 +19,28 @@ pub struct Batch {
     /// The number of records.
     pub count: u32,
     /// The encoded records.
+    #[wire(with = Value)]
     pub records: Bytes,
+}
+
+/// Batches in offset order, up to the end of the message.
+#[derive(Debug)]
+pub struct Batches;
+
+impl Encoding<Vec<Batch>> for Batches {
+    type Error = Malformed;
+
+    fn size(batches: &Vec<Batch>) -> usize {
+        Repeated::<Plain>::size(batches)
+    }
+
+    fn write(batches: &Vec<Batch>, out: &mut BytesMut) {
+        Repeated::<Plain>::write(batches, out);
+    }
+
+    fn read(input: &mut Bytes) -> Result<Vec<Batch>, Malformed> {
+        Batch::take_all(input)
+    }
 }
 
 impl Batch {
@@ -70,11 +88,7 @@ impl Batch {
 
     #[doc(hidden)]
     pub fn put(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.base);
-        out.put_u64_le(self.timestamp);
-        out.put_u32_le(self.count);
-        out.put_u32_le(u32::try_from(self.records.len()).expect("batch size is bounded"));
-        out.put_slice(&self.records);
+        self.write(out);
     }
 
     /// Decodes batches to the end of the input. Offset gaps between batches are allowed.
@@ -82,7 +96,7 @@ impl Batch {
     pub fn take_all(input: &mut Bytes) -> Result<Vec<Self>, Malformed> {
         let mut batches = Vec::<Self>::new();
         while !input.is_empty() {
-            let batch = Self::take(input)?;
+            let batch = Self::read(input)?;
             let last = batches.last().and_then(Self::end);
             let follows = last.is_none_or(|last| last <= batch.base);
             if !follows || batch.end().is_none() {
@@ -97,17 +111,7 @@ impl Batch {
     #[doc(hidden)]
     pub fn peek(input: &Bytes) -> Option<(Self, Bytes)> {
         let mut rest = input.clone();
-        let batch = Self::take(&mut rest).ok()?;
+        let batch = Self::read(&mut rest).ok()?;
         Some((batch, rest))
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (base, timestamp) = (input.u64()?, input.u64()?);
-        let (count, bytes) = (input.u32()?, input.u32()?);
-        let bytes = usize::try_from(bytes).map_err(|_| Malformed)?;
-        if count == 0 || bytes > input.remaining() {
-            return Err(Malformed);
-        }
-        Ok(Self { base, timestamp, count, records: input.split_to(bytes) })
     }
 }

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_protocol::access::Identity;
 
-use super::command::answer::{Answer, InvalidAnswer, TopicView};
-use super::command::query::Query;
+use super::command::answer::TopicView;
 use super::error::Error;
+use super::request;
+use super::table::ListTopics;
 use crate::error::Effect;
-use crate::id::NodeId;
 use crate::log::placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 use crate::node::Node;
 use crate::node::route::Filter;
@@ -26,7 +26,7 @@ mod known_topic;
 mod lag;
 mod legacy;
 mod lookup;
-pub(super) mod relayed;
+mod relayed;
 mod schedule;
 mod tail;
 mod topic;
@@ -36,7 +36,7 @@ pub use appended::{Accepted, Appended};
 pub use appending::Appending;
 pub use cursor::Cursor;
 pub use lag::{Lag, OnLag};
-pub use schedule::{Scheduled, ScheduledRecord, Scheduling};
+pub use schedule::{ScheduleCommand, Scheduled, ScheduledRecord, Scheduling};
 pub use tail::Tail;
 pub use topic::{ReadLimits, Records, Stored, Topic};
 
@@ -189,12 +189,10 @@ impl Log {
     ) -> Result<Vec<(String, TopicView)>, Error> {
         let (prefix, after) = (Bytes::from(prefix.to_owned()), Bytes::from(after.to_owned()));
         let limit = limit.clamp(1, super::PAGE_ROWS_MAX);
-        let query = Query::Topics { prefix, after, limit }.encode()?;
+        let query = ListTopics { prefix: prefix.try_into()?, after: after.try_into()?, limit };
         let mut all = Vec::new();
         for group in 0..self.group_count().await? {
-            let client = self.client(group);
-            let (node, answer) = decode_answer(client.query(query.clone()).await?)?;
-            let Answer::Topics { topics, .. } = answer else { return Err(unexpected_answer(node)) };
+            let topics = request::query(&self.client(group), query.clone()).await?.rows;
             let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
             all.extend(topics.into_iter().map(|(topic, view)| (name(topic), view)));
         }
@@ -269,22 +267,4 @@ impl Log {
     async fn client_of(&self, topic: &str) -> Result<Client, Error> {
         Ok(self.client(group_of(topic, self.group_count().await?)))
     }
-}
-
-/// Decodes a replica's response, turning a refusal into an error.
-#[doc(hidden)]
-pub fn decode_answer(
-    (node, applied): (NodeId, crate::replica::Applied),
-) -> Result<(NodeId, Answer), Error> {
-    match Answer::decode(&applied.response) {
-        Ok(Answer::Refused(refusal)) => Err(refusal.into()),
-        Ok(answer) => Ok((node, answer)),
-        Err(InvalidAnswer) => Err(unexpected_answer(node)),
-    }
-}
-
-/// The error for a response that does not match the request.
-#[doc(hidden)]
-pub fn unexpected_answer(node: NodeId) -> Error {
-    ClientError::InvalidAnswer { node }.into()
 }

@@ -1,82 +1,54 @@
-//! Log commands and their encoding.
+//! The commands of the first release, for programs that drive the state machine themselves.
 //!
-//! ```text
-//! command   1 | topic | flags u8 | expected u64 | timestamp ms u64 | count u32 | record...  append
-//!           2 | topic | options                                          create
-//!           3 | topic | options                                          configure
-//!           4 | topic                                                    delete
-//!           5 | topic | before u64                                       trim
-//!           6 | topic | cursor | expectation u8 | expected u64 | offset u64   set a cursor
-//!           7 | topic | cursor                                           clear a cursor
-//!           8 | seen s u32 | step s u32                                  clock
-//!           9 | topic | consumer group command                           consumer group
-//!          10 | carry                                                    relocate
-//!          11 | compact                                                  compact
-//! topic, cursor   bytes u8 | name
-//! flags     1: an offset is expected; 2: the topic must exist; `expected` is 0 without 1
-//! expectation     0: any; 1: no such cursor; 2: `expected`
-//! ```
-//!
-//! A command that names a topic may end with the topic id (u64). The command is rejected if the
-//! topic now has a different id, which means that it was deleted and recreated. An append may
-//! include the id only if it has an expected offset. Below feature level 2, ids are not understood:
-//! an append with an id is rejected for malformed records, and any other command with an id is
-//! rejected as malformed.
-//!
-//! Numbers are little endian. Pure; decoding never panics and copies nothing.
+//! Clients and replicas use the [table](super::table), which has every command. Pure; decoding never
+//! panics and copies nothing.
 
-#[doc(hidden)]
 pub mod answer;
-#[doc(hidden)]
 pub mod query;
-#[doc(hidden)]
 pub mod refusal;
+pub mod valid_name;
 
 use std::borrow::Borrow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::name::{is_name, put_name, take_name};
+use super::name::is_name;
 use super::options::TopicOptions;
 use super::record::{self, InvalidRecord, Record, WithHeaders};
-use crate::codec::{Malformed, Reader};
+use crate::codec::{Encoding, Malformed, Name, Reader, Rest, Wire};
+use valid_name::ValidName;
+
+/// The length of the topic id that may follow a command.
+pub(super) const TOPIC_ID_BYTES: usize = 8;
 
 const APPEND: u8 = 1;
-const CREATE: u8 = 2;
-const CONFIGURE: u8 = 3;
-const DELETE: u8 = 4;
-const TRIM: u8 = 5;
-const SET_CURSOR: u8 = 6;
-const CLEAR_CURSOR: u8 = 7;
-const CLOCK: u8 = 8;
-const GROUP: u8 = 9;
-#[doc(hidden)]
-pub const CARRY: u8 = 10;
-#[doc(hidden)]
-pub const COMPACT: u8 = 11;
-
-const TOPIC_ID_BYTES: usize = 8;
-
 const EXPECTS: u8 = 1;
 const MUST_EXIST: u8 = 2;
 
 /// A command that modifies the log.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand, unknown = InvalidCommand::Unknown)]
 pub enum Command {
     /// Appends records to a topic atomically.
+    #[wire(tag = 1)]
     Append(Append),
     /// Relocates old records into this Raft log entry, so that their original entries can be
     /// truncated. The body is a list of parts, which is not decoded here; a part that does not
     /// match the log is skipped. Proposed by the leader.
-    Carry(Bytes),
+    #[wire(tag = 10)]
+    Carry(#[wire(with = Rest)] Bytes),
     /// Deletes a cursor. Succeeds if it does not exist.
+    #[wire(tag = 7)]
     ClearCursor {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// The cursor.
+        #[wire(with = ValidName)]
         cursor: Bytes,
     },
     /// Advances the replicated clock that measures record age. Proposed by the leader.
+    #[wire(tag = 8)]
     Clock {
         /// The clock value at the start of the measured interval, in seconds.
         seen: u32,
@@ -85,39 +57,52 @@ pub enum Command {
     },
     /// Starts a compaction round or performs one step of it. The body is not decoded here; a step
     /// that does not match the log is rejected. Proposed by the leader.
-    Compact(Bytes),
+    #[wire(tag = 11)]
+    Compact(#[wire(with = Rest)] Bytes),
     /// Replaces the options of a topic.
+    #[wire(tag = 3)]
     Configure {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// The complete new options.
         options: TopicOptions,
     },
     /// Creates a topic. Succeeds if it already exists with the same options.
+    #[wire(tag = 2)]
     Create {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// The topic options.
         options: TopicOptions,
     },
     /// Deletes a topic and all its contents. Succeeds if it does not exist.
+    #[wire(tag = 4)]
     Delete {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
     },
     /// A consumer group command. Like an append, creating or joining a consumer group creates a
     /// missing topic.
+    #[wire(tag = 9)]
     Group {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// A [`GroupCommand`](super::consumers::GroupCommand), which is not decoded here.
+        #[wire(with = Rest)]
         command: Bytes,
     },
     /// Sets a cursor.
+    #[wire(tag = 6)]
     SetCursor {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// The cursor.
+        #[wire(with = ValidName)]
         cursor: Bytes,
         /// The precondition on the current value.
         expected: Expected,
@@ -125,8 +110,10 @@ pub enum Command {
         offset: u64,
     },
     /// Removes the records below an offset.
+    #[wire(tag = 5)]
     Trim {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// The first offset to retain.
         before: u64,
@@ -151,14 +138,17 @@ pub struct Append {
 }
 
 /// The precondition for setting a cursor.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub enum Expected {
     /// The cursor must not exist.
+    #[wire(tag = [1, 0, 0, 0, 0, 0, 0, 0, 0])]
     Absent,
     /// No precondition.
     #[default]
+    #[wire(tag = [0, 0, 0, 0, 0, 0, 0, 0, 0])]
     Any,
     /// The cursor must be at this offset.
+    #[wire(tag = 2)]
     Offset(u64),
 }
 
@@ -193,52 +183,7 @@ impl Command {
     ///
     /// [`InvalidCommand`]: a name is invalid or an option is out of range.
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
-        self.check()?;
-        let mut out = BytesMut::new();
-        match self {
-            Self::Append(append) => append.put(&mut out),
-            Self::Carry(parts) => {
-                out.put_u8(CARRY);
-                out.put_slice(parts);
-            }
-            Self::ClearCursor { topic, cursor } => {
-                begin(&mut out, CLEAR_CURSOR, topic);
-                put_name(&mut out, cursor);
-            }
-            Self::Clock { seen, step } => {
-                out.put_u8(CLOCK);
-                out.put_u32_le(*seen);
-                out.put_u32_le(*step);
-            }
-            Self::Compact(step) => {
-                out.put_u8(COMPACT);
-                out.put_slice(step);
-            }
-            Self::Configure { topic, options } => {
-                begin(&mut out, CONFIGURE, topic);
-                options.put(&mut out);
-            }
-            Self::Create { topic, options } => {
-                begin(&mut out, CREATE, topic);
-                options.put(&mut out);
-            }
-            Self::Delete { topic } => begin(&mut out, DELETE, topic),
-            Self::Group { topic, command } => {
-                begin(&mut out, GROUP, topic);
-                out.put_slice(command);
-            }
-            Self::SetCursor { topic, cursor, expected, offset } => {
-                begin(&mut out, SET_CURSOR, topic);
-                put_name(&mut out, cursor);
-                expected.put(&mut out);
-                out.put_u64_le(*offset);
-            }
-            Self::Trim { topic, before } => {
-                begin(&mut out, TRIM, topic);
-                out.put_u64_le(*before);
-            }
-        }
-        Ok(out.freeze())
+        self.validate().map(|()| self.to_bytes())
     }
 
     /// Decodes a command. Variable-length fields are slices of `bytes`. The records of an append
@@ -248,52 +193,13 @@ impl Command {
     ///
     /// [`InvalidCommand`]: the input is malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
-        let mut input = bytes.clone();
-        let kind = input.u8()?;
-        if kind == CLOCK {
-            let (seen, step) = (input.u32()?, input.u32()?);
-            input.end()?;
-            return Ok(Self::Clock { seen, step });
-        }
-        if kind == CARRY {
-            return Ok(Self::Carry(input));
-        }
-        if kind == COMPACT {
-            return Ok(Self::Compact(input));
-        }
-        if kind != GROUP && !(APPEND..=CLEAR_CURSOR).contains(&kind) {
-            return Err(InvalidCommand::Unknown);
-        }
-        let topic = take_name(&mut input).ok_or(InvalidCommand::Name)?;
-        if kind == APPEND {
-            return Append::take(topic, input).map(Self::Append);
-        }
-        let command = match kind {
-            GROUP => return Ok(Self::Group { topic, command: input }),
-            CREATE => Self::Create { topic, options: take_options(&mut input)? },
-            CONFIGURE => Self::Configure { topic, options: take_options(&mut input)? },
-            DELETE => Self::Delete { topic },
-            TRIM => Self::Trim { topic, before: input.u64()? },
-            SET_CURSOR => {
-                let cursor = take_name(&mut input).ok_or(InvalidCommand::Name)?;
-                let expected = Expected::take(&mut input)?;
-                Self::SetCursor { topic, cursor, expected, offset: input.u64()? }
-            }
-            _ => {
-                let cursor = take_name(&mut input).ok_or(InvalidCommand::Name)?;
-                Self::ClearCursor { topic, cursor }
-            }
-        };
-        input.end()?;
-        Ok(command)
+        Self::from_bytes(bytes.clone())
     }
 
     /// Like [`encode`](Self::encode), but restricts the command to the topic with this id.
     #[doc(hidden)]
     pub fn encode_with_id(&self, id: u64) -> Result<Bytes, InvalidCommand> {
-        let mut out = BytesMut::from(self.encode()?);
-        out.put_u64_le(id);
-        Ok(out.freeze())
+        Ok(with_topic_id(self.encode()?, id))
     }
 
     /// Like [`decode`](Self::decode), but also returns the topic id, if present. `level` is the
@@ -333,7 +239,7 @@ impl Command {
         }
     }
 
-    fn check(&self) -> Result<(), InvalidCommand> {
+    fn validate(&self) -> Result<(), InvalidCommand> {
         let (topic, cursor, options) = match self {
             Self::Append(append) => (&append.topic, None, None),
             Self::ClearCursor { topic, cursor } | Self::SetCursor { topic, cursor, .. } => {
@@ -396,12 +302,8 @@ impl Append {
     /// Decodes `command` if it is an append.
     #[doc(hidden)]
     pub fn peek(command: &Bytes) -> Option<Self> {
-        if command.first() != Some(&APPEND) {
-            return None;
-        }
-        let mut input = command.slice(1..);
-        let topic = take_name(&mut input)?;
-        Self::take(topic, input).ok()
+        let mut input = command.starts_with(&[APPEND]).then(|| command.slice(1..))?;
+        Self::read(&mut input).ok()
     }
 
     /// Removes and returns the topic id that follows the records, if present.
@@ -413,10 +315,17 @@ impl Append {
         self.records.truncate(end);
         Some(u64::from_le_bytes(id))
     }
+}
 
-    fn put(&self, out: &mut BytesMut) {
-        out.reserve(25 + self.topic.len() + self.records.len());
-        begin(out, APPEND, &self.topic);
+impl Wire for Append {
+    type Error = InvalidCommand;
+
+    fn size(&self) -> usize {
+        22 + self.topic.len() + self.records.len()
+    }
+
+    fn write(&self, out: &mut BytesMut) {
+        Name::write(&self.topic, out);
         let expects = if self.expected.is_some() { EXPECTS } else { 0 };
         out.put_u8(expects | if self.must_exist { MUST_EXIST } else { 0 });
         out.put_u64_le(self.expected.unwrap_or(0));
@@ -425,9 +334,9 @@ impl Append {
         out.put_slice(&self.records);
     }
 
-    fn take(topic: Bytes, mut input: Bytes) -> Result<Self, InvalidCommand> {
-        let flags = input.u8()?;
-        let expected = input.u64()?;
+    fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
+        let topic = <ValidName as Encoding<Bytes>>::read(input)?;
+        let (flags, expected) = (input.u8()?, input.u64()?);
         let expects = flags & EXPECTS != 0;
         if flags & !(EXPECTS | MUST_EXIST) != 0 || (!expects && expected != 0) {
             return Err(InvalidCommand::Damaged);
@@ -438,39 +347,36 @@ impl Append {
             must_exist: flags & MUST_EXIST != 0,
             timestamp: input.u64()?,
             count: input.u32()?,
-            records: input,
+            records: std::mem::take(input),
         })
     }
-}
 
-impl Expected {
-    fn put(self, out: &mut BytesMut) {
-        let (kind, offset) = match self {
-            Self::Any => (0, 0),
-            Self::Absent => (1, 0),
-            Self::Offset(offset) => (2, offset),
-        };
-        out.put_u8(kind);
-        out.put_u64_le(offset);
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, InvalidCommand> {
-        match (input.u8()?, input.u64()?) {
-            (0, 0) => Ok(Self::Any),
-            (1, 0) => Ok(Self::Absent),
-            (2, offset) => Ok(Self::Offset(offset)),
-            _ => Err(InvalidCommand::Damaged),
-        }
+    fn check(&self) -> Result<(), InvalidCommand> {
+        <ValidName>::validate(&self.topic)
     }
 }
 
-fn begin(out: &mut BytesMut, kind: u8, topic: &[u8]) {
-    out.put_u8(kind);
-    put_name(out, topic);
+impl Wire for TopicOptions {
+    type Error = InvalidCommand;
+
+    fn size(&self) -> usize {
+        45
+    }
+
+    fn write(&self, out: &mut BytesMut) {
+        self.put(out);
+    }
+
+    fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
+        Self::take(input).map_err(|_| InvalidCommand::Options)
+    }
 }
 
-fn take_options(input: &mut Bytes) -> Result<TopicOptions, InvalidCommand> {
-    TopicOptions::take(input).map_err(|_| InvalidCommand::Options)
+/// Restricts an encoded command to the topic with this id.
+pub(super) fn with_topic_id(command: Bytes, id: u64) -> Bytes {
+    let mut out = BytesMut::from(command);
+    out.put_u64_le(id);
+    out.freeze()
 }
 
 #[cfg(test)]

@@ -3,15 +3,13 @@
 //! Pure.
 
 pub mod command;
-#[doc(hidden)]
-pub mod extended;
-#[doc(hidden)]
 pub mod fields;
 mod legacy;
 pub mod options;
 pub mod policy;
 pub mod refusal;
 pub mod response;
+pub mod table;
 
 pub use command::{GroupCommand, GroupQuery};
 pub use legacy::WheelKind;

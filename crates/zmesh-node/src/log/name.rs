@@ -26,12 +26,6 @@ pub fn take_name(input: &mut Bytes) -> Option<Bytes> {
     is_name(&name).then_some(name)
 }
 
-/// Reads a name prefix, which may be empty.
-pub(super) fn take_prefix(input: &mut Bytes) -> Option<Bytes> {
-    let prefix = take_text(input)?;
-    (prefix.is_empty() || is_name(&prefix)).then_some(prefix)
-}
-
 fn take_text(input: &mut Bytes) -> Option<Bytes> {
     let bytes = usize::from(input.try_get_u8().ok()?);
     (bytes <= input.remaining()).then(|| input.split_to(bytes))
@@ -63,6 +57,5 @@ mod tests {
             assert_eq!(take_name(&mut bytes.slice(..cut)), None, "cut at {cut}");
         }
         assert_eq!(take_name(&mut Bytes::from_static(b"\0")), None);
-        assert_eq!(take_prefix(&mut Bytes::from_static(b"\0")).unwrap(), "");
     }
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::codec::Row;
+use crate::log::NamePrefix;
 use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
-use crate::log::schedule::ScheduleQuery;
+use crate::log::table::CountScheduled;
 use crate::log::{Answer, PAGE_ROWS_MAX, Query, TopicView};
 use crate::replica::{Client, Replica};
 
@@ -82,7 +84,7 @@ impl Consumers {
 
     /// One page covers every topic that has a series.
     async fn add_scheduled(&mut self, source: &Source) {
-        let Ok(query) = (ScheduleQuery::Counts { after: Bytes::new() }).encode() else { return };
+        let Ok(query) = (CountScheduled { after: NamePrefix::EMPTY }).request() else { return };
         if let Some(Answer::Cursors { cursors: counts, .. }) = source.ask(query).await {
             self.scheduled.extend(counts.iter().map(|(topic, count)| (text(topic), *count)));
         }

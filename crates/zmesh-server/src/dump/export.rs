@@ -25,7 +25,7 @@ use crate::kv::command::extension::LEVEL;
 use crate::kv::mirror::is_note;
 use crate::kv::whole::{Key, Pin, Value, View};
 use crate::kv::{self, KeyRange, Kind, Kv};
-use crate::log::copy::MARK;
+use crate::log::control::MARK;
 use crate::log::groups::GroupError;
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
 use crate::node::Node;

@@ -6,11 +6,10 @@ use std::time::Duration;
 use super::line::{BacklogLine, GroupLine};
 use crate::kv::command::outbox::GroupId;
 use crate::kv::{self, Kv};
-use crate::log::command::answer::Answer;
-use crate::log::control::{Action, Control};
+use crate::log::control::{self, Action, Control};
 use crate::log::groups::{Backoff, DeadLetter, GroupOptions, GroupPolicy};
 use crate::log::position::{GroupPosition, KeyBacklog};
-use crate::log::{self, Log, decode_answer, is_name};
+use crate::log::{self, Log, is_name, request};
 
 /// A consumer group with what its transactions have processed.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -100,7 +99,7 @@ impl Group {
         let (id, action) = (topic.view().await?.id, Action::Place(self.position));
         let command = Control { topic: topic.name_bytes(), id, action }.encode();
         let answer = topic.client().await?.command(command).await.map_err(log::Error::from)?;
-        let is_placed = matches!(decode_answer(answer)?.1, Answer::Offset(0));
+        let is_placed = request::decode(answer, control::count)? == 0;
         let limit = log::CONSUMER_GROUPS_MAX as u64;
         let lineage = topic.lineage(&name).await?;
         let lineage = lineage.ok_or(log::Error::Refused(log::Refusal::GroupsFull { limit }))?;

@@ -7,28 +7,20 @@
 //! the points that it replaces, called its sources. A replica accepts a step only if the sources
 //! match by index and checksum, and the step does nothing but drop records.
 //!
-//! ```text
-//! compact   topic | id u64 | round u64 | until u64 | sources u32 | source... | batch...
-//! source    index u64 | checksum u32
-//! ```
-//!
 //! A command with `round` 0 starts a round and has no sources. Later steps use the log index of
 //! that command as their `round`. A round ends when it reaches `until`. It is aborted if one of its
 //! points is relocated in the meantime, because that point has then been swept without being
 //! compacted.
 //!
-//! Numbers are little endian; batches are encoded as in responses. Pure; decoding never panics and
-//! copies nothing.
+//! Pure; decoding never panics and copies no record.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
+use crate::codec::{List, Plain, Rest, Wire};
 use crate::log::batch::Batch;
-use crate::log::command::{CARRY, COMPACT};
-use crate::log::copy::Copy;
 use crate::log::index::points::{self, POINT_BYTES, Point};
-use crate::log::name::{put_name, take_name};
-use crate::log::record;
-use crate::log::schedule::release::RELEASE;
+use crate::log::table::{CopyRecords, LogCommand};
+use crate::log::{InvalidCommand, ValidName, record};
 
 /// Maximum number of points that one command replaces.
 pub(crate) const SOURCES_MAX: usize = 512;
@@ -43,8 +35,10 @@ pub(crate) struct Round {
 }
 
 /// A command that starts a round or performs one step.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand, ensure = Self::is_valid)]
 pub(crate) struct Compact {
+    #[wire(with = ValidName)]
     pub(crate) topic: Bytes,
     pub(crate) id: u64,
     /// The round id, or 0 to start a round.
@@ -52,8 +46,10 @@ pub(crate) struct Compact {
     pub(crate) until: u64,
     /// The log index and checksum of each point to replace. These must be the next points in the
     /// sweep.
+    #[wire(with = List<(Plain, Plain)>)]
     pub(crate) sources: Vec<(u64, u32)>,
     /// The surviving records of those points.
+    #[wire(with = Rest)]
     pub(crate) batches: Bytes,
 }
 
@@ -69,38 +65,9 @@ pub(crate) struct Source {
 }
 
 impl Compact {
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(64 + 12 * self.sources.len() + self.batches.len());
-        put_name(&mut out, &self.topic);
-        for number in [self.id, self.round, self.until] {
-            out.put_u64_le(number);
-        }
-        out.put_u32_le(u32::try_from(self.sources.len()).expect("source count is bounded"));
-        for (index, checksum) in &self.sources {
-            out.put_u64_le(*index);
-            out.put_u32_le(*checksum);
-        }
-        out.put_slice(&self.batches);
-        out.freeze()
-    }
-
-    /// Decodes the command body, or returns `None` if it is malformed.
-    pub(crate) fn take(mut input: Bytes) -> Option<Self> {
-        let topic = take_name(&mut input)?;
-        let mut number = || input.try_get_u64_le().ok();
-        let (id, round, until) = (number()?, number()?, number()?);
-        let count = usize::try_from(input.try_get_u32_le().ok()?).ok()?;
-        if count > SOURCES_MAX {
-            return None;
-        }
-        let mut sources = Vec::with_capacity(count);
-        for _ in 0..count {
-            sources.push((input.try_get_u64_le().ok()?, input.try_get_u32_le().ok()?));
-        }
-        let is_beginning = round == 0;
-        let has_records = !sources.is_empty() || !input.is_empty();
-        (!is_beginning || !has_records).then_some(())?;
-        Some(Self { topic, id, round, until, sources, batches: input })
+    fn is_valid(&self) -> bool {
+        let has_records = !self.sources.is_empty() || !self.batches.is_empty();
+        self.sources.len() <= SOURCES_MAX && (self.round != 0 || !has_records)
     }
 
     /// Builds the points in entry `index` that replace the sources. Returns `None` if the records
@@ -156,7 +123,7 @@ pub(super) enum Moved {
     /// A compaction step.
     Compacted(Compact),
     /// Records appended by a mirror.
-    Copied(Copy),
+    Copied(CopyRecords),
     /// The parts of a release of scheduled records.
     Released(Bytes),
 }
@@ -164,11 +131,14 @@ pub(super) enum Moved {
 impl Moved {
     /// Decodes `command` if it is one of these commands.
     pub(super) fn peek(command: &Bytes) -> Option<Self> {
-        match command.first() {
-            Some(&CARRY) => Some(Self::Carried(command.slice(1..))),
-            Some(&COMPACT) => Compact::take(command.slice(1..)).map(Self::Compacted),
-            Some(&RELEASE) => Some(Self::Released(command.slice(1..))),
-            Some(_) | None => Copy::peek(command).map(Self::Copied),
+        match LogCommand::decode(command, |_| true)? {
+            Ok(LogCommand::CompactTopic(it)) => {
+                Compact::from_bytes(it.step).ok().map(Self::Compacted)
+            }
+            Ok(LogCommand::CopyRecords(it)) => Some(Self::Copied(it)),
+            Ok(LogCommand::ReleaseScheduled(it)) => Some(Self::Released(it.parts)),
+            Ok(LogCommand::RelocateRecords(it)) => Some(Self::Carried(it.parts)),
+            Ok(_) | Err(_) => None,
         }
     }
 }
@@ -178,6 +148,7 @@ mod tests {
     use super::*;
     use crate::log::record::{Record, encode};
     use crate::replica::FEATURE_LEVEL;
+    use bytes::BytesMut;
     use proptest::prelude::*;
 
     fn batch(base: u64, values: &[&'static str]) -> Batch {
@@ -240,8 +211,8 @@ mod tests {
         /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..90)) {
-            if let Some(compact) = Compact::take(Bytes::from(bytes)) {
-                prop_assert_eq!(Compact::take(compact.encode()), Some(compact.clone()));
+            if let Ok(compact) = Compact::from_bytes(Bytes::from(bytes)) {
+                prop_assert_eq!(Compact::from_bytes(compact.to_bytes()), Ok(compact.clone()));
                 drop(compact.points(7, &[source(0, 9, 50)], FEATURE_LEVEL));
             }
         }

@@ -26,8 +26,8 @@ mod timing;
 mod wheel;
 
 pub use legacy::{AlarmChange, GroupAlarm};
+pub(super) use machine::Context;
 pub use machine::Groups;
-pub(super) use machine::{Context, Extension};
 pub(crate) use zmesh_node::log::consumers::*;
 
 #[cfg(test)]

@@ -1,35 +1,29 @@
 //! The commands that begin, steer and end a topic's time as a mirror.
 //!
-//! ```text
-//! control   topic | id u64 | action                     follows the command number
-//! action    0 | aside | options                         begin; `aside` may be empty
-//!           1 | first u64 | next u64                    advance
-//!           2 | (cursor | offset u64) list | group list cursors
-//!           3 | position                                consumer group
-//!           4 | next u64                                promote
-//!           5 | from | aside                            restore
-//!           6 | position                                place
-//! ```
+//! A topic is a mirror while it has the cursor [`MARK`]. A mirror accepts records only as
+//! [copies](crate::log::table::CopyRecords), which all other topics reject.
 //!
-//! Numbers are little endian, and a list starts with its count (u32). Pure; decoding never panics.
+//! Pure; decoding never panics.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use crate::codec::{Malformed, Reader, Writer};
-use crate::log::name::is_name;
+use crate::codec::{Encoding, List, Name, NonDefault, Plain, Row, Wire};
 use crate::log::options::TopicOptions;
 use crate::log::position::GroupPosition;
+use crate::log::table::{AsOffset, AsView, ControlMirror};
+use crate::log::{InvalidCommand, NamePrefix, TopicView, ValidName, is_name};
 
-/// The value of the [mark](super::copy::MARK) that also protects a mirror's records from other
+/// The cursor that marks a topic as a mirror.
+pub(crate) const MARK: &[u8] = b"_mirror";
+/// The value of the [`MARK`] that also protects a mirror's records from other
 /// clients. Earlier releases store 0, and their mirror processes trim and delete like any client.
 pub(crate) const GUARDED: u64 = 1;
 
-/// The command number.
-const CONTROL: u8 = 13;
-
 /// A command of a mirror process or of its operator.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand)]
 pub(crate) struct Control {
+    #[wire(with = ValidName)]
     pub(crate) topic: Bytes,
     /// The topic's id, or 0 if it does not exist.
     pub(crate) id: u64,
@@ -38,126 +32,108 @@ pub(crate) struct Control {
 
 /// What a [`Control`] does. A name under which a topic is set aside must be unused, and belong to
 /// the same Raft group.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand, ensure = Self::is_valid)]
 pub(crate) enum Action {
     /// Makes the topic an empty mirror. With `aside`, the present topic is renamed first; without,
     /// it must be missing or never have had a record, and its id is not checked.
-    Begin { aside: Option<Bytes>, options: TopicOptions },
+    #[wire(tag = 0)]
+    Begin {
+        #[wire(with = NonDefault<NamePrefix>)]
+        aside: Option<Bytes>,
+        options: TopicOptions,
+    },
     /// Drops the records below `first`, and skips the offsets below `first` and `next`.
+    #[wire(tag = 1)]
     Advance { first: u64, next: u64 },
     /// Sets the source's cursors, and deletes copied cursors and consumer groups that are not
     /// listed. Answers with the number of cursors that were not set.
-    Cursors { cursors: Vec<(Bytes, u64)>, groups: Vec<String> },
+    #[wire(tag = 2)]
+    Cursors {
+        #[wire(with = List<(ValidName, Plain)>)]
+        cursors: Vec<(Bytes, u64)>,
+        #[wire(with = List<Name>)]
+        groups: Vec<String>,
+    },
     /// Sets one of the source's consumer groups. Answers with 1 if it was not set, or else 0.
+    #[wire(tag = 3)]
     Group(GroupPosition),
     /// Makes the topic writable, and skips the offsets below `next`. Answers with the offset up to
     /// which it was copied.
+    #[wire(tag = 4)]
     Promote { next: u64 },
     /// Renames the topic to `aside`, and gives its name to the topic `from`.
-    Restore { from: Bytes, aside: Bytes },
+    #[wire(tag = 5)]
+    Restore {
+        #[wire(with = ValidName)]
+        from: Bytes,
+        #[wire(with = ValidName)]
+        aside: Bytes,
+    },
     /// Like `Group`, for a consumer group of a dump, in a topic that is no mirror.
+    #[wire(tag = 6)]
     Place(GroupPosition),
 }
 
 impl Control {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(CONTROL);
-        out.put_name(&self.topic);
-        out.put_u64_le(self.id);
-        self.action.put(&mut out);
-        out.freeze()
+        ControlMirror { control: self.to_bytes() }.request().expect("the row has no check")
     }
 
-    /// Decodes `command` if it is a valid control command.
-    pub(crate) fn peek(command: &Bytes) -> Option<Self> {
-        let mut input = command.strip_prefix(&[CONTROL])?;
-        let (topic, id) = (name(&mut input).ok()?, input.u64().ok()?);
-        let action = Action::read(&mut input).ok()?;
-        input.is_empty().then_some(Self { topic, id, action })
+    /// Decodes the body of a command, if it is valid.
+    pub(crate) fn of(command: &ControlMirror) -> Option<Self> {
+        Self::from_bytes(command.control.clone()).ok()
     }
+}
+
+/// Decodes the response to an action that is answered with a number.
+pub(crate) fn count(response: &Bytes) -> Option<u64> {
+    AsOffset::decode(response.clone()).ok()
+}
+
+/// Decodes the response to an action that is answered with a topic.
+pub(crate) fn view(response: &Bytes) -> Option<TopicView> {
+    AsView::decode(response.clone()).ok()
 }
 
 impl Action {
-    fn put(&self, out: &mut BytesMut) {
+    fn is_valid(&self) -> bool {
+        // This leaves a topic and its consumer groups far from overflow.
+        let is_offset = |offset: &u64| *offset < u64::MAX / 4;
         match self {
-            Self::Begin { aside, options } => {
-                out.put_u8(0);
-                out.put_name(aside.as_deref().unwrap_or_default());
-                options.put(out);
-            }
-            Self::Advance { first, next } => {
-                out.put_u8(1);
-                out.put_u64_le(*first);
-                out.put_u64_le(*next);
-            }
-            Self::Cursors { cursors, groups } => {
-                out.put_u8(2);
-                out.put_list(cursors, |out, (cursor, offset)| {
-                    out.put_name(cursor);
-                    out.put_u64_le(*offset);
-                });
-                out.put_list(groups, |out, group| out.put_name(group.as_bytes()));
-            }
-            Self::Group(position) | Self::Place(position) => {
-                out.put_u8(if matches!(self, Self::Group(_)) { 3 } else { 6 });
-                position.put(out);
-            }
-            Self::Promote { next } => {
-                out.put_u8(4);
-                out.put_u64_le(*next);
-            }
-            Self::Restore { from, aside } => {
-                out.put_u8(5);
-                out.put_name(from);
-                out.put_name(aside);
-            }
+            Self::Advance { first, next } => is_offset(first) && is_offset(next),
+            Self::Cursors { groups, .. } => groups.iter().all(|group| is_name(group.as_bytes())),
+            Self::Promote { next } => is_offset(next),
+            Self::Begin { .. } | Self::Group(_) | Self::Place(_) | Self::Restore { .. } => true,
         }
     }
-
-    fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
-        Ok(match input.u8()? {
-            0 => {
-                let aside = Some(input.name()?).filter(|aside| !aside.is_empty());
-                let mut rest = input.front(input.len())?;
-                let options = TopicOptions::take(&mut rest).map_err(|_| Malformed)?;
-                rest.end()?;
-                aside.as_ref().is_none_or(|aside| is_name(aside)).then_some(()).ok_or(Malformed)?;
-                Self::Begin { aside, options }
-            }
-            1 => Self::Advance { first: offset(input)?, next: offset(input)? },
-            2 => Self::Cursors {
-                cursors: input.list(|input| Ok((name(input)?, input.u64()?)))?,
-                groups: input.list(group_name)?,
-            },
-            3 => Self::Group(GroupPosition::read(input)?),
-            4 => Self::Promote { next: offset(input)? },
-            5 => Self::Restore { from: name(input)?, aside: name(input)? },
-            6 => Self::Place(GroupPosition::read(input)?),
-            _ => return Err(Malformed),
-        })
-    }
-}
-
-fn name(input: &mut &[u8]) -> Result<Bytes, Malformed> {
-    Some(input.name()?).filter(|name| is_name(name)).ok_or(Malformed)
-}
-
-fn group_name(input: &mut &[u8]) -> Result<String, Malformed> {
-    Some(input.text()?).filter(|name| is_name(name.as_bytes())).ok_or(Malformed)
-}
-
-/// Reads an offset that leaves a topic and its consumer groups far from overflow.
-fn offset(input: &mut &[u8]) -> Result<u64, Malformed> {
-    Some(input.u64()?).filter(|offset| *offset < u64::MAX / 4).ok_or(Malformed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::batch::Batch;
     use crate::log::consumers::{DeadLetter, GroupPolicy};
     use crate::log::position::KeyBacklog;
+    use crate::log::table::{self, CopyRecords};
     use proptest::prelude::*;
+
+    fn peek(command: &Bytes) -> Option<Control> {
+        Control::of(&table::peek(command)?)
+    }
+
+    #[test]
+    fn copies_round_trip_and_offsets_must_ascend() {
+        let batch = |base| Batch { base, timestamp: 9, count: 2, records: "some records".into() };
+        let topic = Bytes::from_static(b"t").try_into().unwrap();
+        let copy = CopyRecords { topic, id: 7, next: 3, batches: vec![batch(3), batch(9)] };
+        assert_eq!(table::peek(&copy.request().unwrap()), Some(copy.clone()));
+        for batches in [vec![], vec![batch(2)], vec![batch(9), batch(3)], vec![batch(3), batch(4)]]
+        {
+            let bytes = CopyRecords { batches, ..copy.clone() }.request().unwrap();
+            assert_eq!(table::peek::<CopyRecords>(&bytes), None);
+        }
+    }
 
     #[test]
     fn controls_round_trip_and_truncated_ones_are_rejected() {
@@ -184,8 +160,8 @@ mod tests {
         ] {
             let control = Control { topic: "t".into(), id: 7, action };
             let bytes = control.encode();
-            assert_eq!(Control::peek(&bytes.slice(..bytes.len() - 1)), None);
-            assert_eq!(Control::peek(&bytes), Some(control));
+            assert_eq!(peek(&bytes.slice(..bytes.len() - 1)), None);
+            assert_eq!(peek(&bytes), Some(control));
         }
     }
 
@@ -193,8 +169,8 @@ mod tests {
         /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(0..8_u8, 0..80)) {
-            let command = [&[CONTROL, 1, b't'][..], &bytes].concat();
-            drop(Control::peek(&Bytes::from(command)));
+            let command = [&[13, 1, b't'][..], &bytes].concat();
+            drop(peek(&Bytes::from(command)));
         }
     }
 }

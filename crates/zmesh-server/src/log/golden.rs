@@ -5,6 +5,7 @@
 //! never change. This file uses only the released API, so that it compiles against a release.
 
 mod corpus;
+mod rows;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

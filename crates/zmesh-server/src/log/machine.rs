@@ -13,26 +13,21 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use zmesh_base::feature::Feature;
 
-use super::command::answer::{Answer, TopicView};
-use super::command::query::{Query, Read};
+use super::command::answer::{AppendedRange, NamedPage, Page, TopicView};
+use super::command::query::{PAGE_ROWS_MAX, Read};
 use super::command::refusal::Refusal;
-use super::command::{Append, Command, Expected};
-use super::control::Control;
-use super::copy::Copy;
+use super::command::{Append, Expected};
 use super::index::ages::Ages;
 use super::index::extent::Extent;
 use super::options::TopicOptions;
-use super::relayed::{RelayCommand, RelayQuery, Reply};
-use super::schedule::{ScheduleQuery, release};
+use super::schedule::release;
+use super::table::{AcknowledgeJobs, ListCursors, ListTopics, LogCommand, ReadRecords};
+use crate::codec::Row;
 use crate::log::batch::Batch;
-use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::replica::{
     Alarm, AppliedLog, Effects, Image, Inspector, InvalidSnapshot, Logged, Machine, Stamp,
 };
-use crate::restriction::Restriction;
-use key_scans::KeyScan;
 use legacy::apply_timer_changes;
 use part::Part;
 use relayed::Relayed;
@@ -42,6 +37,7 @@ use timers::Timers;
 use topic::{Location, Topic};
 
 mod clock;
+mod dispatch;
 mod groups;
 mod inspector;
 pub(in crate::log) mod key_scans;
@@ -150,36 +146,18 @@ impl LogMachine {
         }
     }
 
-    fn change(&mut self, index: u64, command: Command, effects: &mut Effects) -> Changed {
-        self.check_mirror(&command, effects.level())?;
-        match command {
-            Command::Append(append) => self.append(index, append, effects.level()),
-            Command::Carry(parts) => Ok(self.carry(index, &parts)),
-            Command::ClearCursor { topic, cursor } => self.clear_cursor(&topic, &cursor),
-            Command::Clock { seen, step } => Ok(self.age_on_alarm(seen, step, effects)),
-            Command::Compact(step) => self.compact(index, step, effects.level()),
-            Command::Configure { topic, options } => self.configure(&topic, options, effects),
-            Command::Create { topic, options } => self.create(index, &topic, options, effects),
-            Command::Delete { topic } => Ok(self.delete(&topic, effects)),
-            Command::Group { topic, command } => self.group(index, &topic, &command, effects),
-            Command::SetCursor { topic, cursor, expected, offset } => {
-                self.set_cursor(&topic, &cursor, expected, offset)
-            }
-            Command::Trim { topic, before } => self.trim(&topic, before, effects),
-        }
-    }
-
     /// Rejects a command addressed to a different incarnation of the topic.
-    fn check_id(&self, command: &Command, id: Option<u64>) -> Result<(), Refusal> {
+    fn check_id(&self, command: &LogCommand, id: Option<u64>) -> Result<(), Refusal> {
         let Some(was) = id else { return Ok(()) };
-        let name = command.topic().ok_or(Refusal::Invalid)?;
+        let name = command.restrictable_topic().ok_or(Refusal::Invalid)?;
         match self.topics.get(name).ok_or(Refusal::TopicUnknown)?.id {
             is if is == was => Ok(()),
             is => Err(Refusal::TopicRemade { was, is }),
         }
     }
 
-    fn append(&mut self, index: u64, append: Append, level: u32) -> Changed {
+    fn append(&mut self, index: u64, append: Append, level: u32) -> Result<AppendedRange, Refusal> {
+        self.check_writable(&append.topic, level)?;
         let Append { topic: name, expected, must_exist, timestamp, count, records } = append;
         let (options, next) = match self.topics.get(&name) {
             Some(topic) => (topic.options, topic.end()),
@@ -201,7 +179,7 @@ impl LogMachine {
             topic.append(place, &batch);
             topic.id
         })?;
-        Ok(Answer::Appended { id, first: next, next: end })
+        Ok(AppendedRange { id, first: next, next: end })
     }
 
     /// The location of the current command's records.
@@ -228,7 +206,7 @@ impl LogMachine {
         name: &Bytes,
         options: TopicOptions,
         effects: &mut Effects,
-    ) -> Changed {
+    ) -> Result<TopicView, Refusal> {
         match self.topics.get(name) {
             Some(topic) if topic.options != options => return Err(Refusal::TopicExists),
             Some(_) => {}
@@ -237,10 +215,15 @@ impl LogMachine {
                 self.update_age_limit(name, options, effects);
             }
         }
-        self.topic(name).map(Answer::Topic).ok_or(Refusal::TopicUnknown)
+        self.topic(name).ok_or(Refusal::TopicUnknown)
     }
 
-    fn configure(&mut self, name: &Bytes, options: TopicOptions, effects: &mut Effects) -> Changed {
+    fn configure(
+        &mut self,
+        name: &Bytes,
+        options: TopicOptions,
+        effects: &mut Effects,
+    ) -> Result<TopicView, Refusal> {
         let view = self.with(name, |topic| {
             topic.options = options;
             topic.round = topic.round.filter(|_| options.compaction.is_some());
@@ -248,10 +231,10 @@ impl LogMachine {
             topic.view()
         })?;
         self.update_age_limit(name, options, effects);
-        Ok(Answer::Topic(view))
+        Ok(view)
     }
 
-    fn delete(&mut self, name: &Bytes, effects: &mut Effects) -> Answer {
+    fn delete(&mut self, name: &Bytes, effects: &mut Effects) {
         if let Some(topic) = self.topics.remove(name) {
             if let Some(floor) = topic.floor() {
                 self.low_water_marks.remove(&(floor, topic.id));
@@ -265,10 +248,9 @@ impl LogMachine {
             self.update_age_limit(name, options, effects);
             self.update_timers(name);
         }
-        Answer::Done
     }
 
-    fn trim(&mut self, name: &Bytes, before: u64, effects: &mut Effects) -> Changed {
+    fn trim(&mut self, name: &Bytes, before: u64, effects: &mut Effects) -> Result<u64, Refusal> {
         let mut alarms = Vec::new();
         let first = self.with(name, |topic| {
             topic.trim(before);
@@ -277,7 +259,7 @@ impl LogMachine {
         })?;
         apply_timer_changes(name, alarms, effects);
         self.update_timers(name);
-        Ok(Answer::Offset(first))
+        Ok(first)
     }
 
     fn set_cursor(
@@ -286,7 +268,7 @@ impl LogMachine {
         cursor: &Bytes,
         expected: Expected,
         offset: u64,
-    ) -> Changed {
+    ) -> Result<(), Refusal> {
         let topic = self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?;
         let current = topic.cursors.get(cursor).copied();
         match (expected, current) {
@@ -310,10 +292,10 @@ impl LogMachine {
         let topic = Arc::make_mut(topic);
         topic.cursors.insert(Bytes::copy_from_slice(cursor), offset);
         topic.copied.cursors.remove(cursor);
-        Ok(Answer::Done)
+        Ok(())
     }
 
-    fn clear_cursor(&mut self, name: &Bytes, cursor: &Bytes) -> Changed {
+    fn clear_cursor(&mut self, name: &Bytes, cursor: &Bytes) -> Result<(), Refusal> {
         let topic = self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?;
         if topic.cursors.contains_key(cursor) {
             Arc::make_mut(topic).clear_cursor(cursor);
@@ -321,7 +303,7 @@ impl LogMachine {
             // Without the mark of a mirror, copied consumer groups become local.
             self.update_timers(name);
         }
-        Ok(Answer::Done)
+        Ok(())
     }
 
     /// Changes a topic, and updates the derived fields.
@@ -353,7 +335,7 @@ impl LogMachine {
     }
 
     /// Updates the index for relocated records.
-    fn carry(&mut self, index: u64, parts: &Bytes) -> Answer {
+    fn carry(&mut self, index: u64, parts: &Bytes) {
         let mut rest = parts.clone();
         while let Some(part) = Part::take(&mut rest) {
             if part.index == release::SCHEDULED {
@@ -365,12 +347,11 @@ impl LogMachine {
                 self.with(name, |topic| topic.carry(index)).ok();
             }
         }
-        Answer::Done
     }
 
     /// Collects the records to relocate: those whose old entries keep the Raft log from being
     /// truncated to its target size.
-    fn spare(&self, slack: u64, past: &dyn AppliedLog) -> Changed {
+    fn spare(&self, slack: u64, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
         let retained = self.bytes.saturating_add(self.schedules.bytes());
         let wanted = retained.saturating_mul(2).saturating_add(slack);
         let mut carry = Relocation::new(past);
@@ -385,7 +366,7 @@ impl LogMachine {
                 }
             }
         }
-        Ok(Answer::Spare(carry.finish()))
+        Ok(carry.finish())
     }
 
     /// Closes the topic's last index point after an append that is in the Raft log but was not
@@ -398,49 +379,34 @@ impl LogMachine {
         }
     }
 
-    fn answer(&self, query: Query, with_headers: bool, past: &dyn AppliedLog) -> Changed {
-        match query {
-            Query::Cursor { topic, cursor } => {
-                let topic = self.topics.get(&topic).ok_or(Refusal::TopicUnknown)?;
-                Ok(Answer::Cursor(topic.cursors.get(&cursor).copied()))
-            }
-            Query::Cursors { topic, after, limit } => {
-                let topic = self.topics.get(&topic).ok_or(Refusal::TopicUnknown)?;
-                let (cursors, more) =
-                    page(&topic.cursors, &[], &after, limit, |_, offset| Some(*offset));
-                Ok(Answer::Cursors { cursors, more })
-            }
-            Query::Dirty { after } => Ok(Answer::Dirty(self.dirty(&after))),
-            Query::Find { topic: name, timestamp } => {
-                let topic = self.topics.get(&name).ok_or(Refusal::TopicUnknown)?;
-                Ok(Answer::Offset(scan::find(topic, timestamp, past)?))
-            }
-            Query::Group { topic, query } => self.query_groups(&topic, &query),
-            Query::Read(read) => {
-                let mut page = scan::read(self.read(&read)?, &read, past)?;
-                if !with_headers {
-                    let batches = page.batches.into_iter();
-                    page.batches = batches.map(Batch::without_headers).collect();
-                }
-                Ok(Answer::Records(page))
-            }
-            Query::Spare { slack } => self.spare(slack, past),
-            Query::Sweep { topic, id, until } => self.sweep(&topic, id, until, past),
-            Query::Topic { topic } => {
-                self.topic(&topic).map(Answer::Topic).ok_or(Refusal::TopicUnknown)
-            }
-            Query::Topics { prefix, after, limit } => {
-                let (topics, more) =
-                    page(&self.topics, &prefix, &after, limit, |_, topic| Some(topic.view()));
-                Ok(Answer::Topics { topics, more })
-            }
-        }
+    fn existing(&self, name: &Bytes) -> Result<&Topic, Refusal> {
+        Ok(self.topics.get(name).ok_or(Refusal::TopicUnknown)?)
     }
 
-    /// Returns the topic to read, provided that its id matches.
-    fn read(&self, read: &Read) -> Result<&Topic, Refusal> {
-        let topic = self.topics.get(&read.topic).ok_or(Refusal::TopicUnknown)?;
-        if read.id == 0 || read.id == topic.id { Ok(topic) } else { Err(Refusal::TopicUnknown) }
+    fn list_topics(
+        &self,
+        query: &ListTopics,
+        is_listed: impl Fn(&Bytes) -> bool,
+    ) -> NamedPage<TopicView> {
+        let ListTopics { prefix, after, limit } = query;
+        page(&self.topics, prefix, after, *limit, |name, topic| {
+            is_listed(name).then(|| topic.view())
+        })
+    }
+
+    fn list_cursors(&self, query: &ListCursors) -> Result<NamedPage<u64>, Refusal> {
+        let cursors = &self.existing(&query.topic)?.cursors;
+        Ok(page(cursors, &[], &query.after, query.limit, |_, offset| Some(*offset)))
+    }
+
+    fn read(&self, query: &ReadRecords, past: &dyn AppliedLog) -> Result<Page, Refusal> {
+        let ReadRecords { read, headers } = query;
+        let topic = self.topics.get(&read.topic).filter(|it| read.id == 0 || read.id == it.id);
+        let mut page = scan::read(topic.ok_or(Refusal::TopicUnknown)?, read, past)?;
+        if headers.is_none() {
+            page.batches = page.batches.into_iter().map(Batch::without_headers).collect();
+        }
+        Ok(page)
     }
 
     /// Whether a read must wait for records.
@@ -457,55 +423,9 @@ impl LogMachine {
     }
 }
 
-/// The result of a command.
-type Changed = Result<Answer, Refusal>;
-
 impl Machine for LogMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
-        let level = effects.level();
-        if let Some(relayed) =
-            RelayCommand::peek(command).filter(|_| Feature::Outbox.is_enabled_at(level))
-        {
-            let reply = self.apply_relayed(index, relayed, effects);
-            self.extent.add(index, command.len(), self.log_floor());
-            return reply;
-        }
-        if let Some(response) = self.apply_to_schedule(index, command) {
-            self.extent.add(index, command.len(), self.log_floor());
-            return response;
-        }
-        let decoded = if Feature::TopicIds.is_enabled_at(level) {
-            Command::decode_with_id(command, level)
-        } else {
-            Command::decode(command).map(|command| (command, None))
-        };
-        if let Some(paging) =
-            paging::Paging::peek(command).filter(|_| Feature::IndexPaging.is_enabled_at(level))
-        {
-            return self.page(index, &paging).unwrap_or_else(Answer::Refused).encode();
-        }
-        let copy = Copy::peek(command).filter(|_| Feature::Mirrors.is_enabled_at(level));
-        let control =
-            Control::peek(command).filter(|_| Feature::MirrorPromotion.is_enabled_at(level));
-        let changed = match (copy, control) {
-            (Some(copy), _) => self.copy(index, &copy),
-            (None, Some(control)) => self.control(index, control, effects),
-            (None, None) if self.has_clock() && KeyScan::is_one(command) => {
-                self.learn_keys(command)
-            }
-            (None, None) => decoded.map_err(Refusal::from).and_then(|(command, id)| {
-                self.check_id(&command, id)?;
-                self.change(index, command, effects)
-            }),
-        };
-        let answer = changed.unwrap_or_else(|refusal| {
-            if let Some(append) = Append::peek(command) {
-                self.skip_append(&append);
-            }
-            Answer::Refused(refusal)
-        });
-        self.extent.add(index, command.len(), self.log_floor());
-        answer.encode()
+        self.apply_command(index, command, effects)
     }
 
     fn skip(&mut self, index: u64, command: &Bytes) {
@@ -516,24 +436,7 @@ impl Machine for LogMachine {
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
-        if let Some((restriction, query)) = Restriction::detach(query) {
-            return self.list_only(&restriction.topics, &query).encode();
-        }
-        if let Some(query) = RelayQuery::peek(query) {
-            return self.answer_relayed(&query).encode();
-        }
-        if KeyScan::is_one(query) {
-            return self.scan_keys(query, past);
-        }
-        if let Some(query) = ScheduleQuery::peek(query) {
-            return self.query_schedule(query, past);
-        }
-        let answer = match Query::decode_with_headers(query) {
-            Ok((query, with_headers)) => self.answer(query, with_headers, past),
-            Err(_) if query == paging::QUERY => return self.due_paging(past),
-            Err(invalid) => Err(invalid.into()),
-        };
-        answer.unwrap_or_else(Answer::Refused).encode()
+        self.answer_query(query, past)
     }
 
     fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
@@ -541,24 +444,11 @@ impl Machine for LogMachine {
     }
 
     fn may_answer(&self, query: &Bytes, _: u64) -> bool {
-        if KeyScan::is_one(query) {
-            return !self.key_scans.is_empty();
-        }
-        if let Some(ScheduleQuery::Due { .. }) = ScheduleQuery::peek(query) {
-            return self.due_topics().next().is_some();
-        }
-        match Query::decode_with_headers(query) {
-            Ok((Query::Read(read), _)) => !self.is_ahead(&read),
-            Ok((Query::Group { topic, query }, _)) => !self.is_early(&topic, &query),
-            Ok(_) => true,
-            Err(_) => {
-                RelayQuery::peek(query).is_none_or(|it| self.answer_relayed(&it) != Reply::Pending)
-            }
-        }
+        !self.must_wait(query)
     }
 
     fn recovered(&self) -> Option<Bytes> {
-        RelayCommand::Recovered.encode().ok()
+        AcknowledgeJobs { jobs: None }.request().ok()
     }
 
     fn inspector(&self) -> Option<&'static dyn Inspector> {
@@ -607,7 +497,7 @@ fn page<V, R>(
     after: &Bytes,
     limit: u16,
     row: impl Fn(&Bytes, &V) -> Option<R>,
-) -> (Vec<(Bytes, R)>, bool) {
+) -> NamedPage<R> {
     let limit = usize::from(limit.clamp(1, PAGE_ROWS_MAX));
     let is_after = |name: &[u8]| after.is_empty() || name > after.as_ref();
     let begin = prefix.max(after.as_ref());
@@ -616,8 +506,7 @@ fn page<V, R>(
         .skip_while(|(name, _)| !is_after(name))
         .take_while(|(name, _)| name.starts_with(prefix))
         .filter_map(|(name, value)| row(name, value).map(|row| (name.clone(), row)));
-    let page = rows.by_ref().take(limit).collect();
-    (page, rows.next().is_some())
+    NamedPage { rows: rows.by_ref().take(limit).collect(), more: rows.next().is_some() }
 }
 
 #[cfg(test)]

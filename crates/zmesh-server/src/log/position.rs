@@ -3,14 +3,6 @@
 //! Its size does not depend on the number of records, even if a blocked key has many: they are
 //! given as a range, in which the copy finds them by a scan.
 //!
-//! ```text
-//! query     17 | group                     the first consumer group after this one, which may be empty
-//! response  17 | lineage | position        or only 17 after the last
-//! position  group | options | policy | next u64 | finished u64 | offset u64 list
-//!           | (offset u64 | tries u32) list | backlog list
-//! backlog   key hash u64 | 0, or 1 and a dead letter's offset u64 | start u64 | end u64 | count u64
-//! ```
-//!
 //! Pure; decoding never panics.
 
 pub(crate) mod client;
@@ -18,23 +10,23 @@ pub(crate) mod client;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use bytes::{BufMut, BytesMut};
-use zmesh_node::log::consumers::fields::{put_options, read_options};
 use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy};
 
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{Name, Plain, Trailing, Wire};
 use crate::log::name::is_name;
 
-/// The number of the consumer group query, and of its response.
-pub(super) const POSITION: u8 = 17;
+/// The encoding of the response to a query for a position: the lineage and the position, if any.
+pub(super) type AsPosition = Trailing<(Plain, Plain)>;
 
 /// The cursor with which a restore keeps a topic's consumer groups from receiving records, from
 /// before the first record until they have their positions.
 pub(crate) const HOLD: &str = "_restoring";
 
 /// What a consumer group has still to do.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+#[wire(order(name, options, policy, next, finished, open, dead, keys), ensure = Self::is_valid)]
 pub(crate) struct GroupPosition {
+    #[wire(with = Name)]
     pub(crate) name: String,
     pub(crate) options: GroupOptions,
     pub(crate) policy: GroupPolicy,
@@ -50,7 +42,7 @@ pub(crate) struct GroupPosition {
 }
 
 /// The unfinished records of one key.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub(crate) struct KeyBacklog {
     pub(crate) hash: u64,
     /// The dead letter that blocks the others.
@@ -120,41 +112,5 @@ impl GroupPosition {
             && (policy.ordered_by_key || keys.is_empty())
             && delivered + dead.len().saturating_sub(options.dead_max as usize)
                 <= options.pending_max as usize
-    }
-
-    pub(super) fn put(&self, out: &mut BytesMut) {
-        out.put_name(self.name.as_bytes());
-        put_options(out, &self.options);
-        self.policy.put(out);
-        out.put_u64_le(self.next);
-        out.put_u64_le(self.finished);
-        out.put_list(&self.open, |out, offset| out.put_u64_le(*offset));
-        out.put_list(&self.dead, |out, letter| {
-            out.put_u64_le(letter.offset);
-            out.put_u32_le(letter.tries);
-        });
-        out.put_list(&self.keys, |out, KeyBacklog { hash, dead, offsets, count }| {
-            out.put_u64_le(*hash);
-            out.put_u8(u8::from(dead.is_some()));
-            let numbers = dead.iter().chain([&offsets.start, &offsets.end, count]);
-            numbers.for_each(|number| out.put_u64_le(*number));
-        });
-    }
-
-    pub(super) fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
-        let position = Self {
-            name: input.text()?,
-            options: read_options(input)?,
-            policy: GroupPolicy::read(input)?,
-            next: input.u64()?,
-            finished: input.u64()?,
-            open: input.list(Reader::u64)?,
-            dead: input.list(|it| Ok(DeadLetter { offset: it.u64()?, tries: it.u32()? }))?,
-            keys: input.list(|it| {
-                let (hash, dead) = (it.u64()?, it.flag()?.then(|| it.u64()).transpose()?);
-                Ok(KeyBacklog { hash, dead, offsets: it.u64()?..it.u64()?, count: it.u64()? })
-            })?,
-        };
-        position.is_valid().then_some(position).ok_or(Malformed)
     }
 }

@@ -7,6 +7,4 @@ pub(crate) mod payloads;
 pub(crate) mod pending;
 pub(crate) mod release;
 
-pub use zmesh_node::log::schedule::{
-    Added, Due, IDS_MAX, Listing, NUMBER_MAX, ScheduleCommand, ScheduleQuery,
-};
+pub(crate) use zmesh_node::log::schedule::*;

@@ -8,15 +8,15 @@ use zmesh_base::feature::Feature;
 use super::OPERATION_TIMEOUT;
 use crate::id::NodeId;
 use crate::log::batch::Batch;
-use crate::log::command::answer::Answer;
-use crate::log::control::{Action, Control};
-use crate::log::copy::{Copy, MARK};
+use crate::log::control::{self, Action, Control, MARK};
 use crate::log::groups::{GroupError, GroupStatus};
 use crate::log::record::{self, InvalidRecord, WithHeaders};
+use crate::log::table::CopyRecords;
 use crate::log::{Cursor, Error, Log, PAGE_ROWS_MAX, ReadLimits, Records, Refusal, Stored};
-use crate::log::{Topic, TopicView, decode_answer, unexpected_answer};
+use crate::log::{Topic, TopicView, request};
 use crate::node::Node;
 use crate::protocol::headers::Headers;
+use crate::replica::Applied;
 
 /// How long the members of a new cluster may take to agree on their feature level, and below how
 /// often it is checked meanwhile.
@@ -130,23 +130,17 @@ pub(super) async fn gains_controls(topic: &Topic) -> Result<bool, Error> {
 
 /// Submits an action that is answered with a topic.
 pub(super) async fn change(topic: &Topic, id: u64, action: Action) -> Result<TopicView, Error> {
-    match submit(topic, id, action).await? {
-        (_, Answer::Topic(view)) => Ok(view),
-        (node, _) => Err(unexpected_answer(node)),
-    }
+    request::decode(submit(topic, id, action).await?, control::view)
 }
 
 /// Submits an action that is answered with a number.
 pub(super) async fn count(topic: &Topic, id: u64, action: Action) -> Result<u64, Error> {
-    match submit(topic, id, action).await? {
-        (_, Answer::Offset(number)) => Ok(number),
-        (node, _) => Err(unexpected_answer(node)),
-    }
+    request::decode(submit(topic, id, action).await?, control::count)
 }
 
-async fn submit(topic: &Topic, id: u64, action: Action) -> Result<(NodeId, Answer), Error> {
+async fn submit(topic: &Topic, id: u64, action: Action) -> Result<(NodeId, Applied), Error> {
     let control = Control { topic: topic.name_bytes(), id, action };
-    decode_answer(topic.client().await?.command(control.encode()).await?)
+    Ok(topic.client().await?.command(control.encode()).await?)
 }
 
 /// Appends records, preserving offsets and timestamps, to the topic with this id, provided
@@ -158,11 +152,8 @@ pub(super) async fn copy(
     records: &[(Stored, Headers)],
 ) -> Result<u64, Error> {
     let batches = batches(records)?;
-    let copy = Copy { topic: topic.name_bytes(), id, next, batches };
-    match decode_answer(topic.client().await?.command(copy.encode()).await?)? {
-        (_, Answer::Appended { next, .. }) => Ok(next),
-        (node, _) => Err(unexpected_answer(node)),
-    }
+    let copy = CopyRecords { topic: topic.name_bytes().try_into()?, id, next, batches };
+    Ok(request::command(&*topic.client().await?, copy).await?.next)
 }
 
 /// Groups consecutive records with equal timestamps into batches.

@@ -8,16 +8,14 @@ use zmesh_base::feature::Feature;
 
 use super::{Ends, TIMEOUT};
 use crate::error::Effect;
-use crate::id::NodeId;
 use crate::kv::command::outbox::{
     Entry, GroupId, Item, Lane, OutboxCommand, OutboxQuery, OutboxResponse, REASON_BYTES_MAX,
 };
-use crate::log::relayed::{
-    Intake, RelayCommand, RelayQuery, RelayedAppend, Reply, Run, revision_of,
-};
-use crate::log::{self, Append, decode_reply, unexpected_answer};
+use crate::log::relayed::{Intake, ProcessedJobs, Run, revision_of};
+use crate::log::table::{AcknowledgeJobs, GetIntake, RelayedAppend};
+use crate::log::{self, Append, request};
 use crate::mutant::relay_trims_unconfirmed;
-use crate::replica::{Applied, Client, ClientError, ReplicaError};
+use crate::replica::{Client, ReplicaError};
 
 /// The first and the longest delay before a failed step is repeated.
 const DELAY_MIN: Duration = Duration::from_millis(20);
@@ -112,17 +110,16 @@ impl Sender {
     ) -> Result<u128, Failure> {
         let client = self.client()?;
         if self.was_refused {
-            let query = RelayQuery::Inspect { topic: self.lane.topic.clone(), source };
-            let query = query.encode().map_err(log::Error::from)?;
-            let intake = intake(client.query(query).await)?;
+            let topic = self.lane.topic.clone().try_into().map_err(log::Error::InvalidCommand)?;
+            let intake = request::query(&client, GetIntake { topic, source }).await?;
             if entries.first().is_some_and(|(first, _)| *first <= intake.through) {
                 return Ok(intake.through);
             }
             entries = accepted(&intake, entries).map_err(log::Error::from)?;
         }
         let timestamp = self.ends.node.wall().unix_ms();
-        let command = RelayCommand::Append(batch(&self.lane, source, timestamp, entries));
-        let appended = intake(client.command(command.encode().map_err(log::Error::from)?).await);
+        let appended =
+            request::command(&client, batch(&self.lane, source, timestamp, entries)).await;
         self.was_refused = matches!(appended, Err(log::Error::Refused(_)));
         Ok(appended?.through)
     }
@@ -137,13 +134,10 @@ impl Sender {
             }
         }
         for (group, records) in groups {
-            let (topic, name) = (group.topic.clone(), group.name.clone());
-            let command = RelayCommand::Ack { topic, group: name, id: group.id, records };
-            let answer = client.command(command.encode().map_err(log::Error::from)?).await;
-            match decode_reply(answer.map_err(log::Error::from)?)? {
-                (_, Reply::Settled(runs)) => settled.push((group, runs)),
-                (node, _) => return Err(unexpected_answer(node).into()),
-            }
+            let topic = group.topic.clone().try_into().map_err(log::Error::InvalidCommand)?;
+            let jobs =
+                Some(ProcessedJobs { topic, group: group.name.clone(), id: group.id, records });
+            settled.push((group, request::command(&client, AcknowledgeJobs { jobs }).await?));
         }
         Ok(settled)
     }
@@ -183,13 +177,6 @@ impl Sender {
     async fn propose(&self, command: &OutboxCommand) -> Result<(), Failure> {
         let command = command.encode().expect("names from the state machine are valid");
         Ok(self.ends.store.propose(command, TIMEOUT).await.map(drop)?)
-    }
-}
-
-fn intake(answer: Result<(NodeId, Applied), ClientError>) -> Result<Intake, log::Error> {
-    match decode_reply(answer?)? {
-        (_, Reply::Intake(intake)) => Ok(intake),
-        (node, _) => Err(unexpected_answer(node)),
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::{Ends, TIMEOUT};
 use crate::kv::command::outbox::{GroupId, OutboxCommand, OutboxQuery, OutboxResponse};
-use crate::log::decode_reply;
-use crate::log::relayed::{RelayQuery, Reply};
+use crate::log::request;
+use crate::log::table::FindGroup;
 
 /// The time between two sweeps.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -30,9 +30,8 @@ pub(super) async fn run(ends: &Ends) {
 }
 
 async fn is_deleted(ends: &Ends, GroupId { topic, name, id }: &GroupId) -> Option<bool> {
-    let query = RelayQuery::Exists { topic: topic.clone(), group: name.clone(), id: *id };
-    let answer = ends.log_of(topic)?.query(query.encode().ok()?).await.ok()?;
-    Some(decode_reply(answer).ok()?.1 == Reply::Unknown)
+    let query = FindGroup { topic: topic.clone().try_into().ok()?, group: name.clone(), id: *id };
+    Some(request::query(ends.log_of(topic)?, query).await.ok()?.is_none())
 }
 
 /// Returns the number of rows that were removed.

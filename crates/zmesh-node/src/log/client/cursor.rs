@@ -5,12 +5,11 @@ use zmesh_base::feature::Feature;
 
 use super::known_topic::KnownTopic;
 use super::topic::Topic;
-use super::{decode_answer, unexpected_answer};
 use crate::log::bookmark::Origin;
-use crate::log::command::answer::Answer;
-use crate::log::command::query::Query;
-use crate::log::command::{Command, Expected};
+use crate::log::command::Expected;
 use crate::log::error::Error;
+use crate::log::request;
+use crate::log::table::{ClearCursor, GetCursor, ListCursors, SetCursor};
 
 /// A named offset that is replicated with the topic, so that a reader can resume after a restart,
 /// on any node. The idea comes from Liftbridge.
@@ -51,15 +50,11 @@ impl Topic {
         // Look up the topic's incarnation first, because the response does not include it.
         let (origin, _) = self.lookup(began).await?;
         self.known_topic.set(origin);
-        let (topic, after) = (self.name_bytes(), Bytes::from(after.to_owned()));
-        let query = Query::Cursors { topic, after, limit }.encode()?;
-        match decode_answer(self.client_of(Some(origin), began).await?.query(query).await?)? {
-            (_, Answer::Cursors { cursors, .. }) => {
-                let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
-                Ok(cursors.into_iter().map(|(cursor, offset)| (name(cursor), offset)).collect())
-            }
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        let (topic, after) = (self.valid_name()?, Bytes::from(after.to_owned()).try_into()?);
+        let client = self.client_of(Some(origin), began).await?;
+        let cursors = request::query(&client, ListCursors { topic, after, limit }).await?.rows;
+        let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
+        Ok(cursors.into_iter().map(|(cursor, offset)| (name(cursor), offset)).collect())
     }
 }
 
@@ -80,21 +75,17 @@ impl Cursor {
     ///
     /// Dropping the future has no effect.
     pub async fn load(&self) -> Result<Option<u64>, Error> {
-        let query = Query::Cursor { topic: self.topic.name_bytes(), cursor: self.name.clone() };
-        let query = query.encode()?;
+        let (topic, cursor) = (self.topic.valid_name()?, self.name.clone().try_into()?);
         // Look up the topic's incarnation first, because the response does not include it. If the
         // topic is recreated between the two queries, the handle is bound to the old incarnation,
         // so later stores are rejected.
         let began = self.topic.clock().now();
         let (origin, _) = self.topic.lookup(began).await?;
-        match decode_answer(self.topic.client_of(Some(origin), began).await?.query(query).await?)? {
-            (_, Answer::Cursor(offset)) => {
-                self.known_topic.set(origin);
-                self.topic.known_topic().set(origin);
-                Ok(offset)
-            }
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        let client = self.topic.client_of(Some(origin), began).await?;
+        let offset = request::query(&client, GetCursor { topic, cursor }).await?;
+        self.known_topic.set(origin);
+        self.topic.known_topic().set(origin);
+        Ok(offset)
     }
 
     /// Stores an offset unconditionally. Returns once it is durable on a quorum.
@@ -138,28 +129,21 @@ impl Cursor {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn clear(&self) -> Result<(), Error> {
-        let topic = self.topic.name_bytes();
-        self.change(&Command::ClearCursor { topic, cursor: self.name.clone() }).await
+        let origin = self.origin().await?;
+        let (topic, cursor) = (self.topic.valid_name()?, self.name.clone().try_into()?);
+        self.topic.command(Some(origin), ClearCursor { topic, cursor }).await
     }
 
     async fn set(&self, expected: Expected, offset: u64) -> Result<(), Error> {
-        let (topic, cursor) = (self.topic.name_bytes(), self.name.clone());
         let origin = self.origin().await?;
         let client = self.topic.client_of(Some(origin), self.topic.clock().now()).await?;
         let replicas_check = Feature::TopicIds.is_enabled_at(client.agreed_level());
-        self.change(&Command::SetCursor { topic, cursor, expected, offset }).await?;
+        let (topic, cursor) = (self.topic.valid_name()?, self.name.clone().try_into()?);
+        self.topic.command(Some(origin), SetCursor { topic, cursor, expected, offset }).await?;
         if replicas_check {
             Ok(())
         } else {
             self.topic.undo_if_recreated(origin, &self.name, offset).await
-        }
-    }
-
-    async fn change(&self, command: &Command) -> Result<(), Error> {
-        let origin = self.origin().await?;
-        match decode_answer(self.topic.command_of(Some(origin), command).await?)? {
-            (_, Answer::Done) => Ok(()),
-            (node, _) => Err(unexpected_answer(node)),
         }
     }
 

@@ -5,26 +5,27 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::topic::Topic;
+use crate::codec::Row;
 use crate::id::NodeId;
 use crate::log::bookmark::Origin;
-use crate::log::command::query::Query;
+use crate::log::command::Expected;
 use crate::log::command::refusal::Refusal;
-use crate::log::command::{Command, Expected};
 use crate::log::error::Error;
+use crate::log::table::SetCursor;
 use crate::replica::{Applied, Client};
 use crate::time::Time;
 
 impl Topic {
     /// Checks the topic's id and then submits a command. This is best effort: the topic may be
     /// recreated in between.
-    pub(super) async fn command_without_id(
+    pub(super) async fn propose_without_id(
         &self,
         origin: Origin,
-        command: &Command,
+        command: Bytes,
         began: Time,
     ) -> Result<(NodeId, Applied), Error> {
         self.check(origin, began).await?;
-        Ok(self.client_of(Some(origin), began).await?.command(command.encode()?).await?)
+        Ok(self.client_of(Some(origin), began).await?.command(command).await?)
     }
 
     /// Resets a cursor to 0 if the topic was recreated before `offset` was stored, so that no record
@@ -37,10 +38,10 @@ impl Topic {
     ) -> Result<(), Error> {
         let checked = self.check(origin, self.clock().now()).await;
         let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
-        let (topic, cursor) = (self.name_bytes(), cursor.clone());
+        let (topic, cursor) = (self.valid_name()?, cursor.clone().try_into()?);
         let expected = Expected::Offset(offset);
         // A refusal means that the offset was not stored in the new topic.
-        self.command_of(None, &Command::SetCursor { topic, cursor, expected, offset: 0 }).await?;
+        self.propose(None, SetCursor { topic, cursor, expected, offset: 0 }.request()?).await?;
         checked
     }
 }
@@ -49,14 +50,14 @@ impl Topic {
 /// know the agreed level yet, or the level may rise while the read waits, so it is then repeated.
 pub(super) async fn read<T, F>(
     client: &Client,
-    read: &Query,
+    plain: Bytes,
     with_headers: Bytes,
     send: impl Fn(Bytes) -> F,
 ) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let found = send(read.encode().unwrap_or_default()).await?;
+    let found = send(plain).await?;
     let headers = Feature::RecordHeaders;
     if !headers.is_enabled_at(client.agreed_level()) && client.has_replica_below(headers.level()) {
         return Ok(found);

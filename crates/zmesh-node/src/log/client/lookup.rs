@@ -9,16 +9,18 @@ use zmesh_base::feature::Feature;
 
 use super::legacy;
 use super::topic::{ReadLimits, Records, Stored, Topic};
-use super::{decode_answer, unexpected_answer};
+use crate::codec::Row;
 use crate::id::NodeId;
 use crate::log::batch::Batch;
 use crate::log::bookmark::Origin;
-use crate::log::command::Command;
-use crate::log::command::answer::{Answer, Page, TopicView};
-use crate::log::command::query::{Query, Read};
+use crate::log::command::answer::{Page, TopicView};
+use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
+use crate::log::command::{InvalidCommand, with_topic_id};
 use crate::log::error::Error;
 use crate::log::record::WithHeaders;
+use crate::log::request;
+use crate::log::table::{FindOffset, GetTopic, LogCommand, ReadRecords};
 use crate::protocol::headers::Headers;
 use crate::replica::{Applied, Client};
 use crate::time::{Clock, Time};
@@ -71,11 +73,8 @@ impl Topic {
     }
 
     async fn lookup_with(&self, client: &Client) -> Result<(Origin, TopicView), Error> {
-        let query = Query::Topic { topic: self.name_bytes() }.encode()?;
-        match decode_answer(client.query(query).await?)? {
-            (_, Answer::Topic(view)) => Ok((origin(client, view.id), view)),
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        let view = request::query(client, GetTopic { topic: self.valid_name()? }).await?;
+        Ok((origin(client, view.id), view))
     }
 
     /// Fails if the topic was deleted or recreated.
@@ -148,52 +147,56 @@ impl Topic {
         timestamp: u64,
         began: Time,
     ) -> Result<u64, Error> {
-        let query = Query::Find { topic: self.name_bytes(), timestamp }.encode()?;
-        match decode_answer(self.client_of(of, began).await?.query(query).await?)? {
-            (_, Answer::Offset(offset)) => Ok(offset),
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        let find = FindOffset { topic: self.valid_name()?, timestamp };
+        request::query(&self.client_of(of, began).await?, find).await
     }
 
     /// Submits a command to the incarnation `of`, or to the current incarnation if `of` is `None`.
-    pub(super) async fn command_of(
+    pub(super) async fn command<R>(&self, of: Option<Origin>, row: R) -> Result<R::Response, Error>
+    where
+        R: Row<Table = LogCommand, Error = InvalidCommand>,
+    {
+        request::decode(self.propose(of, row.request()?).await?, R::response)
+    }
+
+    /// Like [`command`](Self::command), without encoding and decoding.
+    pub(super) async fn propose(
         &self,
         of: Option<Origin>,
-        command: &Command,
+        command: Bytes,
     ) -> Result<(NodeId, Applied), Error> {
-        let Some(origin) = of else {
-            return Ok(self.client().await?.command(command.encode()?).await?);
-        };
+        let Some(origin) = of else { return Ok(self.client().await?.command(command).await?) };
         let began = self.clock().now();
         let client = self.client_of(of, began).await?;
         if Feature::TopicIds.is_enabled_at(client.agreed_level()) {
-            return Ok(client.command(command.encode_with_id(origin.id)?).await?);
+            return Ok(client.command(with_topic_id(command, origin.id)).await?);
         }
-        self.command_without_id(origin, command, began).await
+        self.propose_without_id(origin, command, began).await
     }
 
-    pub(super) fn read_query(&self, of: Option<Origin>, from: u64, limits: ReadLimits) -> Query {
+    pub(super) fn read_query(&self, of: Option<Origin>, from: u64, limits: ReadLimits) -> Read {
         let ReadLimits { bytes: bytes_max, records: records_max } = limits;
         let id = of.map_or(0, |origin| origin.id);
-        Query::Read(Read { topic: self.name_bytes(), id, from, bytes_max, records_max })
+        Read { topic: self.name_bytes(), id, from, bytes_max, records_max }
     }
 }
 
 /// Encodes a read for `send`, so that it returns the headers of every record that has any.
 pub(super) async fn read_with<T, F>(
     client: &Client,
-    read: &Query,
+    read: &Read,
     send: impl Fn(Bytes) -> F,
 ) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
     // An invalid name yields an empty query, which every replica rejects.
-    let with_headers = read.encode_with_headers().unwrap_or_default();
+    let encode =
+        |headers| ReadRecords { read: read.clone(), headers }.request().unwrap_or_default();
     if Feature::RecordHeaders.is_enabled_at(client.agreed_level()) {
-        return send(with_headers).await;
+        return send(encode(Some(()))).await;
     }
-    legacy::read(client, read, with_headers, send).await
+    legacy::read(client, encode(None), encode(Some(())), send).await
 }
 
 /// Reads the page at offset `from`, from another replica if the chosen one lacks it.
@@ -233,10 +236,7 @@ pub(super) async fn read_elsewhere<T>(
 
 /// Decodes a replica's response as a page.
 pub(super) fn page(answer: (NodeId, Applied)) -> Result<Page, Error> {
-    match decode_answer(answer)? {
-        (_, Answer::Records(page)) => Ok(page),
-        (node, _) => Err(unexpected_answer(node)),
-    }
+    request::decode(answer, ReadRecords::response)
 }
 
 /// Decodes the records of a page and their headers, starting at offset `from`.

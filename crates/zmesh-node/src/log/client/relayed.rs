@@ -9,11 +9,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-use super::{Topic, decode_answer, unexpected_answer};
-use crate::id::NodeId;
-use crate::log::Error;
-use crate::log::relayed::{Intake, Lineage, Parcel, RelayQuery, Reply};
-use crate::replica::{Applied, Client};
+use super::Topic;
+use crate::codec::Row;
+use crate::log::relayed::{Intake, Lineage, Parcel, RelayedOffset};
+use crate::log::table::{FindRelayed, GetIntake, GetIntakeAt, GetLineage};
+use crate::log::{Error, request};
+use crate::replica::Client;
 use crate::time::Time;
 
 /// How long a topic's options are trusted to accept records.
@@ -62,29 +63,26 @@ impl Topic {
     /// What the topic accepts, and what it has received from the store `source`.
     #[doc(hidden)]
     pub async fn intake(&self, source: u64) -> Result<Intake, Error> {
-        let query = RelayQuery::Inspect { topic: self.name_bytes(), source }.encode()?;
-        match decode_reply(self.client().await?.query(query).await?)? {
-            (_, Reply::Intake(intake)) => Ok(intake),
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        let query = GetIntake { topic: self.valid_name()?, source };
+        request::query(&*self.client().await?, query).await
     }
 
     /// Waits for the offset of a transaction's first record, up to the handle's timeout.
-    pub(crate) async fn relayed_offset(&self, source: u64, revision: u64) -> Result<Reply, Error> {
-        let query = RelayQuery::Offset { topic: self.name_bytes(), source, revision }.encode()?;
-        Ok(decode_reply(self.client().await?.wait(query).await?)?.1)
+    pub(crate) async fn relayed_offset(
+        &self,
+        source: u64,
+        revision: u64,
+    ) -> Result<RelayedOffset, Error> {
+        let query = FindRelayed { topic: self.valid_name()?, source, revision }.request()?;
+        request::decode(self.client().await?.wait(query).await?, FindRelayed::response)
     }
 
     /// Like [`intake`](Self::intake), without what the store has committed after `revision`. Returns
     /// `None` if the log no longer knows where that begins.
     #[doc(hidden)]
     pub async fn intake_at(&self, source: u64, revision: u64) -> Result<Option<Intake>, Error> {
-        let query = RelayQuery::Cut { topic: self.name_bytes(), source, revision }.encode()?;
-        match decode_reply(self.client().await?.query(query).await?)? {
-            (_, Reply::Intake(intake)) => Ok(Some(intake)),
-            (_, Reply::Unknown) => Ok(None),
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        let query = GetIntakeAt { topic: self.valid_name()?, source, revision };
+        request::query(&*self.client().await?, query).await
     }
 
     /// The lineage of a consumer group, if it exists.
@@ -115,12 +113,8 @@ impl Topic {
     }
 
     async fn lineage_in(&self, client: &Client, group: &str) -> Result<Option<Lineage>, Error> {
-        let query = RelayQuery::GroupId { topic: self.name_bytes(), group: group.to_owned() };
-        match decode_reply(client.query(query.encode()?).await?)? {
-            (_, Reply::Lineage(lineage)) => Ok(Some(lineage)),
-            (_, Reply::Unknown) => Ok(None),
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        request::query(client, GetLineage { topic: self.valid_name()?, group: group.to_owned() })
+            .await
     }
 }
 
@@ -130,13 +124,4 @@ fn remember<K: Ord, V>(cache: &Mutex<BTreeMap<K, V>>, key: K, value: V) {
         cache.clear();
     }
     cache.insert(key, value);
-}
-
-/// Decodes the response to a command or query of the relay, turning a refusal into an error.
-#[doc(hidden)]
-pub fn decode_reply((node, applied): (NodeId, Applied)) -> Result<(NodeId, Reply), Error> {
-    match Reply::decode(&applied.response) {
-        Ok(reply) => Ok((node, reply)),
-        Err(_) => Err(unexpected_answer(decode_answer((node, applied))?.0)),
-    }
 }

@@ -4,21 +4,24 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
+use super::Log;
 use super::topic::Topic;
-use super::{Log, decode_answer, unexpected_answer};
-use crate::id::NodeId;
 use crate::log::batch::Batch;
-use crate::log::command::answer::Answer;
+use crate::log::command::answer::NamedPage;
 use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::log::command::refusal::Refusal;
+use crate::log::command::valid_name::NamePrefix;
 use crate::log::error::Error;
 use crate::log::record::{self, InvalidRecord, WithHeaders};
-use crate::log::schedule::{Added, Due, Listing, ScheduleCommand, ScheduleQuery};
+use crate::log::request;
+use crate::log::schedule::{Due, FirstScheduled, Listing};
+use crate::log::table::{
+    CancelScheduled, CopyScheduled, CountScheduled, ListScheduled, ScheduleRecords,
+};
 use crate::replica::session::IdempotencyKey;
-use crate::replica::{Acks, Applied, Client};
+use crate::replica::{Acks, Client};
 
 /// Records that are about to be scheduled; await it to get their ids.
 ///
@@ -88,6 +91,15 @@ pub struct ScheduledRecord {
     pub record: Option<WithHeaders>,
 }
 
+/// What a mirror process or a restore does to the scheduled records of a topic.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ScheduleCommand {
+    /// Cancels records.
+    Cancel(CancelScheduled),
+    /// Copies records.
+    Copy(CopyScheduled),
+}
+
 impl Scheduling {
     pub(super) fn new(topic: &Topic, records: Vec<WithHeaders>, due: Due) -> Self {
         Self { topic: topic.clone(), records, due, key: None, acks: None }
@@ -110,18 +122,15 @@ impl Scheduling {
         let Self { topic, records, due, key, acks } = self;
         let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
         let (records, must_exist) = (record::encode(&records)?, topic.must_exist);
-        let add =
-            ScheduleCommand::Add { topic: topic.name_bytes(), must_exist, due, count, records };
-        let (command, mut client) = (add.encode()?, topic.schedule_client().await?);
+        let add = ScheduleRecords { topic: topic.valid_name()?, must_exist, due, count, records };
+        let mut client = topic.schedule_client().await?;
         if let Some(key) = key {
             client = client.once(key);
         }
         if let Some(acks) = acks {
             client = client.with_acks(acks);
         }
-        let response = client.command(command).await?;
-        let Added { id, due } =
-            Added::peek(&response.1.response).ok_or_else(|| failure(response))?;
+        let FirstScheduled { id, due } = request::command(&client, add).await?;
         Ok(Scheduled { id, count: count.into(), due: time(due) })
     }
 }
@@ -181,8 +190,8 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn cancel_scheduled(&self, id: u64) -> Result<bool, Error> {
-        let cancel = ScheduleCommand::Cancel { topic: self.name_bytes(), mirror: 0, ids: vec![id] };
-        Ok(self.change_schedule(&cancel).await? > 0)
+        let cancel = CancelScheduled { topic: self.valid_name()?, mirror: 0, ids: vec![id] };
+        Ok(request::command(&self.schedule_client().await?, cancel).await? > 0)
     }
 
     /// Lists the ids and due times of the pending [scheduled records](Scheduling), sorted by id,
@@ -231,7 +240,7 @@ impl Topic {
         Ok(self.list_schedule(0, 0, false).await?.count)
     }
 
-    /// Runs [`ScheduleQuery::List`].
+    /// Runs [`ListScheduled`].
     #[doc(hidden)]
     pub async fn list_schedule(
         &self,
@@ -239,9 +248,8 @@ impl Topic {
         limit: u32,
         with_records: bool,
     ) -> Result<Listing, Error> {
-        let query = ScheduleQuery::List { topic: self.name_bytes(), after, limit, with_records };
-        let response = self.client().await?.query(query.encode()?).await?;
-        match Listing::peek(&response.1.response).ok_or_else(|| failure(response)) {
+        let query = ListScheduled { topic: self.valid_name()?, after, limit, with_records };
+        match request::query(&*self.client().await?, query).await {
             // A release without scheduled records does not know the query.
             Err(Error::Refused(Refusal::Invalid)) => Ok(Listing::default()),
             listing => listing,
@@ -251,10 +259,10 @@ impl Topic {
     /// Submits a command that is answered with a number.
     #[doc(hidden)]
     pub async fn change_schedule(&self, command: &ScheduleCommand) -> Result<u64, Error> {
-        let command = command.encode()?;
-        match decode_answer(self.schedule_client().await?.command(command).await?)? {
-            (_, Answer::Offset(number)) => Ok(number),
-            (node, _) => Err(unexpected_answer(node)),
+        let client = self.schedule_client().await?;
+        match command.clone() {
+            ScheduleCommand::Cancel(cancel) => request::command(&client, cancel).await,
+            ScheduleCommand::Copy(copy) => request::command(&client, copy).await,
         }
     }
 
@@ -291,17 +299,16 @@ impl Log {
     pub async fn scheduled_counts(&self) -> Result<BTreeMap<String, u64>, Error> {
         let mut all = BTreeMap::new();
         for group in 0..self.group_count().await? {
-            let mut next = Some(Bytes::new());
+            let mut next = Some(NamePrefix::EMPTY);
             while let Some(after) = next.take() {
-                let query = ScheduleQuery::Counts { after }.encode()?;
-                let (counts, more) = match decode_answer(self.client(group).query(query).await?) {
-                    Ok((_, Answer::Cursors { cursors, more })) => (cursors, more),
-                    Ok((node, _)) => return Err(unexpected_answer(node)),
+                let page = request::query(&self.client(group), CountScheduled { after }).await;
+                let NamedPage { more, rows: counts } = match page {
                     // A release without scheduled records does not know the query.
                     Err(Error::Refused(Refusal::Invalid)) => break,
-                    Err(error) => return Err(error),
+                    page => page?,
                 };
-                next = counts.last().filter(|_| more).map(|(name, _)| name.clone());
+                next =
+                    counts.last().filter(|_| more).map(|it| it.0.clone().try_into()).transpose()?;
                 for (name, count) in counts {
                     all.insert(String::from_utf8_lossy(&name).into_owned(), count);
                 }
@@ -309,11 +316,6 @@ impl Log {
         }
         Ok(all)
     }
-}
-
-/// The error for a response that is not of the expected kind.
-fn failure(response: (NodeId, Applied)) -> Error {
-    decode_answer(response).map_or_else(|error| error, |(node, _)| unexpected_answer(node))
 }
 
 fn unix_ms(time: SystemTime) -> u64 {

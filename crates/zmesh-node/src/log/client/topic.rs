@@ -7,18 +7,22 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 use zmesh_base::feature::Feature;
 
+use super::Log;
 use super::appended::{Accepted, Appended};
 use super::batch::{Appender, Batcher};
 use super::known_topic::KnownTopic;
-use super::{Log, decode_answer, unexpected_answer};
+use crate::codec::Row;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::log::bookmark::{Bookmark, Origin};
-use crate::log::command::answer::{Answer, TopicView};
-use crate::log::command::{Append, Command};
+use crate::log::command::answer::{AppendedRange, TopicView};
+use crate::log::command::valid_name::ValidName;
+use crate::log::command::{Append, InvalidCommand};
 use crate::log::error::Error;
 use crate::log::options::TopicOptions;
 use crate::log::record::{InvalidRecord, Record, WithHeaders};
+use crate::log::request;
+use crate::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
 use crate::protocol::headers::Headers;
 #[cfg(feature = "replica")]
 use crate::protocol::json;
@@ -98,9 +102,8 @@ impl Default for ReadLimits {
 impl Appender for Topic {
     async fn append_together(&self, records: &[&WithHeaders]) -> Result<Appended, Error> {
         let append = Append::of(self.name_bytes(), self.unix_ms(), records)?;
-        let append = Append { must_exist: self.must_exist, ..append };
         let count = u64::from(append.count);
-        let command = Command::Append(append).encode()?;
+        let command = Append { must_exist: self.must_exist, ..append }.request()?;
         let (node, applied) = self.client().await?.command(command).await?;
         self.appended(node, applied, count)
     }
@@ -163,8 +166,8 @@ impl Topic {
     {
         let append = self.encode(records).await?;
         let append = Append { expected: Some(expected), must_exist: self.must_exist, ..append };
-        let (count, command) = (u64::from(append.count), Command::Append(append));
-        let (node, applied) = self.command_of(self.known_topic.of(expected), &command).await?;
+        let (count, command) = (u64::from(append.count), append.request()?);
+        let (node, applied) = self.propose(self.known_topic.of(expected), command).await?;
         self.appended(node, applied, count)
     }
 
@@ -190,8 +193,8 @@ impl Topic {
         R: Clone + Into<WithHeaders>,
     {
         let append = self.encode(records).await?;
-        let append = Append { expected, must_exist: self.must_exist, ..append };
-        let (count, command) = (u64::from(append.count), Command::Append(append).encode()?);
+        let count = u64::from(append.count);
+        let command = Append { expected, must_exist: self.must_exist, ..append }.request()?;
         let (node, applied) = self.client().await?.once(key).command(command).await?;
         self.appended(node, applied, count)
     }
@@ -217,9 +220,8 @@ impl Topic {
         R: Clone + Into<WithHeaders>,
     {
         let append = self.encode(records).await?;
-        let append = Append { must_exist: self.must_exist, ..append };
         let count = u64::from(append.count);
-        let command = Command::Append(append).encode()?;
+        let command = Append { must_exist: self.must_exist, ..append }.request()?;
         let (node, acknowledged) = self.client().await?.command_with(command, acks).await?;
         let level = acknowledged.level();
         match acknowledged {
@@ -275,17 +277,13 @@ impl Topic {
     /// Decodes the result of an applied append of `count` records.
     fn appended(&self, node: NodeId, applied: Applied, count: u64) -> Result<Appended, Error> {
         let (index, term, level) = (applied.index, applied.term, applied.level);
-        match decode_answer((node, applied))? {
-            (_, Answer::Appended { id, first, .. }) => {
-                // An append never rebinds a handle that is already bound to an incarnation.
-                if self.known_topic.get().is_none() {
-                    let cluster = self.client.get().and_then(Client::cluster);
-                    self.known_topic.set(cluster.map(|cluster| Origin { cluster, id }));
-                }
-                Ok(Appended { first, count, index, term, level })
-            }
-            (node, _) => Err(unexpected_answer(node)),
+        let AppendedRange { id, first, .. } = request::decode((node, applied), Append::response)?;
+        // An append never rebinds a handle that is already bound to an incarnation.
+        if self.known_topic.get().is_none() {
+            let cluster = self.client.get().and_then(Client::cluster);
+            self.known_topic.set(cluster.map(|cluster| Origin { cluster, id }));
         }
+        Ok(Appended { first, count, index, term, level })
     }
 
     // ---- reading ---------------------------------------------------------------------------
@@ -419,7 +417,7 @@ impl Topic {
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn create(&self, options: TopicOptions) -> Result<TopicView, Error> {
         let options = options.normalized();
-        self.change_topic(&Command::Create { topic: self.name_bytes(), options }).await
+        self.command(None, CreateTopic { topic: self.valid_name()?, options }).await
     }
 
     /// Replaces all options of the topic. New size and count limits apply immediately, a new age
@@ -434,7 +432,7 @@ impl Topic {
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn configure(&self, options: TopicOptions) -> Result<TopicView, Error> {
         let options = options.normalized();
-        self.change_topic(&Command::Configure { topic: self.name_bytes(), options }).await
+        self.command(None, ConfigureTopic { topic: self.valid_name()?, options }).await
     }
 
     /// Deletes the topic with its records, scheduled records, cursors and consumer groups. Succeeds
@@ -448,15 +446,9 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete(&self) -> Result<(), Error> {
-        match decode_answer(
-            self.command_of(None, &Command::Delete { topic: self.name_bytes() }).await?,
-        )? {
-            (_, Answer::Done) => {
-                self.known_topic.set(None);
-                Ok(())
-            }
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        self.command(None, DeleteTopic { topic: self.valid_name()? }).await?;
+        self.known_topic.set(None);
+        Ok(())
     }
 
     /// Deletes the records below offset `before`, and returns the oldest retained offset.
@@ -470,11 +462,8 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
-        let command = Command::Trim { topic: self.name_bytes(), before };
-        match decode_answer(self.command_of(self.known_topic.of(before), &command).await?)? {
-            (_, Answer::Offset(first)) => Ok(first),
-            (node, _) => Err(unexpected_answer(node)),
-        }
+        let trim = TrimTopic { topic: self.valid_name()?, before };
+        self.command(self.known_topic.of(before), trim).await
     }
 
     /// Returns the options and current state of the topic.
@@ -504,6 +493,10 @@ impl Topic {
         Bytes::from(self.name.clone())
     }
 
+    pub(super) fn valid_name(&self) -> Result<ValidName, InvalidCommand> {
+        self.name_bytes().try_into()
+    }
+
     /// The wall clock of the handle's node.
     pub(super) fn unix_ms(&self) -> u64 {
         self.log.node.wall().unix_ms()
@@ -516,13 +509,6 @@ impl Topic {
 
     pub(super) fn log(&self) -> &Log {
         &self.log
-    }
-
-    async fn change_topic(&self, command: &Command) -> Result<TopicView, Error> {
-        match decode_answer(self.command_of(None, command).await?)? {
-            (_, Answer::Topic(view)) => Ok(view),
-            (node, _) => Err(unexpected_answer(node)),
-        }
     }
 }
 

@@ -1,53 +1,24 @@
-//! Log responses and their encoding.
+//! The responses of the log.
 //!
-//! ```text
-//! answer    0                                                          done
-//!           1 | id u64 | first u64 | next u64                          appended
-//!           2 | id u64 | first u64 | next u64 | gaps u8 | batch...     records
-//!           3 | offset u64                                             offset
-//!           4 | view                                                   topic
-//!           5 | more u8 | (topic | view)...                            topics
-//!           6 | present u8 | offset u64                                cursor
-//!           7 | more u8 | (cursor | offset u64)...                     cursors
-//!           8 | consumer group response                                consumer group
-//!           9 | carry, or nothing                                      spare
-//!          10 | nothing, or topic | id u64 | from u64 | until u64 | tombstones u64   dirty
-//!         255 | number u8 | detail u64                                 refused
-//!         255 | 19 | is u64 | was u64                                  refused: topic recreated
-//! batch     base u64 | timestamp ms u64 | count u32 | bytes u32 | record...
-//! view      id u64 | options | first u64 | next u64 | bytes u64 | timestamp ms u64 | cursors u32
-//! topic, cursor   bytes u8 | name
-//! ```
-//!
-//! Numbers are little endian; `more`, `present` and `gaps` are 0 or 1. Pure; decoding never panics
-//! and copies nothing. The records of a batch are the bytes that were proposed.
+//! Pure; decoding never panics and copies nothing. The records of a batch are the bytes that were
+//! proposed.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::InvalidCommand;
 use super::refusal::Refusal;
-use crate::codec::Reader;
-use crate::log::batch::Batch;
-use crate::log::name::{put_name, take_name};
+use super::valid_name::ValidName;
+use crate::codec::{Encoding, Padded, Plain, Reader, Repeated, Rest, Trailing, Wire};
+use crate::log::batch::{Batch, Batches};
 use crate::log::options::TopicOptions;
 
-const DONE: u8 = 0;
-const APPENDED: u8 = 1;
-const RECORDS: u8 = 2;
-const OFFSET: u8 = 3;
-const TOPIC: u8 = 4;
-const TOPICS: u8 = 5;
-const CURSOR: u8 = 6;
-const CURSORS: u8 = 7;
-const GROUP: u8 = 8;
-const SPARE: u8 = 9;
-const DIRTY: u8 = 10;
-const REFUSED: u8 = 255;
-
 /// A response from the log state machine.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand)]
+#[wire(ensure = |it: &Self| !matches!(it, Self::Appended { first, next, .. } if first >= next))]
 pub enum Answer {
     /// Records were appended.
+    #[wire(tag = 1)]
     Appended {
         /// The topic's id.
         id: u64,
@@ -57,35 +28,48 @@ pub enum Answer {
         next: u64,
     },
     /// The offset of a cursor, or `None` if it does not exist.
-    Cursor(Option<u64>),
+    #[wire(tag = 6)]
+    Cursor(#[wire(with = Padded)] Option<u64>),
     /// A page of cursors, sorted by name.
+    #[wire(tag = 7, order(more, cursors))]
     Cursors {
         /// Cursor names and offsets.
+        #[wire(with = NamedRows)]
         cursors: Vec<(Bytes, u64)>,
         /// Whether more cursors follow.
         more: bool,
     },
     /// A topic that is due for compaction, if any.
-    Dirty(Option<Dirty>),
+    #[wire(tag = 10)]
+    Dirty(#[wire(with = Trailing)] Option<Dirty>),
     /// The command was applied.
+    #[wire(tag = 0)]
     Done,
     /// An encoded [`GroupResponse`](crate::log::consumers::GroupResponse), which is not decoded
     /// here.
-    Group(Bytes),
+    #[wire(tag = 8)]
+    Group(#[wire(with = Rest)] Bytes),
     /// The offset found by a search, or the oldest retained offset after a trim.
+    #[wire(tag = 3)]
     Offset(u64),
     /// Records of a topic.
+    #[wire(tag = 2)]
     Records(Page),
     /// The command or query was rejected and had no effect.
+    #[wire(tag = 255)]
     Refused(Refusal),
     /// The records to relocate, as the body of a [`Command::Carry`](crate::log::Command::Carry).
     /// Empty if no relocation is needed.
-    Spare(Bytes),
+    #[wire(tag = 9)]
+    Spare(#[wire(with = Rest)] Bytes),
     /// A topic.
+    #[wire(tag = 4)]
     Topic(TopicView),
     /// A page of topics, sorted by name.
+    #[wire(tag = 5, order(more, topics))]
     Topics {
         /// Topic names and states.
+        #[wire(with = NamedRows)]
         topics: Vec<(Bytes, TopicView)>,
         /// Whether more topics follow.
         more: bool,
@@ -93,9 +77,11 @@ pub enum Answer {
 }
 
 /// The offset ranges for a compaction round.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand)]
 pub struct Dirty {
     /// The topic.
+    #[wire(with = ValidName)]
     pub topic: Bytes,
     /// The topic's id.
     pub id: u64,
@@ -108,7 +94,8 @@ pub struct Dirty {
 }
 
 /// Records of a topic, in order, and without gaps unless `gaps` is set.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(ensure = Self::is_consistent)]
 pub struct Page {
     /// The topic's id.
     pub id: u64,
@@ -120,11 +107,13 @@ pub struct Page {
     /// superseded.
     pub gaps: bool,
     /// The records. The first batch may begin before the requested offset.
+    #[wire(with = Batches)]
     pub batches: Vec<Batch>,
 }
 
 /// The options and current state of a topic.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire, serde::Serialize)]
+#[wire(error = InvalidCommand, ensure = |view: &Self| view.first <= view.next)]
 pub struct TopicView {
     /// The Raft log index of the entry that created the topic. It distinguishes the topic from a
     /// deleted one of the same name.
@@ -145,6 +134,50 @@ pub struct TopicView {
     pub cursors: u32,
 }
 
+/// Where records were appended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+#[wire(tag = 1, ensure = |it: &Self| it.first < it.next)]
+pub struct AppendedRange {
+    /// The topic's id.
+    pub id: u64,
+    /// The offset of the first record.
+    pub first: u64,
+    /// The offset after the last record.
+    pub next: u64,
+}
+
+/// A page of topics or cursors.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct NamedPage<T> {
+    /// Whether more rows follow.
+    pub more: bool,
+    /// Sorted by name.
+    pub rows: Vec<(Bytes, T)>,
+}
+
+impl<T: Wire> Wire for NamedPage<T>
+where
+    InvalidCommand: From<T::Error>,
+{
+    type Error = InvalidCommand;
+
+    fn size(&self) -> usize {
+        1 + NamedRows::size(&self.rows)
+    }
+
+    fn write(&self, out: &mut BytesMut) {
+        self.more.write(out);
+        NamedRows::write(&self.rows, out);
+    }
+
+    fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
+        let more = input.flag().map_err(|_| InvalidCommand::Damaged)?;
+        Ok(Self { more, rows: NamedRows::read(input)? })
+    }
+}
+
+type NamedRows = Repeated<(ValidName, Plain)>;
+
 /// The bytes are not a valid response.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("malformed log response")]
@@ -153,54 +186,7 @@ pub struct InvalidAnswer;
 impl Answer {
     /// Encodes the response.
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        match self {
-            Self::Appended { id, first, next } => put(&mut out, APPENDED, &[*id, *first, *next]),
-            Self::Cursor(offset) => {
-                out.put_slice(&[CURSOR, u8::from(offset.is_some())]);
-                out.put_u64_le(offset.unwrap_or(0));
-            }
-            Self::Cursors { cursors, more } => {
-                out.put_slice(&[CURSORS, u8::from(*more)]);
-                for (cursor, offset) in cursors {
-                    put_name(&mut out, cursor);
-                    out.put_u64_le(*offset);
-                }
-            }
-            Self::Dirty(dirty) => {
-                out.put_u8(DIRTY);
-                if let Some(dirty) = dirty {
-                    dirty.put(&mut out);
-                }
-            }
-            Self::Done => out.put_u8(DONE),
-            Self::Group(response) => {
-                out.put_u8(GROUP);
-                out.put_slice(response);
-            }
-            Self::Offset(offset) => put(&mut out, OFFSET, &[*offset]),
-            Self::Records(page) => page.put(&mut out),
-            Self::Refused(refusal) => {
-                out.put_u8(REFUSED);
-                refusal.put(&mut out);
-            }
-            Self::Spare(carry) => {
-                out.put_u8(SPARE);
-                out.put_slice(carry);
-            }
-            Self::Topic(view) => {
-                out.put_u8(TOPIC);
-                view.put(&mut out);
-            }
-            Self::Topics { topics, more } => {
-                out.put_slice(&[TOPICS, u8::from(*more)]);
-                for (topic, view) in topics {
-                    put_name(&mut out, topic);
-                    view.put(&mut out);
-                }
-            }
-        }
-        out.freeze()
+        self.to_bytes()
     }
 
     /// Decodes a response. Names and records are slices of `bytes`.
@@ -209,123 +195,17 @@ impl Answer {
     ///
     /// [`InvalidAnswer`]: the input is malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidAnswer> {
-        Self::read(&mut bytes.clone()).map_err(|_| InvalidAnswer)
-    }
-
-    fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
-        let answer = match input.u8()? {
-            DONE => Self::Done,
-            APPENDED => {
-                let (id, first, next) = (input.u64()?, input.u64()?, input.u64()?);
-                if first >= next {
-                    return Err(InvalidCommand::Damaged);
-                }
-                Self::Appended { id, first, next }
-            }
-            RECORDS => Self::Records(Page::take(input)?),
-            OFFSET => Self::Offset(input.u64()?),
-            TOPIC => Self::Topic(TopicView::take(input)?),
-            TOPICS => {
-                let more = input.flag()?;
-                Self::Topics { topics: rows(input, TopicView::take)?, more }
-            }
-            CURSOR => {
-                let (is_present, offset) = (input.flag()?, input.u64()?);
-                Self::Cursor(is_present.then_some(offset))
-            }
-            CURSORS => {
-                let more = input.flag()?;
-                Self::Cursors { cursors: rows(input, |input| Ok(input.u64()?))?, more }
-            }
-            GROUP => return Ok(Self::Group(std::mem::take(input))),
-            SPARE => return Ok(Self::Spare(std::mem::take(input))),
-            DIRTY if input.is_empty() => Self::Dirty(None),
-            DIRTY => Self::Dirty(Some(Dirty::take(input)?)),
-            REFUSED => Self::Refused(Refusal::take(input)?),
-            _ => return Err(InvalidCommand::Unknown),
-        };
-        input.end()?;
-        Ok(answer)
-    }
-}
-
-impl Dirty {
-    fn put(&self, out: &mut BytesMut) {
-        put_name(out, &self.topic);
-        for number in [self.id, self.from, self.until, self.tombstones] {
-            out.put_u64_le(number);
-        }
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, InvalidCommand> {
-        let topic = take_name(input).ok_or(InvalidCommand::Name)?;
-        let (id, from) = (input.u64()?, input.u64()?);
-        Ok(Self { topic, id, from, until: input.u64()?, tombstones: input.u64()? })
+        Self::from_bytes(bytes.clone()).map_err(|_| InvalidAnswer)
     }
 }
 
 impl Page {
-    fn put(&self, out: &mut BytesMut) {
-        let bytes: usize = self.batches.iter().map(Batch::encoded_bytes).sum();
-        out.reserve(26 + bytes);
-        put(out, RECORDS, &[self.id, self.first, self.next]);
-        out.put_u8(u8::from(self.gaps));
-        self.batches.iter().for_each(|batch| batch.put(out));
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, InvalidCommand> {
-        let (id, first, next) = (input.u64()?, input.u64()?, input.u64()?);
-        let gaps = input.flag()?;
-        let batches = Batch::take_all(input)?;
-        let end = batches.last().and_then(Batch::end);
+    /// Whether the records exist, and have no gap that the page does not declare.
+    fn is_consistent(&self) -> bool {
         let follows = |pair: &[Batch]| pair[0].end() == Some(pair[1].base);
-        if end.is_some_and(|end| end > next) || !(gaps || batches.windows(2).all(follows)) {
-            return Err(InvalidCommand::Damaged);
-        }
-        Ok(Self { id, first, next, gaps, batches })
+        self.batches.last().and_then(Batch::end).is_none_or(|end| end <= self.next)
+            && (self.gaps || self.batches.windows(2).all(follows))
     }
-}
-
-impl TopicView {
-    fn put(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.id);
-        self.options.put(out);
-        for number in [self.first, self.next, self.bytes, self.timestamp] {
-            out.put_u64_le(number);
-        }
-        out.put_u32_le(self.cursors);
-    }
-
-    fn take(input: &mut Bytes) -> Result<Self, InvalidCommand> {
-        let id = input.u64()?;
-        let options = TopicOptions::take(input).map_err(|_| InvalidCommand::Options)?;
-        let (first, next) = (input.u64()?, input.u64()?);
-        let (bytes, timestamp) = (input.u64()?, input.u64()?);
-        if first > next {
-            return Err(InvalidCommand::Damaged);
-        }
-        Ok(Self { id, options, first, next, bytes, timestamp, cursors: input.u32()? })
-    }
-}
-
-fn put(out: &mut BytesMut, kind: u8, numbers: &[u64]) {
-    out.put_u8(kind);
-    for number in numbers {
-        out.put_u64_le(*number);
-    }
-}
-
-/// Decodes name-value rows to the end of the input.
-fn rows<T>(
-    input: &mut Bytes,
-    take: impl Fn(&mut Bytes) -> Result<T, InvalidCommand>,
-) -> Result<Vec<(Bytes, T)>, InvalidCommand> {
-    let mut rows = Vec::new();
-    while !input.is_empty() {
-        let name = take_name(input).ok_or(InvalidCommand::Name)?;
-        rows.push((name, take(input)?));
-    }
-    Ok(rows)
 }
 
 #[cfg(test)]

@@ -1,89 +1,80 @@
-//! Log queries and their encoding.
+//! The queries of the first release, for programs that drive the state machine themselves.
 //!
-//! ```text
-//! query     1 | topic | id u64 | from u64 | bytes u32 | records u32    read
-//!           ... | 1                                                    read with record headers
-//!           2 | topic | timestamp ms u64                               offset by time
-//!           3 | topic                                                  one topic
-//!           4 | prefix | after | limit u16                             topics
-//!           5 | topic | cursor                                         one cursor
-//!           6 | topic | after | limit u16                              cursors
-//!           7 | topic | consumer group query                           consumer group
-//!           8 | slack u64                                              spare
-//!           9 | after                                                  dirty
-//!          10 | topic | id u64 | until u64                             sweep
-//! topic, cursor   bytes u8 | name
-//! prefix, after   bytes u8 | name or name prefix, possibly empty
-//! ```
-//!
-//! Numbers are little endian. Pure; decoding never panics and copies nothing.
+//! Clients and replicas use the [table](crate::log::table), which has every query. Pure; decoding
+//! never panics and copies nothing.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::InvalidCommand;
-use crate::codec::Reader;
-use crate::log::name::{is_name, put_name, take_name, take_prefix};
+use super::valid_name::{NamePrefix, ValidName};
+use crate::codec::{Rest, Wire};
 
 const READ: u8 = 1;
-/// Suffix of a read that requests record headers. Sent only if the agreed feature level supports
-/// headers.
+/// The suffix of a read that requests record headers.
 const WITH_HEADERS: u8 = 1;
-const FIND: u8 = 2;
-const TOPIC: u8 = 3;
-const TOPICS: u8 = 4;
-const CURSOR: u8 = 5;
-const CURSORS: u8 = 6;
-const GROUP: u8 = 7;
-const SPARE: u8 = 8;
-const DIRTY: u8 = 9;
-const SWEEP: u8 = 10;
 
 /// Maximum rows per page of topics or cursors.
 pub const PAGE_ROWS_MAX: u16 = 1_000;
 
 /// A read-only query.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand, unknown = InvalidCommand::Unknown)]
 pub enum Query {
     /// Gets the offset of a cursor.
+    #[wire(tag = 5)]
     Cursor {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// The cursor.
+        #[wire(with = ValidName)]
         cursor: Bytes,
     },
     /// Lists a page of a topic's cursors, sorted by name.
+    #[wire(tag = 6)]
     Cursors {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// Start after this name; empty for the first page.
+        #[wire(with = NamePrefix)]
         after: Bytes,
         /// The maximum number of rows.
         limit: u16,
     },
     /// Finds the next topic that is due for compaction.
+    #[wire(tag = 9)]
     Dirty {
         /// Start after this name; empty to start with the first topic.
+        #[wire(with = NamePrefix)]
         after: Bytes,
     },
     /// Finds the first record appended at or after a time.
+    #[wire(tag = 2)]
     Find {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// The time, in milliseconds since the Unix epoch.
         timestamp: u64,
     },
     /// A consumer group query.
+    #[wire(tag = 7)]
     Group {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// A [`GroupQuery`](crate::log::consumers::GroupQuery), which is not decoded here.
+        #[wire(with = Rest)]
         query: Bytes,
     },
     /// Reads records starting at an offset. Sent as a waiting query (a long poll), it completes
     /// once such records exist.
+    #[wire(tag = 1)]
     Read(Read),
     /// Finds the records to relocate so that the Raft log holds at most twice the retained bytes
     /// plus `slack`.
+    #[wire(tag = 8)]
     Spare {
         /// The additional allowance, in bytes.
         slack: u64,
@@ -91,8 +82,10 @@ pub enum Query {
     /// Reads the next records of a topic's sweep, the oldest-first pass that rewrites the topic at
     /// the end of the Raft log. Returns the body of a relocation command, with as many index points
     /// (small runs of records) as fit in one command.
+    #[wire(tag = 10)]
     Sweep {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
         /// The topic's id.
         id: u64,
@@ -101,15 +94,20 @@ pub enum Query {
         until: u64,
     },
     /// Gets the options and state of a topic.
+    #[wire(tag = 3)]
     Topic {
         /// The topic.
+        #[wire(with = ValidName)]
         topic: Bytes,
     },
     /// Lists a page of topics, sorted by name.
+    #[wire(tag = 4)]
     Topics {
         /// Only names with this prefix.
+        #[wire(with = NamePrefix)]
         prefix: Bytes,
         /// Start after this name; empty for the first page.
+        #[wire(with = NamePrefix)]
         after: Bytes,
         /// The maximum number of rows.
         limit: u16,
@@ -117,9 +115,11 @@ pub enum Query {
 }
 
 /// The parameters of a read.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand)]
 pub struct Read {
     /// The topic.
+    #[wire(with = ValidName)]
     pub topic: Bytes,
     /// The required topic [id](crate::log::TopicView::id), or 0 for any.
     pub id: u64,
@@ -138,54 +138,20 @@ impl Query {
     ///
     /// [`InvalidCommand::Name`]: a name is invalid.
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
-        let mut out = BytesMut::new();
+        let (name, prefix) = (<ValidName>::validate, NamePrefix::validate);
         match self {
-            Self::Cursor { topic, cursor } => {
-                begin(&mut out, CURSOR, topic)?;
-                put_checked(&mut out, cursor)?;
-            }
-            Self::Cursors { topic, after, limit } => {
-                begin(&mut out, CURSORS, topic)?;
-                put_prefix(&mut out, after)?;
-                out.put_u16_le(*limit);
-            }
-            Self::Dirty { after } => {
-                out.put_u8(DIRTY);
-                put_prefix(&mut out, after)?;
-            }
-            Self::Find { topic, timestamp } => {
-                begin(&mut out, FIND, topic)?;
-                out.put_u64_le(*timestamp);
-            }
-            Self::Group { topic, query } => {
-                begin(&mut out, GROUP, topic)?;
-                out.put_slice(query);
-            }
-            Self::Read(read) => {
-                begin(&mut out, READ, &read.topic)?;
-                out.put_u64_le(read.id);
-                out.put_u64_le(read.from);
-                out.put_u32_le(read.bytes_max);
-                out.put_u32_le(read.records_max);
-            }
-            Self::Spare { slack } => {
-                out.put_u8(SPARE);
-                out.put_u64_le(*slack);
-            }
-            Self::Sweep { topic, id, until } => {
-                begin(&mut out, SWEEP, topic)?;
-                out.put_u64_le(*id);
-                out.put_u64_le(*until);
-            }
-            Self::Topic { topic } => begin(&mut out, TOPIC, topic)?,
-            Self::Topics { prefix, after, limit } => {
-                out.put_u8(TOPICS);
-                put_prefix(&mut out, prefix)?;
-                put_prefix(&mut out, after)?;
-                out.put_u16_le(*limit);
-            }
-        }
-        Ok(out.freeze())
+            Self::Cursor { topic, cursor } => name(topic).and_then(|()| name(cursor)),
+            Self::Cursors { topic, after, .. } => name(topic).and_then(|()| prefix(after)),
+            Self::Dirty { after } => prefix(after),
+            Self::Find { topic, .. }
+            | Self::Group { topic, .. }
+            | Self::Read(Read { topic, .. })
+            | Self::Sweep { topic, .. }
+            | Self::Topic { topic } => name(topic),
+            Self::Spare { .. } => Ok(()),
+            Self::Topics { prefix: start, after, .. } => prefix(start).and_then(|()| prefix(after)),
+        }?;
+        Ok(self.to_bytes())
     }
 
     /// Like [`encode`](Self::encode), but for a read that requests record headers.
@@ -213,70 +179,8 @@ impl Query {
     ///
     /// [`InvalidCommand`]: the input is malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
-        let mut input = bytes.clone();
-        let kind = input.u8()?;
-        let name = |input: &mut Bytes| take_name(input).ok_or(InvalidCommand::Name);
-        let prefix = |input: &mut Bytes| take_prefix(input).ok_or(InvalidCommand::Name);
-        let query = match kind {
-            READ => {
-                let topic = name(&mut input)?;
-                let (id, from) = (input.u64()?, input.u64()?);
-                let (bytes_max, records_max) = (input.u32()?, input.u32()?);
-                Self::Read(Read { topic, id, from, bytes_max, records_max })
-            }
-            FIND => {
-                let topic = name(&mut input)?;
-                Self::Find { topic, timestamp: input.u64()? }
-            }
-            SPARE => Self::Spare { slack: input.u64()? },
-            DIRTY => Self::Dirty { after: prefix(&mut input)? },
-            SWEEP => {
-                let topic = name(&mut input)?;
-                let (id, until) = (input.u64()?, input.u64()?);
-                Self::Sweep { topic, id, until }
-            }
-            TOPIC => Self::Topic { topic: name(&mut input)? },
-            TOPICS => {
-                let (prefix, after) = (prefix(&mut input)?, prefix(&mut input)?);
-                Self::Topics { prefix, after, limit: take_u16(&mut input)? }
-            }
-            CURSOR => Self::Cursor { topic: name(&mut input)?, cursor: name(&mut input)? },
-            CURSORS => {
-                let (topic, after) = (name(&mut input)?, prefix(&mut input)?);
-                Self::Cursors { topic, after, limit: take_u16(&mut input)? }
-            }
-            GROUP => return Ok(Self::Group { topic: name(&mut input)?, query: input }),
-            _ => return Err(InvalidCommand::Unknown),
-        };
-        input.end()?;
-        Ok(query)
+        Self::from_bytes(bytes.clone())
     }
-}
-
-fn begin(out: &mut BytesMut, kind: u8, topic: &[u8]) -> Result<(), InvalidCommand> {
-    out.put_u8(kind);
-    put_checked(out, topic)
-}
-
-fn put_checked(out: &mut BytesMut, name: &[u8]) -> Result<(), InvalidCommand> {
-    if !is_name(name) {
-        return Err(InvalidCommand::Name);
-    }
-    put_name(out, name);
-    Ok(())
-}
-
-fn put_prefix(out: &mut BytesMut, prefix: &[u8]) -> Result<(), InvalidCommand> {
-    if prefix.is_empty() {
-        put_name(out, prefix);
-        return Ok(());
-    }
-    put_checked(out, prefix)
-}
-
-pub(crate) fn take_u16(input: &mut Bytes) -> Result<u16, InvalidCommand> {
-    let (low, high) = (input.u8()?, input.u8()?);
-    Ok(u16::from_le_bytes([low, high]))
 }
 
 #[cfg(test)]

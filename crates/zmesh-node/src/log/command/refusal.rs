@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::error::ErrorCode;
 
 use super::InvalidCommand;
-use crate::codec::Reader;
+use crate::codec::{Malformed, Reader, Wire};
 use crate::log::record::InvalidRecord;
 
 /// The detail value that distinguishes `Mirror` from `TopicExists`. Both are encoded with the same
@@ -150,25 +150,6 @@ impl Refusal {
         }
     }
 
-    /// Appends the encoded refusal to a response.
-    pub(crate) fn put(self, out: &mut BytesMut) {
-        let (number, detail) = self.parts();
-        out.put_u8(number);
-        out.put_u64_le(detail);
-        if let Self::TopicRemade { was, .. } = self {
-            out.put_u64_le(was);
-        }
-    }
-
-    pub(crate) fn take(input: &mut Bytes) -> Result<Self, InvalidCommand> {
-        let (number, detail) = (input.u8()?, input.u64()?);
-        let refusal = Self::from_parts(number, detail).ok_or(InvalidCommand::Unknown)?;
-        if let Self::TopicRemade { is, .. } = refusal {
-            return Ok(Self::TopicRemade { was: input.u64()?, is });
-        }
-        Ok(refusal)
-    }
-
     /// The refusal number and detail value in the encoding.
     const fn parts(self) -> (u8, u64) {
         match self {
@@ -227,6 +208,31 @@ impl Refusal {
             _ => return None,
         };
         Some(refusal)
+    }
+}
+
+impl Wire for Refusal {
+    type Error = Malformed;
+
+    fn size(&self) -> usize {
+        17
+    }
+
+    fn write(&self, out: &mut BytesMut) {
+        let (number, detail) = self.parts();
+        out.put_u8(number);
+        out.put_u64_le(detail);
+        if let Self::TopicRemade { was, .. } = self {
+            out.put_u64_le(*was);
+        }
+    }
+
+    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+        let refusal = Self::from_parts(input.u8()?, input.u64()?).ok_or(Malformed)?;
+        if let Self::TopicRemade { is, .. } = refusal {
+            return Ok(Self::TopicRemade { was: input.u64()?, is });
+        }
+        Ok(refusal)
     }
 }
 

@@ -4,44 +4,66 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
-use super::options::GroupOptions;
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{Encoding, Malformed, Name, Reader, Wire, Writer};
 use crate::log::name::NAME_BYTES_MAX;
 
-pub(super) fn read_millis(input: &mut &[u8]) -> Result<Duration, Malformed> {
-    input.u64().map(Duration::from_millis)
+/// The name of a consumer group or a consumer. An overlong name is written as empty, so that the
+/// state machine refuses it.
+#[derive(Debug)]
+pub struct GroupText;
+
+impl Encoding<String> for GroupText {
+    type Error = Malformed;
+
+    fn size(text: &String) -> usize {
+        Name::size(text)
+    }
+
+    fn write(text: &String, out: &mut BytesMut) {
+        out.put_name(if text.len() <= NAME_BYTES_MAX { text.as_bytes() } else { b"" });
+    }
+
+    fn read(input: &mut Bytes) -> Result<String, Malformed> {
+        Name::read(input)
+    }
 }
 
-pub(super) fn put_millis(out: &mut BytesMut, time: Duration) {
-    out.put_u64_le(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+/// Milliseconds, rounded up so that a record is not redelivered early.
+pub(super) struct RoundedUp;
+
+impl Encoding<Duration> for RoundedUp {
+    type Error = Malformed;
+
+    fn size(delay: &Duration) -> usize {
+        delay.size()
+    }
+
+    fn write(delay: &Duration, out: &mut BytesMut) {
+        delay.saturating_add(Duration::from_nanos(999_999)).write(out);
+    }
+
+    fn read(input: &mut Bytes) -> Result<Duration, Malformed> {
+        Duration::read(input)
+    }
 }
 
-/// Writes a length-prefixed name. An overlong name is written as empty, so that the decoder rejects
-/// it.
-pub fn put_text(out: &mut BytesMut, text: &str) {
-    let fits = text.len() <= NAME_BYTES_MAX;
-    out.put_name(if fits { text.as_bytes() } else { b"" });
-}
+/// An IEEE 754 number.
+pub(super) struct Float;
 
-pub fn read_options(input: &mut &[u8]) -> Result<GroupOptions, Malformed> {
-    Ok(GroupOptions {
-        ack_timeout: read_millis(input)?,
-        session_timeout: read_millis(input)?,
-        tries_max: input.u32()?,
-        pending_max: input.u32()?,
-        member_pending_max: input.u32()?,
-        dead_max: input.u32()?,
-    })
-}
+impl Encoding<f64> for Float {
+    type Error = Malformed;
 
-pub fn put_options(out: &mut BytesMut, options: &GroupOptions) {
-    put_millis(out, options.ack_timeout);
-    put_millis(out, options.session_timeout);
-    for number in
-        [options.tries_max, options.pending_max, options.member_pending_max, options.dead_max]
-    {
-        out.put_u32_le(number);
+    fn size(number: &f64) -> usize {
+        size_of_val(number)
+    }
+
+    fn write(number: &f64, out: &mut BytesMut) {
+        out.put_f64_le(*number);
+    }
+
+    fn read(input: &mut Bytes) -> Result<f64, Malformed> {
+        input.u64().map(f64::from_bits)
     }
 }

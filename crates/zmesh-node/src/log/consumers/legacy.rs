@@ -4,18 +4,20 @@
 
 use std::time::Duration;
 
+use crate::codec::Wire;
+
 /// The timeout that a timer wheel measures.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 pub enum WheelKind {
     /// The ack timeout of deliveries.
+    #[wire(tag = 0)]
     Deliveries,
     /// The session timeout of consumers.
+    #[wire(tag = 1)]
     Members,
 }
 
 impl WheelKind {
-    pub(super) const ALL: [Self; 2] = [Self::Deliveries, Self::Members];
-
     /// The number used in commands and timer ids.
     #[doc(hidden)]
     pub const fn number(self) -> u8 {

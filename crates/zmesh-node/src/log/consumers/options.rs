@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::refusal::Refusal;
+use crate::codec::Wire;
 use crate::log::name::is_name;
 
 /// Maximum consumer groups per topic.
@@ -26,7 +27,7 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A timeout never fires early, and restarts when the leader changes. See also
 /// [`GroupPolicy`](super::GroupPolicy). When a consumer group is created,
 /// [`Duration::MAX`] stands for the longest timeout.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire, serde::Serialize)]
 pub struct GroupOptions {
     /// How long a consumer may hold a record before it is redelivered
     /// [default: 30 s; from 1 s to 1 day]. If too short, slow work is duplicated; if too long, a
@@ -51,15 +52,18 @@ pub struct GroupOptions {
 }
 
 /// The start position of a tail or a new consumer group.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub enum Start {
     /// The next record to be appended.
+    #[wire(tag = 1)]
     End,
     /// The oldest retained record.
     #[default]
+    #[wire(tag = 0)]
     First,
     /// The record at this offset. A consumer group starts at the oldest record if the offset is no
     /// longer retained, and at the end of the topic if the offset does not exist yet.
+    #[wire(tag = 2)]
     Offset(u64),
 }
 
@@ -116,7 +120,6 @@ impl Start {
 /// # Errors
 ///
 /// [`Refusal::InvalidName`].
-#[doc(hidden)]
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     if is_name(name.as_bytes()) { Ok(()) } else { Err(Refusal::InvalidName) }
 }

@@ -1,20 +1,16 @@
 //! The retry backoff and the ordering of a consumer group.
 //!
-//! ```text
-//! policy   initial ms u64 | factor f64 | maximum ms u64 | jitter f64 | ordered by key u8
-//! ```
-//!
 //! Pure. Replicas compute delays independently, so only operations that IEEE 754 defines exactly are
 //! used.
 
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 
-use super::fields::{put_millis, read_millis};
+use super::fields::Float;
 use super::options::{TIMEOUT_MAX, as_millis};
 use super::refusal::Refusal;
-use crate::codec::{Malformed, Reader};
+use crate::codec::{Malformed, Reader, Wire};
 
 /// How a consumer group retries and orders its records. It is fixed when the consumer group is
 /// [created](crate::log::groups::Group::create_with).
@@ -29,7 +25,7 @@ use crate::codec::{Malformed, Reader};
 /// let policy = GroupPolicy::default().backoff(backoff).ordered_by_key(true);
 /// assert!(policy.check().is_ok());
 /// ```
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire, serde::Serialize)]
 #[non_exhaustive]
 pub struct GroupPolicy {
     /// The delay before a failed delivery is retried.
@@ -44,7 +40,7 @@ pub struct GroupPolicy {
 /// [retried](crate::log::groups::Delivery::retry), dropped or timed-out delivery, or a lost consumer.
 ///
 /// After attempt `n`, the delay is `initial * factor^(n - 1)`, plus jitter, and at most `maximum`.
-#[derive(Clone, Copy, Debug, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Wire, serde::Serialize)]
 #[non_exhaustive]
 pub struct Backoff {
     /// The delay after the first attempt [default: 1 s; at most `maximum`]. With zero, every retry
@@ -52,17 +48,19 @@ pub struct Backoff {
     #[serde(serialize_with = "as_millis", rename = "initial_ms")]
     pub initial: Duration,
     /// The growth of the delay with each attempt [default: 2; from 1 to 1,000].
+    #[wire(with = Float)]
     pub factor: f64,
     /// The longest delay [default: 1 min, or `initial` if that is longer; at most 1 day].
     #[serde(serialize_with = "as_millis", rename = "maximum_ms")]
     pub maximum: Duration,
     /// The largest fraction by which a delay is lengthened, so that records that failed together
     /// are not retried together [default: 0.2; from 0 to 1].
+    #[wire(with = Float)]
     pub jitter: f64,
 }
 
 /// The policy of a consumer group, and what it currently holds back.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire, serde::Serialize)]
 #[non_exhaustive]
 pub struct PolicyStatus {
     /// The policy.
@@ -109,20 +107,12 @@ impl GroupPolicy {
 
     #[doc(hidden)]
     pub fn put(&self, out: &mut BytesMut) {
-        let Backoff { initial, factor, maximum, jitter } = self.backoff;
-        put_millis(out, initial);
-        out.put_f64_le(factor);
-        put_millis(out, maximum);
-        out.put_f64_le(jitter);
-        out.put_u8(u8::from(self.ordered_by_key));
+        self.write(out);
     }
 
     #[doc(hidden)]
     pub fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
-        let (initial, factor) = (read_millis(input)?, f64::from_bits(input.u64()?));
-        let (maximum, jitter) = (read_millis(input)?, f64::from_bits(input.u64()?));
-        let backoff = Backoff { initial, factor, maximum, jitter };
-        Ok(Self { backoff, ordered_by_key: input.flag()? })
+        Self::from_bytes(input.front(Self::default().size())?)
     }
 }
 

@@ -1,47 +1,33 @@
-//! Consumer group responses and their encoding.
+//! The responses of consumer groups.
 //!
-//! ```text
-//! response  0                                                           done
-//!           1 | reason u8                                               refused
-//!           2 | member u64 | options                                    joined
-//!           3 | (offset u64 | delivery u64 | tries u32) list            fetched
-//!           4 | (outcome u8) list                                       settled
-//!           5 | status list                                             groups
-//!           6 | status                                                  status
-//!           7 | (id u64 | name text | in flight u32) list               members
-//!           8 | (offset u64 | tries u32) list                           dead letters
-//!           9 | 0 or 1                                                  ready
-//! outcome   0 done | 1 stale | 2 full
-//! status    name text | options | floor u64 | next u64 | lag u64 | in flight u64 | available u64
-//!           | delayed u64 | dead u64 | members u64 | counts
-//! counts    acked, redelivered, expired, lost, buried, dropped, skipped u64
-//! list      count u32 | items; options and texts as in commands
-//! ```
-//!
-//! Numbers are little endian. Pure; decoding never panics, and its allocations are bounded by the
-//! input size.
+//! Pure; decoding never panics, and its allocations are bounded by the input size.
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::fields::{put_options, put_text, read_options};
+use super::fields::{GroupText, RoundedUp};
 use super::options::GroupOptions;
 use super::refusal::Refusal;
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{Malformed, Reader, Wire};
 
 /// A response to a consumer group command or query.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub enum GroupResponse {
     /// A page of dead letters.
+    #[wire(tag = 8)]
     Dead(Vec<DeadLetter>),
     /// The command was applied, or there was nothing to do.
+    #[wire(tag = 0)]
     Done,
     /// The records assigned to a consumer; possibly none.
+    #[wire(tag = 3)]
     Fetched(Vec<Delivered>),
     /// A page of consumer groups.
+    #[wire(tag = 5)]
     Groups(Vec<GroupStatus>),
     /// The consumer has joined.
+    #[wire(tag = 2)]
     Joined {
         /// The consumer id, which is new for every join.
         member: u64,
@@ -49,19 +35,24 @@ pub enum GroupResponse {
         options: GroupOptions,
     },
     /// A page of consumers.
+    #[wire(tag = 7)]
     Members(Vec<MemberStatus>),
     /// Whether a fetch would return records.
+    #[wire(tag = 9)]
     Ready(bool),
     /// The request was rejected and had no effect.
+    #[wire(tag = 1)]
     Refused(Refusal),
     /// The outcome for each record, in order.
+    #[wire(tag = 4)]
     Settled(Vec<Outcome>),
     /// The status of a consumer group.
+    #[wire(tag = 6)]
     Status(Box<GroupStatus>),
 }
 
 /// A record assigned to a consumer.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 pub struct Delivered {
     /// The offset of the record.
     pub offset: u64,
@@ -72,7 +63,7 @@ pub struct Delivered {
 }
 
 /// Identifies a delivery that is being settled.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 pub struct Settlement {
     /// The offset of the record.
     pub offset: u64,
@@ -81,39 +72,48 @@ pub struct Settlement {
 }
 
 /// A consumer's verdict on a record.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 pub enum Verdict {
     /// Processing succeeded.
+    #[wire(tag = 0)]
     Ack,
     /// Processing failed. The record is redelivered, or becomes a dead letter if its attempts are
     /// used up.
+    #[wire(tag = 1)]
     Again {
         /// The minimum delay before redelivery; at most one day.
+        #[wire(with = RoundedUp)]
         after: Duration,
     },
     /// Processing failed permanently. The record becomes a dead letter.
+    #[wire(tag = 2)]
     Bury,
     /// The consumer needs more time. The ack timeout restarts.
+    #[wire(tag = 3)]
     Extend,
     /// The consumer returns the record unprocessed. This does not count as an attempt.
+    #[wire(tag = 4)]
     Release,
 }
 
 /// The outcome of an operation for one record.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
     /// The operation was applied.
+    #[wire(tag = 0)]
     Done,
     /// Not applied: the consumer group has reached its limit of pending records.
+    #[wire(tag = 2)]
     Full,
     /// Not applied: the record was reassigned, is already done, is no longer retained, or is not a
     /// dead letter.
+    #[wire(tag = 1)]
     Stale,
 }
 
 /// A record that failed permanently or used up its attempts. It remains in the topic.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire, serde::Serialize)]
 pub struct DeadLetter {
     /// The offset of the record.
     pub offset: u64,
@@ -122,20 +122,22 @@ pub struct DeadLetter {
 }
 
 /// The status of a consumer.
-#[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire, serde::Serialize)]
 pub struct MemberStatus {
     /// The consumer id.
     pub id: u64,
     /// The consumer name.
+    #[wire(with = GroupText)]
     pub name: String,
     /// The number of records assigned to the consumer.
     pub in_flight: u32,
 }
 
 /// The status of a consumer group.
-#[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire, serde::Serialize)]
 pub struct GroupStatus {
     /// The name of the consumer group.
+    #[wire(with = GroupText)]
     pub name: String,
     /// The options of the consumer group.
     pub options: GroupOptions,
@@ -161,7 +163,7 @@ pub struct GroupStatus {
 }
 
 /// Counters of a consumer group since its creation.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire, serde::Serialize)]
 pub struct Counts {
     /// Records that were acknowledged.
     pub acked: u64,
@@ -187,37 +189,7 @@ pub struct InvalidGroupResponse;
 impl GroupResponse {
     /// Encodes the response.
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(self.number());
-        match self {
-            Self::Dead(letters) => out.put_list(letters, |out, letter| {
-                out.put_u64_le(letter.offset);
-                out.put_u32_le(letter.tries);
-            }),
-            Self::Done => {}
-            Self::Fetched(records) => out.put_list(records, |out, record| {
-                out.put_u64_le(record.offset);
-                out.put_u64_le(record.delivery);
-                out.put_u32_le(record.tries);
-            }),
-            Self::Groups(groups) => out.put_list(groups, put_status),
-            Self::Joined { member, options } => {
-                out.put_u64_le(*member);
-                put_options(&mut out, options);
-            }
-            Self::Members(members) => out.put_list(members, |out, member| {
-                out.put_u64_le(member.id);
-                put_text(out, &member.name);
-                out.put_u32_le(member.in_flight);
-            }),
-            Self::Ready(is_ready) => out.put_u8(u8::from(*is_ready)),
-            Self::Refused(reason) => out.put_u8(reason.number()),
-            Self::Settled(outcomes) => {
-                out.put_list(outcomes, |out, outcome| out.put_u8(outcome.number()));
-            }
-            Self::Status(status) => put_status(&mut out, status),
-        }
-        out.freeze()
+        self.to_bytes()
     }
 
     /// Decodes a response.
@@ -226,49 +198,13 @@ impl GroupResponse {
     ///
     /// [`InvalidGroupResponse`]: the input is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidGroupResponse> {
-        let mut input = bytes;
-        let response = read(&mut input).and_then(|response| input.end().map(|()| response));
-        response.map_err(|Malformed| InvalidGroupResponse)
-    }
-
-    const fn number(&self) -> u8 {
-        match self {
-            Self::Done => 0,
-            Self::Refused(_) => 1,
-            Self::Joined { .. } => 2,
-            Self::Fetched(_) => 3,
-            Self::Settled(_) => 4,
-            Self::Groups(_) => 5,
-            Self::Status(_) => 6,
-            Self::Members(_) => 7,
-            Self::Dead(_) => 8,
-            Self::Ready(_) => 9,
-        }
+        Self::from_bytes(Bytes::copy_from_slice(bytes)).map_err(|Malformed| InvalidGroupResponse)
     }
 }
 
 impl From<Result<Self, Refusal>> for GroupResponse {
     fn from(result: Result<Self, Refusal>) -> Self {
         result.unwrap_or_else(Self::Refused)
-    }
-}
-
-impl Outcome {
-    const fn number(self) -> u8 {
-        match self {
-            Self::Done => 0,
-            Self::Stale => 1,
-            Self::Full => 2,
-        }
-    }
-
-    fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
-        match input.u8()? {
-            0 => Ok(Self::Done),
-            1 => Ok(Self::Stale),
-            2 => Ok(Self::Full),
-            _ => Err(Malformed),
-        }
     }
 }
 
@@ -282,67 +218,6 @@ impl Counts {
 
     #[doc(hidden)]
     pub fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
-        Ok(Self {
-            acked: input.u64()?,
-            redelivered: input.u64()?,
-            expired: input.u64()?,
-            lost: input.u64()?,
-            buried: input.u64()?,
-            dropped: input.u64()?,
-            skipped: input.u64()?,
-        })
+        Self::from_bytes(input.front(Self::default().size())?)
     }
-}
-
-fn read(input: &mut &[u8]) -> Result<GroupResponse, Malformed> {
-    Ok(match input.u8()? {
-        0 => GroupResponse::Done,
-        1 => GroupResponse::Refused(Refusal::from_number(input.u8()?).ok_or(Malformed)?),
-        2 => GroupResponse::Joined { member: input.u64()?, options: read_options(input)? },
-        3 => GroupResponse::Fetched(input.list(|input| {
-            let (offset, delivery) = (input.u64()?, input.u64()?);
-            Ok(Delivered { offset, delivery, tries: input.u32()? })
-        })?),
-        4 => GroupResponse::Settled(input.list(Outcome::read)?),
-        5 => GroupResponse::Groups(input.list(read_status)?),
-        6 => GroupResponse::Status(Box::new(read_status(input)?)),
-        7 => GroupResponse::Members(input.list(|input| {
-            Ok(MemberStatus { id: input.u64()?, name: input.text()?, in_flight: input.u32()? })
-        })?),
-        8 => GroupResponse::Dead(
-            input.list(|input| Ok(DeadLetter { offset: input.u64()?, tries: input.u32()? }))?,
-        ),
-        9 => GroupResponse::Ready(match input.u8()? {
-            0 => false,
-            1 => true,
-            _ => return Err(Malformed),
-        }),
-        _ => return Err(Malformed),
-    })
-}
-
-fn put_status(out: &mut BytesMut, status: &GroupStatus) {
-    put_text(out, &status.name);
-    put_options(out, &status.options);
-    let GroupStatus { floor, next, lag, in_flight, available, delayed, dead, members, .. } = status;
-    for number in [floor, next, lag, in_flight, available, delayed, dead, members] {
-        out.put_u64_le(*number);
-    }
-    status.counts.numbers().into_iter().for_each(|number| out.put_u64_le(number));
-}
-
-fn read_status(input: &mut &[u8]) -> Result<GroupStatus, Malformed> {
-    Ok(GroupStatus {
-        name: input.text()?,
-        options: read_options(input)?,
-        floor: input.u64()?,
-        next: input.u64()?,
-        lag: input.u64()?,
-        in_flight: input.u64()?,
-        available: input.u64()?,
-        delayed: input.u64()?,
-        dead: input.u64()?,
-        members: input.u64()?,
-        counts: Counts::read(input)?,
-    })
 }

@@ -3,11 +3,6 @@
 //! Each recovery of a Raft group begins an *epoch*. A record keeps the epoch in which it was
 //! appended, so its epoch and offset identify it without any clock.
 //!
-//! ```text
-//! lineage  id u64 | first epoch u64 | count u32 | end u64...
-//! run      epoch u64 | start u64 | end u64
-//! ```
-//!
 //! Pure; decoding never panics.
 
 use std::ops::Range;
@@ -15,10 +10,10 @@ use std::ops::Range;
 use bytes::{BufMut, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{Malformed, Reader, Wire, Writer};
 
 /// A consumer group, and the epochs of its records.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize, Wire)]
 pub struct Lineage {
     pub id: u64,
     /// The epoch in which the consumer group was created. Older records count as part of it.
@@ -28,7 +23,7 @@ pub struct Lineage {
 }
 
 /// Consecutive offsets of one epoch.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, Wire)]
 pub struct Run {
     pub epoch: u64,
     pub offsets: Range<u64>,
@@ -59,13 +54,7 @@ impl Lineage {
     }
 
     pub fn write(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.id);
-        out.put_u64_le(self.first_epoch);
-        out.put_list(&self.ends, |out, end| out.put_u64_le(*end));
-    }
-
-    pub fn read(input: &mut impl Reader) -> Result<Self, Malformed> {
-        Ok(Self { id: input.u64()?, first_epoch: input.u64()?, ends: input.list(Reader::u64)? })
+        Wire::write(self, out);
     }
 }
 

@@ -19,7 +19,7 @@ use crate::kv::whole::{
 };
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::Log;
-use crate::log::copy::MARK;
+use crate::log::control::MARK;
 
 /// How many of the store's keys are looked up together.
 const NAMES_MAX: usize = 256;

@@ -10,9 +10,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::error::ImportError;
+use crate::log::ScheduleCommand;
 use crate::log::position::HOLD;
-use crate::log::schedule::ScheduleCommand;
 use crate::log::schedule::payloads::id_in;
+use crate::log::table::CopyScheduled;
 use crate::log::{
     self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders,
 };
@@ -237,9 +238,10 @@ impl Restored {
         let count = items.len() as u64;
         self.scheduled_bytes = 0;
         if count > 0 {
-            let (topic, id) = (self.topic.name_bytes(), self.id);
+            let (topic, id) =
+                (self.topic.name_bytes().try_into().map_err(log::Error::InvalidCommand)?, self.id);
             let ids = items.iter().map(|item| item.base).collect();
-            let copy = ScheduleCommand::Copy { topic, id, mirror_end: None, items };
+            let copy = ScheduleCommand::Copy(CopyScheduled { topic, id, mirror_end: None, items });
             if self.topic.change_schedule(&copy).await? > 0 {
                 self.removed += self.count_lost(ids).await?;
             }

@@ -13,12 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock::{Clock, Timer};
+use super::fields::GroupText;
 use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX};
 use super::order::Order;
 use super::policy::{GroupPolicy, PolicyStatus};
 use super::refusal::Refusal;
 use super::response::{Counts, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
 use super::wheel::Wheel;
+use crate::codec::Wire;
 
 /// A topic's consumer groups by name. Each is copy-on-write between clones.
 pub(super) type GroupMap = BTreeMap<String, Arc<State>>;
@@ -55,7 +57,7 @@ pub(super) struct State {
 }
 
 /// The delivery history of a record.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub(super) struct Tried {
     /// The number of attempts, excluding deliveries that were released unprocessed.
     pub(super) tries: u32,
@@ -65,11 +67,13 @@ pub(super) struct Tried {
     /// Whether only the last attempt remains, and the one before ended without a verdict. The
     /// record may have crashed or hung its consumer, or only have been prefetched with one that did.
     /// A consumer holds one suspect at a time, so that they do not all become dead letters.
+    #[wire(skip)]
     pub(super) is_suspect: bool,
 }
 
 /// A record assigned to a consumer.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+#[wire(order(tried, member, time))]
 pub(super) struct InFlight {
     pub(super) member: u64,
     pub(super) tried: Tried,
@@ -78,7 +82,7 @@ pub(super) struct InFlight {
 }
 
 /// A record waiting for a delayed redelivery.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 pub(super) struct Delayed {
     pub(super) tried: Tried,
     /// The time of the delay.
@@ -86,12 +90,14 @@ pub(super) struct Delayed {
 }
 
 /// The state of one consumer.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub(super) struct Member {
+    #[wire(with = GroupText)]
     pub(super) name: String,
     /// The time of the session timeout.
     pub(super) time: u64,
     /// The number of records assigned to the consumer.
+    #[wire(skip)]
     pub(super) in_flight: u32,
 }
 

@@ -1,15 +1,10 @@
 //! The keys of a range of records, as ordered consumer groups need them.
 //!
-//! ```text
-//! keys   from u64 | until u64 | count u32 | (offset u64 | key hash u64)...
-//! ```
-//!
-//! Numbers are little endian. Pure; decoding never panics.
+//! Pure; decoding never panics.
 
-use bytes::{BufMut, BytesMut};
 use zmesh_base::feature::LEVEL_MAX;
 
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{List, Plain, Wire};
 use crate::log::batch::Batch;
 use crate::log::record::{self, InvalidRecord};
 
@@ -19,11 +14,13 @@ pub(super) const NO_KEY: u64 = 0;
 pub(in crate::log) const SCAN_RECORDS_MAX: usize = 4_096;
 
 /// Every record that the topic had from offset `from` to below `until`.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(ensure = Self::is_valid)]
 pub(in crate::log) struct Keys {
     pub(in crate::log) from: u64,
     pub(in crate::log) until: u64,
     /// The offset and key hash of each, in order.
+    #[wire(with = List<(Plain, Plain)>)]
     pub(in crate::log) records: Vec<(u64, u64)>,
 }
 
@@ -47,23 +44,11 @@ impl Keys {
         Ok(keys)
     }
 
-    pub(in crate::log) fn put(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.from);
-        out.put_u64_le(self.until);
-        out.put_list(&self.records, |out, (offset, key)| {
-            out.put_u64_le(*offset);
-            out.put_u64_le(*key);
-        });
-    }
-
-    pub(in crate::log) fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
-        let (from, until) = (input.u64()?, input.u64()?);
-        let records = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
-        let offsets = records.iter().map(|(offset, _)| *offset).chain([until]);
-        let is_valid = records.len() <= SCAN_RECORDS_MAX
-            && from <= records.first().map_or(until, |(offset, _)| *offset)
-            && offsets.is_sorted_by(|one, other| one < other);
-        is_valid.then_some(Self { from, until, records }).ok_or(Malformed)
+    fn is_valid(&self) -> bool {
+        let offsets = self.records.iter().map(|(offset, _)| *offset).chain([self.until]);
+        self.records.len() <= SCAN_RECORDS_MAX
+            && self.from <= self.records.first().map_or(self.until, |(offset, _)| *offset)
+            && offsets.is_sorted_by(|one, other| one < other)
     }
 }
 

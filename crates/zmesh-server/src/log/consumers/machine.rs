@@ -1,22 +1,25 @@
 //! The consumer groups of one topic, as replicated state.
 
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::log::batch::Batch;
-use crate::replica::InvalidSnapshot;
-
-use super::extended::{ExtendedCommand, encode_policies};
+use super::command::row_of;
 use super::group::{GroupMap, State};
 use super::keys::Keys;
 use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::Order;
+use super::table::{ConsumerCommand, RetryRecords, SettleRecords, SkipRecords};
 use super::{
-    BATCH_MAX, Bounds, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy, GroupQuery,
-    GroupResponse, Outcome, Refusal, Start, Verdict, snapshot,
+    BATCH_MAX, Bounds, DeadLetter, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy, GroupQuery,
+    GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start, Verdict,
+    snapshot,
 };
+use crate::codec::{Encoding, Row};
+use crate::log::batch::Batch;
+use crate::replica::InvalidSnapshot;
 
 /// The consumer groups of one topic. Cheap to clone, so that taking a snapshot does not block
 /// commands.
@@ -33,44 +36,6 @@ pub(in crate::log) struct Context {
     pub(in crate::log) bounds: Bounds,
     /// Log time, if the log has a clock.
     pub(in crate::log) now: Option<u64>,
-    pub(in crate::log) extension: Extension,
-}
-
-/// What an [`ExtendedCommand`] adds to a [`GroupCommand`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::log) enum Extension {
-    /// The delay of a failed delivery is the backoff.
-    Backoff,
-    None,
-    /// The new consumer group has this policy.
-    Policy(GroupPolicy),
-    /// The records were compacted away, as were all from offset `from` to below `until`.
-    Skip {
-        from: u64,
-        until: u64,
-    },
-}
-
-impl Extension {
-    pub(in crate::log) fn split(command: ExtendedCommand) -> (GroupCommand, Self) {
-        match command {
-            ExtendedCommand::Create { group, start, options, policy } => {
-                (GroupCommand::Create { group, start, options }, Self::Policy(policy))
-            }
-            ExtendedCommand::Retry { group, member, deliveries } => {
-                let verdict = Verdict::Again { after: Duration::ZERO };
-                (GroupCommand::Settle { group, member, verdict, deliveries }, Self::Backoff)
-            }
-            ExtendedCommand::Skip { group, member, deliveries, gap } => {
-                let skip = Self::Skip { from: gap.start, until: gap.end };
-                (GroupCommand::Settle { group, member, verdict: Verdict::Ack, deliveries }, skip)
-            }
-        }
-    }
-
-    fn policy(self) -> GroupPolicy {
-        if let Self::Policy(policy) = self { policy } else { GroupPolicy::default() }
-    }
 }
 
 impl Groups {
@@ -98,31 +63,37 @@ impl Groups {
         command: &GroupCommand,
         alarms: &mut Vec<AlarmChange>,
     ) -> GroupResponse {
-        let context = Context { index, bounds, now: None, extension: Extension::None };
-        self.apply_in(context, command, alarms)
+        let context = Context { index, bounds, now: None };
+        let response = self.apply_in(context, &row_of(command.clone()), alarms);
+        response.and_then(|it| GroupResponse::decode(&it).map_err(|_| Refusal::Malformed)).into()
     }
 
-    /// Like [`apply`](Self::apply), but with what feature level 4 adds.
+    /// Like [`apply`](Self::apply), for any row of the table. Returns the encoded response.
     pub(in crate::log) fn apply_in(
         &mut self,
         context: Context,
-        command: &GroupCommand,
+        command: &ConsumerCommand,
         alarms: &mut Vec<AlarmChange>,
-    ) -> GroupResponse {
+    ) -> Result<Bytes, Refusal> {
         let before = self.alarms_of(command.group());
         let response = self.change(context, command);
         compare(&before, &self.alarms_of(command.group()), alarms);
-        response.into()
+        response
     }
 
     /// Returns a rejection if the command comes from a consumer of an earlier, deleted consumer
     /// group of the same name. Delivery numbers cannot reveal this, because they restart in each
     /// consumer group. Consumer ids can: an id is the log index of the join, so it is lower than
     /// the id of any consumer group created later.
-    pub(in crate::log) fn refuse_former(&self, command: &GroupCommand) -> Option<GroupResponse> {
-        let GroupCommand::Settle { group, member, deliveries, .. } = command else { return None };
+    pub(in crate::log) fn refuse_former(&self, command: &ConsumerCommand) -> Option<Bytes> {
+        let (ConsumerCommand::RetryRecords(RetryRecords { group, member, deliveries })
+        | ConsumerCommand::SettleRecords(SettleRecords { group, member, deliveries, .. })
+        | ConsumerCommand::SkipRecords(SkipRecords { group, member, deliveries, .. })) = command
+        else {
+            return None;
+        };
         let is_former = self.groups.get(group).is_some_and(|group| *member < group.id);
-        is_former.then(|| GroupResponse::Settled(vec![Outcome::Stale; deliveries.len()]))
+        is_former.then(|| GroupResponse::Settled(vec![Outcome::Stale; deliveries.len()]).encode())
     }
 
     /// Answers a query.
@@ -225,10 +196,53 @@ impl Groups {
         })
     }
 
-    /// The response to the query for policies.
-    pub(in crate::log) fn policies(&self) -> Bytes {
-        let policies = self.groups.iter().map(|(name, group)| (&name[..], group.policy_status()));
-        encode_policies(&Vec::from_iter(policies))
+    pub(in crate::log) fn policies(&self) -> Vec<(String, PolicyStatus)> {
+        self.groups.iter().map(|(name, group)| (name.clone(), group.policy_status())).collect()
+    }
+
+    pub(in crate::log) fn statuses(
+        &self,
+        after: &str,
+        max: u32,
+        bounds: Bounds,
+    ) -> Vec<GroupStatus> {
+        let groups = self.groups.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+        groups.take(page(max)).map(|(name, group)| group.status(name, bounds)).collect()
+    }
+
+    pub(in crate::log) fn status(
+        &self,
+        name: &str,
+        bounds: Bounds,
+    ) -> Result<GroupStatus, Refusal> {
+        Ok(self.find(name)?.status(name, bounds))
+    }
+
+    pub(in crate::log) fn members(
+        &self,
+        name: &str,
+        from: u64,
+        max: u32,
+    ) -> Result<Vec<MemberStatus>, Refusal> {
+        Ok(self.find(name)?.members(from, page(max)))
+    }
+
+    pub(in crate::log) fn dead_letters(
+        &self,
+        name: &str,
+        from: u64,
+        max: u32,
+    ) -> Result<Vec<DeadLetter>, Refusal> {
+        Ok(self.find(name)?.dead_letters(from, page(max)))
+    }
+
+    pub(in crate::log) fn is_ready(
+        &self,
+        name: &str,
+        member: u64,
+        bounds: Bounds,
+    ) -> Result<bool, Refusal> {
+        self.find(name)?.is_ready(member, bounds)
     }
 
     /// Whether a consumer group has a timer, on the clock or on a wheel.
@@ -279,62 +293,67 @@ impl Groups {
         snapshot::decode(bytes).map(|groups| Self { groups })
     }
 
-    fn change(
-        &mut self,
-        context: Context,
-        command: &GroupCommand,
-    ) -> Result<GroupResponse, Refusal> {
-        let Context { index, bounds, now, extension } = context;
+    fn change(&mut self, context: Context, command: &ConsumerCommand) -> Result<Bytes, Refusal> {
+        let (Context { index, bounds, now }, name) = (context, command.group());
+        let policy = GroupPolicy::default();
         match command {
-            GroupCommand::Create { group, start, options } => {
-                self.create(context, group, *start, *options)?;
+            ConsumerCommand::CreateGroup(it) => {
+                respond(it, || self.create(context, name, it.start, it.options, policy))
             }
-            GroupCommand::Delete { group } => drop(self.groups.remove(group)),
-            GroupCommand::Drop { group, offsets } => {
-                return Ok(GroupResponse::Settled(self.group(group, now)?.drop_dead(offsets)));
+            ConsumerCommand::CreateWithPolicy(it) => {
+                respond(it, || self.create(context, name, it.start, it.options, it.policy))
             }
-            GroupCommand::Fetch { group, member, max } => {
-                let records = self.group(group, now)?.fetch(*member, *max, bounds)?;
-                return Ok(GroupResponse::Fetched(records));
+            ConsumerCommand::DeleteGroup(it) => respond(it, || {
+                self.groups.remove(name);
+                Ok(())
+            }),
+            ConsumerCommand::DropDead(it) => {
+                respond(it, || Ok(self.group(name, now)?.drop_dead(&it.offsets)))
             }
-            GroupCommand::Join { group, name } => {
-                if !self.groups.contains_key(group) {
-                    self.create(context, group, Start::First, GroupOptions::default())?;
+            ConsumerCommand::FetchRecords(it) => {
+                respond(it, || self.group(name, now)?.fetch(it.member, it.max, bounds))
+            }
+            ConsumerCommand::JoinGroup(it) => respond(it, || {
+                if !self.contains(name) {
+                    self.create(context, name, Start::First, GroupOptions::default(), policy)?;
                 }
-                let group = self.group(group, now)?;
-                group.join(index, name)?;
-                return Ok(GroupResponse::Joined { member: index, options: group.options });
+                let group = self.group(name, now)?;
+                group.join(index, &it.name).map(|()| (index, group.options))
+            }),
+            ConsumerCommand::KeepMember(it) => {
+                respond(it, || self.group(name, now)?.keep_alive(it.member))
             }
-            GroupCommand::KeepAlive { group, member } => {
-                self.group(group, now)?.keep_alive(*member)?
+            ConsumerCommand::LeaveGroup(it) => {
+                respond(it, || self.group(name, now).map(|group| group.leave(it.member)))
             }
-            GroupCommand::Leave { group, member } => self.group(group, now)?.leave(*member),
-            GroupCommand::Requeue { group, offsets } => {
-                let outcomes = self.group(group, now)?.requeue(offsets, bounds);
-                return Ok(GroupResponse::Settled(outcomes));
+            ConsumerCommand::RequeueDead(it) => {
+                respond(it, || Ok(self.group(name, now)?.requeue(&it.offsets, bounds)))
             }
-            GroupCommand::Settle { group, member, verdict, deliveries } => {
-                let group = self.group(group, now)?;
-                let outcomes = if let Extension::Skip { from, until } = extension {
-                    group.trim(bounds.first);
-                    // A gap ends at a record.
-                    group.skip(deliveries, if until < bounds.next { from..until } else { 0..0 })
-                } else {
-                    let backs_off = extension == Extension::Backoff;
-                    group.settle(*member, *verdict, backs_off, deliveries, bounds)
-                };
-                return Ok(GroupResponse::Settled(outcomes));
-            }
-            GroupCommand::Tick { group, id, wheel, round } => {
+            ConsumerCommand::RetryRecords(it) => respond(it, || {
+                let again = Verdict::Again { after: Duration::ZERO };
+                Ok(self.group(name, now)?.settle(it.member, again, true, &it.deliveries, bounds))
+            }),
+            ConsumerCommand::SettleRecords(it) => respond(it, || {
+                let group = self.group(name, now)?;
+                Ok(group.settle(it.member, it.verdict, false, &it.deliveries, bounds))
+            }),
+            ConsumerCommand::SkipRecords(it) => respond(it, || {
+                let group = self.group(name, now)?;
+                group.trim(bounds.first);
+                // A gap ends at a record.
+                let gap = if it.gap.end < bounds.next { it.gap.clone() } else { 0..0 };
+                Ok(group.skip(&it.deliveries, gap))
+            }),
+            ConsumerCommand::TurnWheel(it) => respond(it, || {
                 // The consumer group may have been deleted or recreated since the timer was set.
-                if let Some(group) = self.groups.get_mut(group).filter(|group| group.id == *id) {
+                if let Some(group) = self.groups.get_mut(name).filter(|group| group.id == it.id) {
                     let group = Arc::make_mut(group);
                     group.trim(bounds.first);
-                    group.end_round(*wheel, *round);
+                    group.end_round(it.wheel, it.round);
                 }
-            }
+                Ok(())
+            }),
         }
-        Ok(GroupResponse::Done)
     }
 
     fn create(
@@ -343,8 +362,8 @@ impl Groups {
         name: &str,
         start: Start,
         options: GroupOptions,
+        policy: GroupPolicy,
     ) -> Result<(), Refusal> {
-        let policy = context.extension.policy();
         match self.groups.get(name) {
             Some(group) if (group.options, group.policy) == (options, policy) => Ok(()),
             Some(_) => Err(Refusal::Differs),
@@ -359,30 +378,27 @@ impl Groups {
     }
 
     fn answer(&self, bounds: Bounds, query: &GroupQuery) -> Result<GroupResponse, Refusal> {
-        let find = |name: &String| self.groups.get(name).ok_or(Refusal::NoGroup);
-        let page = |max: u32| usize::try_from(max).map_or(BATCH_MAX, |max| max.min(BATCH_MAX));
         Ok(match query {
             GroupQuery::Dead { group, from, max } => {
-                GroupResponse::Dead(find(group)?.dead_letters(*from.max(&bounds.first), page(*max)))
+                GroupResponse::Dead(self.dead_letters(group, bounds.first.max(*from), *max)?)
             }
             GroupQuery::Groups { after, max } => {
-                let after = std::ops::Bound::Excluded(after.clone());
-                let groups = self.groups.range((after, std::ops::Bound::Unbounded));
-                let groups = groups.take(page(*max));
-                GroupResponse::Groups(
-                    groups.map(|(name, group)| group.status(name, bounds)).collect(),
-                )
+                GroupResponse::Groups(self.statuses(after, *max, bounds))
             }
             GroupQuery::Members { group, from, max } => {
-                GroupResponse::Members(find(group)?.members(*from, page(*max)))
+                GroupResponse::Members(self.members(group, *from, *max)?)
             }
             GroupQuery::Ready { group, member } => {
-                GroupResponse::Ready(find(group)?.is_ready(*member, bounds)?)
+                GroupResponse::Ready(self.is_ready(group, *member, bounds)?)
             }
             GroupQuery::Status { group } => {
-                GroupResponse::Status(Box::new(find(group)?.status(group, bounds)))
+                GroupResponse::Status(Box::new(self.status(group, bounds)?))
             }
         })
+    }
+
+    fn find(&self, name: &str) -> Result<&State, Refusal> {
+        Ok(self.groups.get(name).ok_or(Refusal::NoGroup)?)
     }
 
     fn group(&mut self, name: &str, now: Option<u64>) -> Result<&mut State, Refusal> {
@@ -390,4 +406,17 @@ impl Groups {
         now.into_iter().for_each(|now| group.set_time(now));
         Ok(group)
     }
+}
+
+/// Like [`Row::answer`], for a row that is still needed afterwards.
+fn respond<R: Row>(
+    _: &R,
+    handler: impl FnOnce() -> Result<R::Response, Refusal>,
+) -> Result<Bytes, Refusal> {
+    handler().map(|response| R::Reply::encode(&response))
+}
+
+/// The number of rows in a page.
+fn page(max: u32) -> usize {
+    usize::try_from(max).map_or(BATCH_MAX, |max| max.min(BATCH_MAX))
 }

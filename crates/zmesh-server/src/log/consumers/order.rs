@@ -16,7 +16,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::keys::{Keys, NO_KEY, SCAN_RECORDS_MAX};
 use crate::codec::{Malformed, Reader, Writer};
@@ -355,7 +355,7 @@ impl Order {
 
     /// Decodes the state of a consumer group that has read up to `next`, and holds the offsets
     /// `delivered`, which are sorted.
-    pub(super) fn read(input: &mut &[u8], next: u64, delivered: &[u64]) -> Result<Self, Malformed> {
+    pub(super) fn read(input: &mut Bytes, next: u64, delivered: &[u64]) -> Result<Self, Malformed> {
         let require = |holds: bool| holds.then_some(()).ok_or(Malformed);
         let is_delivered = |offset: &u64| delivered.binary_search(offset).is_ok();
         let (ready, unknown) = (read_offsets(input, next)?, read_offsets(input, next)?);
@@ -411,7 +411,7 @@ fn put_offsets<'a>(out: &mut BytesMut, offsets: impl Iterator<Item = &'a u64>) {
 }
 
 /// Reads offsets that must be ascending and below `next`.
-fn read_offsets(input: &mut &[u8], next: u64) -> Result<Vec<u64>, Malformed> {
+fn read_offsets(input: &mut Bytes, next: u64) -> Result<Vec<u64>, Malformed> {
     let offsets = input.list(Reader::u64)?;
     let is_valid = offsets.iter().chain([&next]).is_sorted_by(|one, other| one < other);
     is_valid.then_some(offsets).ok_or(Malformed)

@@ -26,14 +26,13 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::fields::{put_options, put_text, read_options};
-use super::group::{Delayed, GroupMap, InFlight, Member, State, Tried};
+use super::fields::GroupText;
+use super::group::{GroupMap, State};
 use super::options::{GROUPS_MAX, MEMBERS_MAX, check_name};
 use super::order::Order;
 use super::policy::GroupPolicy;
-use super::response::Counts;
 use super::wheel::Wheel;
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{Encoding, Malformed, Reader, Wire, Writer};
 use crate::replica::InvalidSnapshot;
 
 /// The version of the format.
@@ -56,7 +55,7 @@ pub(super) fn encode(groups: &GroupMap) -> Bytes {
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
-    let mut input = bytes;
+    let mut input = Bytes::copy_from_slice(bytes);
     let Ok(version @ (VERSION | POLICY_VERSION)) = input.u8() else {
         return Err(InvalidSnapshot::new("unknown consumer group format version"));
     };
@@ -89,19 +88,19 @@ fn version_of(groups: &GroupMap) -> u8 {
 
 fn put_policy(out: &mut BytesMut, group: &State) {
     out.put_u64_le(group.clock.as_ref().map_or(0, |clock| clock.now));
-    group.policy.put(out);
+    group.policy.write(out);
     out.put_u64_le(group.repeats);
     out.put_list(&suspects(group), |out, offset| out.put_u64_le(*offset));
     group.order.iter().for_each(|order| order.put(out));
 }
 
-fn read_policy(input: &mut &[u8], group: &mut State) -> Result<(), Malformed> {
+fn read_policy(input: &mut Bytes, group: &mut State) -> Result<(), Malformed> {
     if let now @ 1.. = input.u64()? {
         group.queue_timers(now);
     }
-    group.policy = GroupPolicy::read(input)?;
+    group.policy = Wire::read(input)?;
     group.repeats = input.u64()?;
-    for (offset, ()) in read_map(input, |input| Ok((input.u64()?, ())))? {
+    for (offset, ()) in read_map::<()>(input)? {
         let tried = (group.in_flight.get_mut(&offset).map(|it| &mut it.tried))
             .or_else(|| group.delayed.get_mut(&offset).map(|it| &mut it.tried))
             .or_else(|| group.available.get_mut(&offset));
@@ -113,7 +112,7 @@ fn read_policy(input: &mut &[u8], group: &mut State) -> Result<(), Malformed> {
     Ok(())
 }
 
-/// The offsets of the [suspects](Tried::is_suspect), sorted.
+/// The offsets of the [suspects](super::group::Tried::is_suspect), sorted.
 fn suspects(group: &State) -> Vec<u64> {
     let in_flight = group.in_flight.iter().map(|(offset, it)| (offset, &it.tried));
     let delayed = group.delayed.iter().map(|(offset, it)| (offset, &it.tried));
@@ -132,97 +131,51 @@ fn delivered(group: &State) -> Vec<u64> {
     offsets
 }
 
-fn put_group(out: &mut BytesMut, name: &str, group: &State) {
-    put_text(out, name);
-    out.put_u64_le(group.id);
-    put_options(out, &group.options);
-    out.put_u64_le(group.next);
-    out.put_u64_le(group.deliveries);
-    for wheel in [group.delivery_wheel, group.member_wheel] {
-        out.put_u64_le(wheel.round);
-        out.put_u8(u8::from(wheel.is_turning));
-    }
-    group.counts.numbers().into_iter().for_each(|number| out.put_u64_le(number));
-    put_map(out, &group.members, |out, id, member| {
-        out.put_u64_le(id);
-        put_text(out, &member.name);
-        out.put_u64_le(member.time);
-    });
-    put_map(out, &group.in_flight, |out, offset, record| {
-        put_tried(out, offset, record.tried);
-        out.put_u64_le(record.member);
-        out.put_u64_le(record.time);
-    });
-    put_map(out, &group.available, |out, offset, tried| put_tried(out, offset, *tried));
-    put_map(out, &group.delayed, |out, offset, record| {
-        put_tried(out, offset, record.tried);
-        out.put_u64_le(record.time);
-    });
-    put_map(out, &group.dead, |out, offset, tried| put_tried(out, offset, *tried));
+fn put_group(out: &mut BytesMut, name: &String, group: &State) {
+    GroupText::write(name, out);
+    group.id.write(out);
+    group.options.write(out);
+    [group.next, group.deliveries].write(out);
+    [group.delivery_wheel, group.member_wheel].write(out);
+    group.counts.write(out);
+    put_map(out, &group.members);
+    put_map(out, &group.in_flight);
+    put_map(out, &group.available);
+    put_map(out, &group.delayed);
+    put_map(out, &group.dead);
 }
 
-fn put_map<T>(out: &mut BytesMut, map: &BTreeMap<u64, T>, item: impl Fn(&mut BytesMut, u64, &T)) {
-    let items: Vec<_> = map.iter().collect();
-    out.put_list(&items, |out, (key, value)| item(out, **key, value));
+fn put_map(out: &mut BytesMut, map: &BTreeMap<u64, impl Wire>) {
+    out.put_list(&Vec::from_iter(map), |out, (key, value)| {
+        key.write(out);
+        value.write(out);
+    });
 }
 
-fn put_tried(out: &mut BytesMut, offset: u64, tried: Tried) {
-    out.put_u64_le(offset);
-    out.put_u32_le(tried.tries);
-    out.put_u64_le(tried.delivery);
-}
-
-fn read_group(input: &mut &[u8], version: u8) -> Result<(String, State), Malformed> {
-    let name = input.text()?;
-    let (id, options, next) = (input.u64()?, read_options(input)?, input.u64()?);
+fn read_group(input: &mut Bytes, version: u8) -> Result<(String, State), Malformed> {
+    let name = GroupText::read(input)?;
+    let (id, options, next) = (input.u64()?, Wire::read(input)?, input.u64()?);
     let mut group = State::new(id, options, GroupPolicy::default(), next);
     group.deliveries = input.u64()?;
-    group.delivery_wheel = read_wheel(input)?;
-    group.member_wheel = read_wheel(input)?;
-    group.counts = Counts::read(input)?;
-    group.members = read_map(input, |input| {
-        let (id, name) = (input.u64()?, input.text()?);
-        Ok((id, Member { name, time: input.u64()?, in_flight: 0 }))
-    })?;
-    group.in_flight = read_map(input, |input| {
-        let (offset, tried) = read_tried(input)?;
-        let (member, time) = (input.u64()?, input.u64()?);
-        Ok((offset, InFlight { member, tried, time }))
-    })?;
+    [group.delivery_wheel, group.member_wheel] = <[Wheel; 2]>::read(input)?;
+    group.counts = Wire::read(input)?;
+    group.members = read_map(input)?;
+    group.in_flight = read_map(input)?;
     for record in group.in_flight.values() {
         group.members.get_mut(&record.member).ok_or(Malformed)?.in_flight += 1;
     }
-    group.available = read_map(input, read_tried)?;
-    group.delayed = read_map(input, |input| {
-        let (offset, tried) = read_tried(input)?;
-        Ok((offset, Delayed { tried, time: input.u64()? }))
-    })?;
-    group.dead = read_map(input, read_tried)?;
+    group.available = read_map(input)?;
+    group.delayed = read_map(input)?;
+    group.dead = read_map(input)?;
     if version == POLICY_VERSION {
         read_policy(input, &mut group)?;
     }
     Ok((name, group))
 }
 
-fn read_wheel(input: &mut &[u8]) -> Result<Wheel, Malformed> {
-    let round = input.u64()?;
-    match input.u8()? {
-        turning @ (0 | 1) => Ok(Wheel { round, is_turning: turning == 1 }),
-        _ => Err(Malformed),
-    }
-}
-
-fn read_tried(input: &mut &[u8]) -> Result<(u64, Tried), Malformed> {
-    let offset = input.u64()?;
-    Ok((offset, Tried { tries: input.u32()?, delivery: input.u64()?, is_suspect: false }))
-}
-
 /// Reads a map whose keys must be in ascending order.
-fn read_map<T>(
-    input: &mut &[u8],
-    mut item: impl FnMut(&mut &[u8]) -> Result<(u64, T), Malformed>,
-) -> Result<BTreeMap<u64, T>, Malformed> {
-    let items = input.list(|input| item(input))?;
+fn read_map<T: Wire<Error = Malformed>>(input: &mut Bytes) -> Result<BTreeMap<u64, T>, Malformed> {
+    let items = input.list(|input| Ok((input.u64()?, T::read(input)?)))?;
     let in_order = items.windows(2).all(|pair| pair[0].0 < pair[1].0);
     if in_order { Ok(items.into_iter().collect()) } else { Err(Malformed) }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::group::State;
 use super::*;
+use crate::codec::Row;
 
 mod codec;
 mod model;
@@ -21,6 +22,11 @@ struct Topic {
 
 impl Topic {
     fn new(records: u64, options: GroupOptions) -> Self {
+        Self { now: Some(1), ..Self::without_clock(records, options) }
+    }
+
+    /// A topic at feature levels 1 to 3.
+    fn without_clock(records: u64, options: GroupOptions) -> Self {
         let bounds = Bounds { first: 0, next: records };
         let mut topic =
             Self { groups: Groups::new(), bounds, index: 0, now: None, changes: Vec::new() };
@@ -32,8 +38,9 @@ impl Topic {
     fn apply(&mut self, command: GroupCommand) -> GroupResponse {
         self.index += 1;
         let Self { index, bounds, now, .. } = *self;
-        let context = Context { index, bounds, now, extension: Extension::None };
-        self.groups.apply_in(context, &command, &mut self.changes)
+        let (context, command) = (Context { index, bounds, now }, command::row_of(command));
+        let response = self.groups.apply_in(context, &command, &mut self.changes);
+        response.map(|response| GroupResponse::decode(&response).unwrap()).into()
     }
 
     fn join(&mut self, name: &str) -> u64 {
@@ -180,7 +187,6 @@ fn poison_record_takes_no_prefetched_record_with_it() {
     // A crash is noticed by the session timeout, or by an ack timeout that is shorter.
     for ack_timeout in [1, 30].map(Duration::from_secs) {
         let mut topic = Topic::new(12, GroupOptions { tries_max: 3, ack_timeout, ..options() });
-        topic.now = Some(1);
         for expected in [12, 12, 1] {
             let member = topic.join("a");
             let held = topic.fetch(member, 99);
@@ -211,11 +217,10 @@ fn gap_is_skipped_in_one_step_and_spares_other_deliveries() {
     let (a, b) = (topic.join("a"), topic.join("b"));
     let (Delivered { offset, delivery, .. }, other) = (topic.fetch(a, 1)[0], topic.fetch(b, 1)[0]);
     let deliveries = vec![Settlement { offset, delivery }];
-    let skip = extended::ExtendedCommand::Skip { group: g(), member: a, deliveries, gap: 0..999 };
-    let decoded = extended::ExtendedCommand::decode(&skip.encode()).unwrap().unwrap();
-    let (command, extension) = Extension::split(decoded);
-    let context = Context { index: 9, bounds: topic.bounds, now: Some(1), extension };
-    topic.groups.apply_in(context, &command, &mut topic.changes);
+    let skip = table::SkipRecords { group: g(), member: a, deliveries, gap: 0..999 };
+    let command = table::ConsumerCommand::parse(&skip.request().unwrap(), |_| true).unwrap();
+    let context = Context { index: 9, bounds: topic.bounds, now: Some(1) };
+    topic.groups.apply_in(context, &command, &mut topic.changes).unwrap();
     assert_eq!(topic.settle(b, Verdict::Ack, other), Outcome::Done);
     let GroupStatus { lag, counts, .. } = topic.status();
     assert_eq!((lag, counts.acked, counts.skipped), (1, 1, 998));
@@ -260,7 +265,8 @@ fn pending_limits_are_enforced() {
 /// A hung worker loses its records; one that extends the timeout keeps them.
 #[test]
 fn deliveries_expire_unless_extended() {
-    let mut topic = Topic::new(2, GroupOptions { session_timeout: TIMEOUT_MAX, ..options() });
+    let mut topic =
+        Topic::without_clock(2, GroupOptions { session_timeout: TIMEOUT_MAX, ..options() });
     let a = topic.join("a");
     let held = topic.fetch(a, 2);
     for _ in 0..5 {
@@ -277,7 +283,7 @@ fn deliveries_expire_unless_extended() {
 /// Inactive consumers are removed. Any command counts as a heartbeat.
 #[test]
 fn inactive_consumer_is_removed_and_its_records_redelivered() {
-    let mut topic = Topic::new(2, options());
+    let mut topic = Topic::without_clock(2, options());
     let (a, b) = (topic.join("a"), topic.join("b"));
     topic.fetch(a, 1);
     for _ in 0..3 {
@@ -292,7 +298,7 @@ fn inactive_consumer_is_removed_and_its_records_redelivered() {
 /// Every timer that fires costs a log entry.
 #[test]
 fn idle_group_has_no_timer() {
-    let mut topic = Topic::new(1, options());
+    let mut topic = Topic::without_clock(1, options());
     assert_eq!(topic.groups.alarms().count(), 0);
     let a = topic.join("a");
     let record = topic.fetch(a, 1)[0];
@@ -309,7 +315,7 @@ fn idle_group_has_no_timer() {
 /// A consumer group recreated under the same name is distinct from the old one.
 #[test]
 fn timer_of_deleted_group_is_ignored() {
-    let mut topic = Topic::new(1, options());
+    let mut topic = Topic::without_clock(1, options());
     let a = topic.join("a");
     topic.fetch(a, 1);
     let alarms: Vec<_> = topic.groups.alarms().collect();

@@ -10,9 +10,10 @@
 use std::time::Duration;
 
 use super::WheelKind;
+use crate::codec::Wire;
 
 /// A round counter.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub(super) struct Wheel {
     /// The current round, or the last one if the wheel is stopped.
     pub(super) round: u64,

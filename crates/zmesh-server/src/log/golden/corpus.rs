@@ -57,7 +57,7 @@ struct Known {
 
 /// A seeded generator.
 #[derive(Default)]
-pub(in crate::log) struct Corpus {
+pub(super) struct Corpus {
     state: u64,
     elapsed: u64,
     revision: u64,
@@ -65,7 +65,7 @@ pub(in crate::log) struct Corpus {
 }
 
 impl Corpus {
-    pub(in crate::log) fn command(&mut self) -> Bytes {
+    pub(super) fn command(&mut self) -> Bytes {
         let (topic, known) = self.topic();
         let (id, near) = (known.id, known.next.saturating_sub(self.below(4)));
         let cursor = self.pick(&["c", "c", "c", "d", "d", "_mirror", "_restoring"]);
@@ -160,7 +160,7 @@ impl Corpus {
         }
     }
 
-    pub(in crate::log) fn query(&mut self) -> Bytes {
+    pub(super) fn query(&mut self) -> Bytes {
         let (topic, known) = self.topic();
         let (id, from) = (known.id * self.below(2), known.next.saturating_sub(self.below(4)));
         let (after, flag) = (self.pick(&["", "", "a"]), self.pick(&[0_u8, 1]));

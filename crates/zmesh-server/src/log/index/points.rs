@@ -13,8 +13,9 @@
 mod paged;
 mod queue;
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::Buf;
 
+use crate::codec::Wire;
 use crate::log::batch::Batch;
 use paged::Paged;
 pub(crate) use paged::{PAGE_POINTS, Page};
@@ -26,7 +27,7 @@ pub(crate) const POINT_BYTES: u32 = 4 * 1024;
 pub(crate) const ENCODED_BYTES: usize = 40;
 
 /// An index point: a few records of a topic that are close together in the Raft log.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 pub(crate) struct Point {
     /// Offset of the first record.
     pub(crate) offset: u64,
@@ -72,16 +73,6 @@ impl Point {
     /// Log index of the point's last entry.
     pub(crate) fn last(&self) -> u64 {
         self.index + u64::from(self.span)
-    }
-
-    /// Appends the fields in their order, in little endian.
-    pub(crate) fn put(&self, out: &mut BytesMut) {
-        for number in [self.offset, self.index, self.timestamp] {
-            out.put_u64_le(number);
-        }
-        for number in [self.stamp, self.bytes, self.span, self.checksum] {
-            out.put_u32_le(number);
-        }
     }
 
     pub(crate) fn decode(bytes: &[u8; ENCODED_BYTES]) -> Self {

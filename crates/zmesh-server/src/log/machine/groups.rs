@@ -4,19 +4,18 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::legacy::apply_timer_changes;
 use super::timers::Timer;
-use super::{CONSUMER_GROUPS_MAX, Changed, LogMachine};
-use crate::log::command::answer::Answer;
+use super::{CONSUMER_GROUPS_MAX, LogMachine};
+use crate::codec::{Encoding, Row};
 use crate::log::command::refusal::Refusal;
-use crate::log::consumers::extended::{ExtendedCommand, POLICIES_QUERY};
-use crate::log::consumers::{Context, Extension};
-use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
+use crate::log::consumers::table::{AsGroupRefusal, ConsumerCommand, ConsumerQuery};
+use crate::log::consumers::{self, Context};
 use crate::log::options::TopicOptions;
-use crate::log::position::{HOLD, POSITION};
+use crate::log::position::{AsPosition, HOLD};
 use crate::replica::Effects;
 
 impl LogMachine {
@@ -26,22 +25,17 @@ impl LogMachine {
         name: &Bytes,
         command: &Bytes,
         effects: &mut Effects,
-    ) -> Changed {
-        let now = self.has_clock().then_some(self.time.time);
-        let decoded = match now.and_then(|_| ExtendedCommand::decode(command)) {
-            Some(extended) => extended.map(Extension::split),
-            None => GroupCommand::decode(command).map(|command| (command, Extension::None)),
+    ) -> Result<Bytes, Refusal> {
+        let mut command = match ConsumerCommand::parse(command, |it| self.has(it, effects)) {
+            Ok(command) => command,
+            Err(refusal) => return Ok(encode(Err(refusal))),
         };
-        let (mut command, extension) = match decoded {
-            Ok(decoded) => decoded,
-            Err(refusal) => return Ok(Answer::Group(GroupResponse::Refused(refusal).encode())),
-        };
-        if let GroupCommand::Fetch { max, .. } = &mut command
+        if let ConsumerCommand::FetchRecords(fetch) = &mut command
             && self.is_held(name)
         {
-            *max = 0;
+            fetch.max = 0;
         }
-        let begins = matches!(command, GroupCommand::Create { .. } | GroupCommand::Join { .. });
+        let (now, begins) = (self.has_clock().then_some(self.time.time), may_create(&command));
         let is_new = begins && !self.topics.contains_key(name);
         if begins && self.consumer_groups >= CONSUMER_GROUPS_MAX && !self.has_group(name, &command)
         {
@@ -54,50 +48,58 @@ impl LogMachine {
         if Feature::StaleSettlements.is_enabled_at(effects.level())
             && let Some(response) = topic.groups.refuse_former(&command)
         {
-            return Ok(Answer::Group(response.encode()));
+            return Ok(response);
         }
         let (mut alarms, before) = (Vec::new(), topic.groups.len());
-        let context = Context { index, bounds: topic.bounds(), now, extension };
+        let context = Context { index, bounds: topic.bounds(), now };
         let response = topic.groups.apply_in(context, &command, &mut alarms);
         self.consumer_groups = self.consumer_groups - before + topic.groups.len();
-        if makes_local(&command) && !matches!(response, GroupResponse::Refused(_)) {
+        if makes_local(&command) && response.is_ok() {
             topic.copied.groups.remove(command.group());
         }
-        if is_new && matches!(response, GroupResponse::Refused(_)) {
+        if is_new && response.is_err() {
             self.topics.remove(name);
         }
         apply_timer_changes(name, alarms, effects);
         self.update_timers(name);
-        Ok(Answer::Group(response.encode()))
+        Ok(encode(response))
     }
 
-    pub(super) fn query_groups(&self, name: &Bytes, query: &Bytes) -> Changed {
-        let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
-        if query == POLICIES_QUERY {
-            return Ok(Answer::Group(topic.groups.policies()));
-        }
-        if let Some(after) = query.strip_prefix(&[POSITION]) {
-            let mut out = BytesMut::from(&[POSITION][..]);
-            if let Some(position) = topic.groups.position_after(&String::from_utf8_lossy(after)) {
-                self.lineage(name, &position.name).unwrap_or_default().write(&mut out);
-                position.put(&mut out);
+    pub(super) fn query_groups(&self, name: &Bytes, query: &Bytes) -> Result<Bytes, Refusal> {
+        let topic = self.existing(name)?;
+        let (groups, bounds) = (&topic.groups, topic.bounds());
+        Ok(encode(ConsumerQuery::parse(query).and_then(|query| match query {
+            ConsumerQuery::GetGroup(it) => it.answer(|it| groups.status(&it.group, bounds)),
+            ConsumerQuery::HasRecords(it) => it.answer(|it| {
+                Ok(groups.is_ready(&it.group, it.member, bounds)? && !self.is_held(name))
+            }),
+            ConsumerQuery::ListConsumers(it) => {
+                it.answer(|it| groups.members(&it.group, it.from, it.max))
             }
-            return Ok(Answer::Group(out.freeze()));
-        }
-        let response = GroupQuery::decode(query).map_or_else(GroupResponse::Refused, |query| {
-            topic.groups.query(topic.bounds(), &query)
-        });
-        let is_held = matches!(response, GroupResponse::Ready(true)) && self.is_held(name);
-        let response = if is_held { GroupResponse::Ready(false) } else { response };
-        Ok(Answer::Group(response.encode()))
+            ConsumerQuery::ListDead(it) => {
+                it.answer(|it| groups.dead_letters(&it.group, it.from.max(bounds.first), it.max))
+            }
+            ConsumerQuery::ListGroups(it) => {
+                it.answer(|it| Ok(groups.statuses(&it.after, it.max, bounds)))
+            }
+            ConsumerQuery::ListPolicies(it) => it.answer(|_| Ok(groups.policies())),
+            ConsumerQuery::NextPosition(it) => it.answer(|it| {
+                let position = groups.position_after(&String::from_utf8_lossy(&it.after));
+                let found =
+                    position.map(|it| (self.lineage(name, &it.name).unwrap_or_default(), it));
+                Ok(AsPosition::encode(&found))
+            }),
+        })))
     }
 
-    /// Whether a consumer group query must wait. A lagging replica may not have the topic yet.
+    /// Whether a consumer group query must wait. A lagging replica may not have the topic, the
+    /// consumer group or the consumer yet.
     pub(super) fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
-        let Ok(query) = GroupQuery::decode(query) else { return false };
-        let may_wait = matches!(query, GroupQuery::Ready { .. });
+        let Ok(ConsumerQuery::HasRecords(it)) = ConsumerQuery::parse(query) else { return false };
         let topic = self.topics.get(topic).filter(|_| !self.is_held(topic));
-        topic.map_or(may_wait, |topic| topic.groups.poll_query(topic.bounds(), &query).is_none())
+        topic.is_none_or(|topic| {
+            topic.groups.is_ready(&it.group, it.member, topic.bounds()) != Ok(true)
+        })
     }
 
     /// Whether a restore [holds](HOLD) the consumer groups of a topic. The clock stands for feature
@@ -137,13 +139,25 @@ impl LogMachine {
         self.timers.set(Timer::Groups(name), due);
     }
 
-    fn has_group(&self, name: &Bytes, command: &GroupCommand) -> bool {
+    fn has_group(&self, name: &Bytes, command: &ConsumerCommand) -> bool {
         self.topics.get(name).is_some_and(|topic| topic.groups.contains(command.group()))
     }
 }
 
 /// Whether a consumer group stops following a mirror's source once it has accepted this command.
-fn makes_local(command: &GroupCommand) -> bool {
-    use GroupCommand::{Delete, Drop, Join, Requeue, Settle};
-    matches!(command, Delete { .. } | Drop { .. } | Join { .. } | Requeue { .. } | Settle { .. })
+fn makes_local(command: &ConsumerCommand) -> bool {
+    use ConsumerCommand::{DeleteGroup, DropDead, JoinGroup, RequeueDead};
+    use ConsumerCommand::{RetryRecords, SettleRecords, SkipRecords};
+    matches!(command, DeleteGroup(_) | DropDead(_) | JoinGroup(_) | RequeueDead(_))
+        || matches!(command, RetryRecords(_) | SettleRecords(_) | SkipRecords(_))
+}
+
+/// Whether a command creates its consumer group, and so its topic, if that is missing.
+fn may_create(command: &ConsumerCommand) -> bool {
+    use ConsumerCommand::{CreateGroup, CreateWithPolicy, JoinGroup};
+    matches!(command, CreateGroup(_) | CreateWithPolicy(_) | JoinGroup(_))
+}
+
+fn encode(response: Result<Bytes, consumers::Refusal>) -> Bytes {
+    response.unwrap_or_else(|refusal| AsGroupRefusal::encode(&refusal))
 }

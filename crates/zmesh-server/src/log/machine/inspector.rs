@@ -1,22 +1,15 @@
-//! Which rights the commands and queries of the log need, and its filtered lists of topics.
+//! Which rights each command and query of the log needs.
 //!
 //! Pure. Invariant: bytes are decoded as the state machine decodes them, and denied if that fails.
 
 use bytes::Bytes;
-use zmesh_node::log::consumers::GroupCommand;
+use zmesh_protocol::access::Denied;
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage};
-use zmesh_protocol::access::{Denied, Ranges};
 
-use super::{LogMachine, page};
-use crate::log::command::Command;
-use crate::log::command::answer::Answer;
-use crate::log::command::query::{PAGE_ROWS_MAX, Query};
-use crate::log::command::refusal::Refusal;
-use crate::log::control::{Action, Control};
-use crate::log::copy::{Copy, MARK};
+use crate::log::consumers::table::ConsumerCommand;
+use crate::log::control::{Action, Control, MARK};
 use crate::log::position::HOLD;
-use crate::log::relayed::{RelayCommand, RelayQuery};
-use crate::log::schedule::{ScheduleCommand, ScheduleQuery};
+use crate::log::table::{self, LogCommand, LogQuery};
 use crate::replica::{Checked, FEATURE_LEVEL, Inspection, Inspector};
 use crate::restriction::{self, Restriction};
 
@@ -28,137 +21,126 @@ pub(super) struct LogInspector;
 
 impl Inspector for LogInspector {
     fn command(&self, inspection: &mut Inspection<'_>, bytes: &Bytes) -> Checked {
-        let checked = if let Some(command) = RelayCommand::peek(bytes) {
-            if let RelayCommand::Append(relayed) = &command {
-                inspection.require(Append, &relayed.append.topic)?;
-            }
-            inspection.require_administrator(Append, "the records of the outbox")
-        } else if let Some(command) = ScheduleCommand::peek(bytes) {
-            match command {
-                ScheduleCommand::Add { topic, .. }
-                | ScheduleCommand::Cancel { topic, mirror: 0, .. } => {
-                    inspection.require(Append, &topic)
-                }
-                ScheduleCommand::Cancel { topic, .. } | ScheduleCommand::Copy { topic, .. } => {
-                    require_all(inspection, &topic)
-                }
-            }
-        } else if let Some(copy) = Copy::peek(bytes) {
-            require_all(inspection, &copy.topic)
-        } else if let Some(Control { topic, action, .. }) = Control::peek(bytes) {
-            let others = match action {
-                Action::Begin { aside, .. } => Vec::from_iter(aside),
-                Action::Restore { from, aside } => vec![from, aside],
-                Action::Advance { .. }
-                | Action::Cursors { .. }
-                | Action::Group(_)
-                | Action::Place(_)
-                | Action::Promote { .. } => Vec::new(),
-            };
-            [topic].iter().chain(&others).try_for_each(|topic| require_all(inspection, topic))
-        } else {
-            match Command::decode_with_id(bytes, FEATURE_LEVEL) {
-                Ok((command, _)) => check_command(inspection, command),
-                Err(_) => upkeep(inspection),
-            }
+        let checked = match LogCommand::parse(bytes, FEATURE_LEVEL, |_| true) {
+            Ok((command, _)) => check_command(inspection, &command),
+            Err(_) => upkeep(inspection),
         };
         checked.map(|()| None)
     }
 
     fn query(&self, inspection: &mut Inspection<'_>, bytes: &Bytes) -> Checked {
-        let checked = if let Some(query) = RelayQuery::peek(bytes) {
-            match query {
-                RelayQuery::Exists { topic, .. } | RelayQuery::GroupId { topic, .. } => {
-                    inspection.require(Consume, &topic)
-                }
-                RelayQuery::Cut { topic, .. } | RelayQuery::Inspect { topic, .. } => {
-                    require_any(inspection, &topic)
-                }
-                RelayQuery::Offset { topic, .. } => inspection.require(Append, &topic),
+        let Ok(query) = LogQuery::parse(bytes) else { return upkeep(inspection).map(|()| None) };
+        let checked = match query {
+            LogQuery::CountScheduled(_) | LogQuery::ListTopics(_) => {
+                return Ok(Some(filtered(inspection, bytes)));
             }
-        } else if let Some(query) = ScheduleQuery::peek(bytes) {
-            match query {
-                ScheduleQuery::Counts { .. } => return Ok(Some(filtered(inspection, bytes))),
-                ScheduleQuery::Due { .. } => upkeep(inspection),
-                ScheduleQuery::List { topic, with_records, .. } => {
-                    if with_records {
-                        inspection.require(Consume, &topic)
-                    } else {
-                        require_any(inspection, &topic)
-                    }
-                }
+            LogQuery::FindGroup(it) => inspection.require(Consume, &it.topic),
+            LogQuery::FindOffset(it) => inspection.require(Consume, &it.topic),
+            LogQuery::FindRelayed(it) => inspection.require(Append, &it.topic),
+            LogQuery::GetCursor(it) => inspection.require(Consume, &it.topic),
+            LogQuery::GetIntake(it) => require_any(inspection, &it.topic),
+            LogQuery::GetIntakeAt(it) => require_any(inspection, &it.topic),
+            LogQuery::GetLineage(it) => inspection.require(Consume, &it.topic),
+            LogQuery::GetTopic(it) => require_any(inspection, &it.topic),
+            LogQuery::ListCursors(it) => inspection.require(Consume, &it.topic),
+            LogQuery::ListScheduled(it) if it.with_records => {
+                inspection.require(Consume, &it.topic)
             }
-        } else {
-            match Query::decode_with_headers(bytes).map(|(query, _)| query) {
-                Ok(
-                    Query::Cursor { topic, .. }
-                    | Query::Cursors { topic, .. }
-                    | Query::Find { topic, .. }
-                    | Query::Group { topic, .. },
-                ) => inspection.require(Consume, &topic),
-                Ok(Query::Read(read)) => inspection.require(Consume, &read.topic),
-                Ok(Query::Topic { topic }) => require_any(inspection, &topic),
-                Ok(Query::Topics { .. }) => return Ok(Some(filtered(inspection, bytes))),
-                Ok(Query::Dirty { .. } | Query::Spare { .. } | Query::Sweep { .. }) | Err(_) => {
-                    upkeep(inspection)
-                }
-            }
+            LogQuery::ListScheduled(it) => require_any(inspection, &it.topic),
+            LogQuery::QueryGroups(it) => inspection.require(Consume, &it.topic),
+            LogQuery::ReadRecords(it) => inspection.require(Consume, &it.read.topic),
+            LogQuery::ListPermitted(_)
+            | LogQuery::NextDirty(_)
+            | LogQuery::NextIndexPages(_)
+            | LogQuery::NextKeyScan(_)
+            | LogQuery::NextRelease(_)
+            | LogQuery::NextRelocation(_)
+            | LogQuery::NextSweep(_) => upkeep(inspection),
         };
         checked.map(|()| None)
     }
 }
 
-impl LogMachine {
-    /// Answers a query that lists topics, with only those in `listed`.
-    pub(super) fn list_only(&self, listed: &Ranges, query: &Bytes) -> Answer {
-        if let Some(ScheduleQuery::Counts { after }) = ScheduleQuery::peek(query) {
-            let (cursors, more) = page(&self.topics, &[], &after, PAGE_ROWS_MAX, |name, topic| {
-                Some(topic.schedule.count()).filter(|count| *count > 0 && listed.contains(name))
-            });
-            return Answer::Cursors { cursors, more };
+fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Result<(), Denied> {
+    match command {
+        LogCommand::AcknowledgeJobs(_) => relay(inspection),
+        LogCommand::Append(it) => inspection.require(Append, &it.topic),
+        LogCommand::CancelScheduled(it) if it.mirror == 0 => inspection.require(Append, &it.topic),
+        LogCommand::CancelScheduled(it) => require_all(inspection, &it.topic),
+        LogCommand::ChangeGroups(it) => check_group_command(inspection, &it.topic, &it.command),
+        // The mark of a mirror makes the topic read-only.
+        LogCommand::ClearCursor(table::ClearCursor { topic, cursor })
+        | LogCommand::SetCursor(table::SetCursor { topic, cursor, .. }) => {
+            let is_mark = **cursor == MARK || **cursor == HOLD;
+            inspection.require(if is_mark { Manage } else { Consume }, topic)
         }
-        let Ok(Query::Topics { prefix, after, limit }) = Query::decode(query) else {
-            return Answer::Refused(Refusal::Invalid);
-        };
-        let (topics, more) = page(&self.topics, &prefix, &after, limit, |name, topic| {
-            listed.contains(name).then(|| topic.view())
-        });
-        Answer::Topics { topics, more }
+        LogCommand::ConfigureTopic(it) => inspection.require(Manage, &it.topic),
+        LogCommand::ControlMirror(it) => check_control(inspection, it),
+        LogCommand::CopyRecords(it) => require_all(inspection, &it.topic),
+        LogCommand::CopyScheduled(it) => require_all(inspection, &it.topic),
+        LogCommand::CreateTopic(it) => inspection.require(Manage, &it.topic),
+        LogCommand::DeleteTopic(it) => inspection.require(Manage, &it.topic),
+        LogCommand::RelayedAppend(it) => {
+            inspection.require(Append, &it.append.topic).and_then(|()| relay(inspection))
+        }
+        LogCommand::ScheduleRecords(it) => inspection.require(Append, &it.topic),
+        LogCommand::TrimTopic(it) => inspection.require(Manage, &it.topic),
+        LogCommand::AdvanceAge(_)
+        | LogCommand::CompactTopic(_)
+        | LogCommand::LearnKeys(_)
+        | LogCommand::MoveIndexPage(_)
+        | LogCommand::ReleaseScheduled(_)
+        | LogCommand::RelocateRecords(_) => upkeep(inspection),
     }
 }
 
-fn check_command(inspection: &mut Inspection<'_>, command: Command) -> Result<(), Denied> {
-    let (verb, topic) = match command {
-        Command::Append(append) => (Append, append.topic),
-        Command::Carry(_) | Command::Clock { .. } | Command::Compact(_) => {
-            return upkeep(inspection);
-        }
-        // The mark of a mirror makes the topic read-only.
-        Command::ClearCursor { topic, cursor } | Command::SetCursor { topic, cursor, .. } => {
-            (if cursor == MARK || cursor == HOLD { Manage } else { Consume }, topic)
-        }
-        Command::Configure { topic, .. }
-        | Command::Create { topic, .. }
-        | Command::Delete { topic }
-        | Command::Trim { topic, .. } => (Manage, topic),
-        Command::Group { topic, command } => match GroupCommand::decode(&command) {
-            Ok(GroupCommand::Delete { .. }) => (Manage, topic),
-            Ok(GroupCommand::Tick { .. }) => return upkeep(inspection),
-            // The others create a consumer group with a policy, retry or skip, or are refused.
-            Err(_)
-            | Ok(
-                GroupCommand::Create { .. }
-                | GroupCommand::Drop { .. }
-                | GroupCommand::Fetch { .. }
-                | GroupCommand::Join { .. }
-                | GroupCommand::KeepAlive { .. }
-                | GroupCommand::Leave { .. }
-                | GroupCommand::Requeue { .. }
-                | GroupCommand::Settle { .. },
-            ) => (Consume, topic),
-        },
+fn check_group_command(
+    inspection: &mut Inspection<'_>,
+    topic: &[u8],
+    bytes: &Bytes,
+) -> Result<(), Denied> {
+    match ConsumerCommand::parse(bytes, |_| true) {
+        Ok(ConsumerCommand::DeleteGroup(_)) => inspection.require(Manage, topic),
+        Ok(ConsumerCommand::TurnWheel(_)) => upkeep(inspection),
+        // The state machine refuses an invalid command with the reason.
+        Err(_)
+        | Ok(
+            ConsumerCommand::CreateGroup(_)
+            | ConsumerCommand::CreateWithPolicy(_)
+            | ConsumerCommand::DropDead(_)
+            | ConsumerCommand::FetchRecords(_)
+            | ConsumerCommand::JoinGroup(_)
+            | ConsumerCommand::KeepMember(_)
+            | ConsumerCommand::LeaveGroup(_)
+            | ConsumerCommand::RequeueDead(_)
+            | ConsumerCommand::RetryRecords(_)
+            | ConsumerCommand::SettleRecords(_)
+            | ConsumerCommand::SkipRecords(_),
+        ) => inspection.require(Consume, topic),
+    }
+}
+
+fn check_control(
+    inspection: &mut Inspection<'_>,
+    command: &table::ControlMirror,
+) -> Result<(), Denied> {
+    let Some(Control { topic, action, .. }) = Control::of(command) else {
+        return upkeep(inspection);
     };
-    inspection.require(verb, &topic)
+    let others = match action {
+        Action::Begin { aside, .. } => Vec::from_iter(aside),
+        Action::Restore { from, aside } => vec![from, aside],
+        Action::Advance { .. }
+        | Action::Cursors { .. }
+        | Action::Group(_)
+        | Action::Place(_)
+        | Action::Promote { .. } => Vec::new(),
+    };
+    [topic].iter().chain(&others).try_for_each(|topic| require_all(inspection, topic))
+}
+
+fn relay(inspection: &Inspection<'_>) -> Result<(), Denied> {
+    inspection.require_administrator(Append, "the records of the outbox")
 }
 
 fn require_all(inspection: &mut Inspection<'_>, topic: &[u8]) -> Result<(), Denied> {

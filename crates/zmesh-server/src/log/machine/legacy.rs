@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use super::LogMachine;
 use crate::log::command::Command;
-use crate::log::command::answer::Answer;
 use crate::log::consumers::{AlarmChange, GroupAlarm};
 use crate::replica::{Alarm, Effects};
 
@@ -18,13 +17,12 @@ pub(super) const CLOCK_TIMER: u64 = 0;
 
 impl LogMachine {
     /// Applies the command of the age alarm, unless age has advanced since the alarm was set.
-    pub(super) fn age_on_alarm(&mut self, seen: u32, step: u32, effects: &mut Effects) -> Answer {
+    pub(super) fn age_on_alarm(&mut self, seen: u32, step: u32, effects: &mut Effects) {
         match (self.has_clock(), seen == self.clock) {
             (true, _) => {}
             (false, true) => self.age_by(step, effects),
             (false, false) => self.restart_age_step(effects),
         }
-        Answer::Done
     }
 
     fn age_alarm(&self) -> Option<Alarm> {

@@ -11,48 +11,48 @@ use zmesh_base::feature::Feature;
 use super::TOPIC_CURSORS_MAX;
 use super::legacy::wrap_timer;
 use super::topic::{Copied, Topic};
-use super::{CONSUMER_GROUPS_MAX, CURSORS_MAX, Changed, LogMachine, TOPICS_MAX};
-use crate::log::command::answer::Answer;
+use super::{CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPICS_MAX};
+use crate::log::command::Expected;
+use crate::log::command::answer::{Answer, AppendedRange};
 use crate::log::command::refusal::Refusal;
-use crate::log::command::{Command, Expected};
-use crate::log::control::{Action, Control, GUARDED};
-use crate::log::copy::{Copy, MARK};
+use crate::log::control::{Action, Control, GUARDED, MARK};
 use crate::log::options::TopicOptions;
 use crate::log::position::GroupPosition;
 use crate::log::record;
 use crate::log::schedule::pending::Schedule;
+use crate::log::table::{ControlMirror, CopyRecords};
 use crate::replica::Effects;
 
 impl LogMachine {
-    /// Rejects an ordinary command that would add records to a mirror or take them from it.
-    pub(super) fn check_mirror(&self, command: &Command, level: u32) -> Result<(), Refusal> {
-        let Some(topic) = command.topic().and_then(|name| self.topics.get(name)) else {
-            return Ok(());
-        };
-        let is_guarded = || {
-            Feature::MirrorPromotion.is_enabled_at(level)
-                && topic.cursors.get(MARK) == Some(&GUARDED)
-        };
-        let is_refused = match command {
-            Command::Append(_) => Feature::Mirrors.is_enabled_at(level) && topic.is_mirror(),
-            Command::Configure { options, .. } => {
-                is_guarded() && !retains_as_much(options, &topic.options)
-            }
-            Command::Delete { .. } | Command::Trim { .. } => is_guarded(),
-            Command::Carry(_)
-            | Command::ClearCursor { .. }
-            | Command::Clock { .. }
-            | Command::Compact(_)
-            | Command::Create { .. }
-            | Command::Group { .. }
-            | Command::SetCursor { .. } => false,
-        };
+    /// Rejects an ordinary append to a mirror.
+    pub(super) fn check_writable(&self, name: &Bytes, level: u32) -> Result<(), Refusal> {
+        let is_refused = Feature::Mirrors.is_enabled_at(level)
+            && self.topics.get(name).is_some_and(|topic| topic.is_mirror());
+        if is_refused { Err(Refusal::Mirror) } else { Ok(()) }
+    }
+
+    /// Rejects an ordinary command that would take records from a guarded mirror: outright, or by
+    /// giving it these options.
+    pub(super) fn check_retention(
+        &self,
+        name: &Bytes,
+        options: Option<&TopicOptions>,
+        level: u32,
+    ) -> Result<(), Refusal> {
+        let Some(topic) = self.topics.get(name) else { return Ok(()) };
+        let is_refused = Feature::MirrorPromotion.is_enabled_at(level)
+            && topic.cursors.get(MARK) == Some(&GUARDED)
+            && options.is_none_or(|options| !retains_as_much(options, &topic.options));
         if is_refused { Err(Refusal::Mirror) } else { Ok(()) }
     }
 
     /// Appends records from another cluster, preserving their offsets.
-    pub(super) fn copy(&mut self, index: u64, copy: &Copy) -> Changed {
-        let Copy { topic: name, id, next, batches } = copy;
+    pub(super) fn copy(
+        &mut self,
+        index: u64,
+        copy: &CopyRecords,
+    ) -> Result<AppendedRange, Refusal> {
+        let CopyRecords { topic: name, id, next, batches } = copy;
         let current = self.mirror(name, *id)?.end();
         if current != *next {
             return Err(Refusal::OffsetMismatch { current });
@@ -66,21 +66,21 @@ impl LogMachine {
             topic.next
         })?;
         self.forget_delivered(name, batches);
-        Ok(Answer::Appended { id: *id, first: copy.next, next })
+        Ok(AppendedRange { id: *id, first: copy.next, next })
     }
 
     pub(super) fn control(
         &mut self,
         index: u64,
-        control: Control,
+        command: &ControlMirror,
         effects: &mut Effects,
-    ) -> Changed {
-        let Control { topic: name, id, action } = control;
+    ) -> Result<Answer, Refusal> {
+        let Control { topic: name, id, action } = Control::of(command).ok_or(Refusal::Invalid)?;
         match action {
             Action::Advance { first, next } => {
                 self.mirror(&name, id)?;
                 self.with(&name, |topic| topic.skip_to(first.max(next)))?;
-                self.trim(&name, first, effects)
+                self.trim(&name, first, effects).map(Answer::Offset)
             }
             Action::Begin { aside, options } => {
                 self.check_begin(&name, id, aside.as_ref())?;
@@ -168,15 +168,15 @@ impl LogMachine {
         name: &Bytes,
         options: TopicOptions,
         effects: &mut Effects,
-    ) -> Changed {
+    ) -> Result<Answer, Refusal> {
         match self.topics.get(name) {
-            None => self.create(index, name, options, effects)?,
+            None => _ = self.create(index, name, options, effects)?,
             // A consumer that joins creates a missing topic with the defaults, which nobody chose.
             Some(topic) if topic.options == TopicOptions::default() => {
-                self.configure(name, options, effects)?
+                self.configure(name, options, effects)?;
             }
-            Some(_) => Answer::Done,
-        };
+            Some(_) => {}
+        }
         // The source's ids may be lower than those that the topic has had.
         self.with_schedule(name, |schedule| *schedule = Schedule::default())?;
         self.set_cursor(name, &Bytes::from_static(MARK), Expected::Any, GUARDED)?;
@@ -215,7 +215,7 @@ impl LogMachine {
         let Copied { cursors: mut gone, groups: mut gone_groups } =
             self.topics.get(name).ok_or(Refusal::TopicUnknown)?.copied.clone();
         cursors.iter().for_each(|(cursor, _)| _ = gone.remove(cursor));
-        gone.iter().try_for_each(|cursor| self.clear_cursor(name, cursor).map(drop))?;
+        gone.iter().try_for_each(|cursor| self.clear_cursor(name, cursor))?;
         groups.iter().for_each(|group| _ = gone_groups.remove(group));
         self.consumer_groups -= gone_groups.len();
         self.with(name, |topic| {
@@ -237,7 +237,12 @@ impl LogMachine {
     }
 
     /// Answers with 1 if the consumer group was not set, because it is local or over the limit.
-    fn copy_group(&mut self, index: u64, name: &Bytes, position: &GroupPosition) -> Changed {
+    fn copy_group(
+        &mut self,
+        index: u64,
+        name: &Bytes,
+        position: &GroupPosition,
+    ) -> Result<Answer, Refusal> {
         let is_full = self.consumer_groups >= CONSUMER_GROUPS_MAX;
         let is_held = self.is_held(name);
         let (is_new, is_set) = self.with(name, |topic| {

@@ -1,27 +1,26 @@
 //! One part of a relocation command: the records of one index point.
 //!
-//! ```text
-//! part      topic | id u64 | index u64 | bytes u32 | batch...
-//! ```
-//!
-//! `index` is the entry that previously held the point. Pure; decoding never panics and copies
-//! nothing.
+//! Pure; decoding never panics and copies nothing.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::topic::Topic;
+use crate::codec::{Value, Wire};
 use crate::log::batch::Batch;
 use crate::log::index::points::{self, Point};
-use crate::log::name::take_name;
+use crate::log::{InvalidCommand, ValidName};
 
 /// The records of one index point.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand)]
 pub(crate) struct Part {
+    #[wire(with = ValidName)]
     pub(crate) topic: Bytes,
     /// The topic's id.
     pub(crate) id: u64,
     /// The point's previous log index.
     pub(crate) index: u64,
+    #[wire(with = Value)]
     pub(crate) batches: Bytes,
 }
 
@@ -33,11 +32,7 @@ impl Part {
 
     /// Decodes the next part, or returns `None` if there is no valid one.
     pub(crate) fn take(input: &mut Bytes) -> Option<Self> {
-        let topic = take_name(input)?;
-        let (id, index) = (input.try_get_u64_le().ok()?, input.try_get_u64_le().ok()?);
-        let bytes = usize::try_from(input.try_get_u32_le().ok()?).ok()?;
-        let is_there = bytes <= input.remaining();
-        is_there.then(|| Self { topic, id, index, batches: input.split_to(bytes) })
+        Self::read(input).ok()
     }
 
     /// Returns the batches if they match `point`, whose records end at offset `end` (exclusive). A

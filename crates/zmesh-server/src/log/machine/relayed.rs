@@ -21,12 +21,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{LogMachine, TOPICS_MAX};
 use crate::codec::{Malformed, Reader, Writer};
-use crate::log::command::Command;
-use crate::log::command::answer::Answer;
+use crate::log::command::answer::AppendedRange;
 use crate::log::command::refusal::Refusal;
-use crate::log::relayed::{
-    Intake, Lineage, RelayCommand, RelayQuery, RelayedAppend, Reply, Run, name, sequence,
-};
+use crate::log::relayed::{Intake, Lineage, ProcessedJobs, RelayedOffset, Run, name, sequence};
+use crate::log::table::{FindGroup, FindRelayed, RelayedAppend};
 use crate::mutant::log_appends_duplicates;
 use crate::replica::Effects;
 
@@ -66,40 +64,13 @@ struct Placed {
 }
 
 impl LogMachine {
-    pub(super) fn apply_relayed(
-        &mut self,
-        index: u64,
-        command: RelayCommand,
-        effects: &mut Effects,
-    ) -> Bytes {
-        let reply = match command {
-            RelayCommand::Append(append) => self.append_relayed(index, append, effects),
-            RelayCommand::Ack { topic, group, id, records } => {
-                self.acknowledge(index, &topic, (&group, id), &records, effects).map(Reply::Settled)
-            }
-            RelayCommand::Recovered => Ok(Reply::Number(self.begin_epoch())),
-        };
-        reply.map_or_else(|refusal| Answer::Refused(refusal).encode(), |reply| reply.encode())
+    pub(super) fn find_relayed(&self, query: &FindRelayed) -> RelayedOffset {
+        self.relayed.offset(&query.topic, query.source, query.revision)
     }
 
-    pub(super) fn answer_relayed(&self, query: &RelayQuery) -> Reply {
-        match query {
-            RelayQuery::Inspect { topic, source } => Reply::Intake(self.intake(topic, *source)),
-            RelayQuery::Offset { topic, source, revision } => {
-                self.relayed.offset(topic, *source, *revision)
-            }
-            RelayQuery::GroupId { topic, group } => {
-                self.lineage(topic, group).map_or(Reply::Unknown, Reply::Lineage)
-            }
-            RelayQuery::Cut { topic, source, revision } => {
-                self.intake_at(topic, *source, *revision).map_or(Reply::Unknown, Reply::Intake)
-            }
-            RelayQuery::Exists { topic, group, id } => {
-                let mut topics = self.topics.get(topic).into_iter().chain(self.topics.values());
-                let exists = topics.any(|topic| topic.groups.id(group) == Some(*id));
-                if exists { Reply::Number(*id) } else { Reply::Unknown }
-            }
-        }
+    pub(super) fn find_group(&self, query: &FindGroup) -> Option<u64> {
+        let mut topics = self.topics.get(&*query.topic).into_iter().chain(self.topics.values());
+        topics.any(|topic| topic.groups.id(&query.group) == Some(query.id)).then_some(query.id)
     }
 
     pub(super) fn lineage(&self, topic: &Bytes, group: &str) -> Option<Lineage> {
@@ -113,7 +84,7 @@ impl LogMachine {
     }
 
     /// Notes where the records of each consumer group end, and returns the new epoch.
-    fn begin_epoch(&mut self) -> u64 {
+    pub(super) fn begin_epoch(&mut self) -> u64 {
         let mut earlier = std::mem::take(&mut self.relayed.ends);
         for topic in self.topics.values() {
             for id in topic.groups.ids() {
@@ -126,8 +97,8 @@ impl LogMachine {
         self.relayed.epoch
     }
 
-    /// Answers [`RelayQuery::Cut`].
-    fn intake_at(&self, name: &Bytes, source: u64, revision: u64) -> Option<Intake> {
+    /// The intake as of before the first append that has an entry after `revision`.
+    pub(super) fn intake_at(&self, name: &Bytes, source: u64, revision: u64) -> Option<Intake> {
         let (mut intake, last) = (self.intake(name, source), sequence(revision, u64::MAX));
         if let Some(view) = intake.view.as_mut().filter(|_| intake.through > last) {
             let is_first_later = |it: &&Arc<Placed>| {
@@ -140,64 +111,54 @@ impl LogMachine {
         Some(intake)
     }
 
-    fn intake(&self, name: &Bytes, source: u64) -> Intake {
+    pub(super) fn intake(&self, name: &Bytes, source: u64) -> Intake {
         let is_mirror = self.topics.get(name).is_some_and(|topic| topic.is_mirror());
         Intake { through: self.relayed.through(name, source), is_mirror, view: self.topic(name) }
     }
 
-    fn append_relayed(
+    pub(super) fn append_relayed(
         &mut self,
         index: u64,
         RelayedAppend { source, first, last, transactions, append }: RelayedAppend,
-        effects: &mut Effects,
-    ) -> Result<Reply, Refusal> {
+        level: u32,
+    ) -> Result<Intake, Refusal> {
         // A copy, because the slice would keep the whole frame in memory.
         let topic = Bytes::copy_from_slice(&append.topic);
         let before = self.relayed.through(&topic, source);
         if first > before || log_appends_duplicates::is_planted() {
             self.skip_append(&append);
-            if let Answer::Appended { id: topic_id, first, .. } =
-                self.change(index, Command::Append(append), effects)?
-            {
-                let place = |(revision, skip): (u64, u64)| (revision, first.saturating_add(skip));
-                let offsets = transactions.into_iter().map(place).collect();
-                self.relayed.mark(&topic, source, last);
-                self.relayed.place(Placed {
-                    topic: topic.clone(),
-                    topic_id,
-                    source,
-                    before,
-                    first,
-                    offsets,
-                });
-            }
+            let AppendedRange { id: topic_id, first, .. } = self.append(index, append, level)?;
+            let place = |(revision, skip): (u64, u64)| (revision, first.saturating_add(skip));
+            let offsets = transactions.into_iter().map(place).collect();
+            self.relayed.mark(&topic, source, last);
+            let topic = topic.clone();
+            self.relayed.place(Placed { topic, topic_id, source, before, first, offsets });
             if self.relayed.marks.len() > MARKS_MAX {
                 self.relayed.marks.retain(|name, _| self.topics.contains_key(name));
             }
         }
-        Ok(Reply::Intake(self.intake(&topic, source)))
+        Ok(self.intake(&topic, source))
     }
 
     /// Acknowledges records in the consumer group with this name and id, if it still exists.
-    fn acknowledge(
+    pub(super) fn acknowledge(
         &mut self,
         index: u64,
-        name: &Bytes,
-        (group, id): (&str, u64),
-        records: &[(u64, u64)],
+        jobs: &ProcessedJobs,
         effects: &mut Effects,
     ) -> Result<Vec<Run>, Refusal> {
-        let Some(lineage) = self.lineage(name, group).filter(|it| it.id == id) else {
+        let ProcessedJobs { topic: name, group, id, records } = jobs;
+        let Some(lineage) = self.lineage(name, group).filter(|it| it.id == *id) else {
             return Ok(Vec::new());
         };
         // A recovery has lost the others, and their offsets belong to new records.
         let surviving = records.iter().filter(|(epoch, offset)| lineage.epoch(*offset) == *epoch);
         let offsets = &Vec::from_iter(surviving.map(|(_, offset)| *offset));
-        let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
+        let topic = self.existing(name)?;
         for command in topic.groups.acknowledgements(group, offsets) {
             self.group(index, name, &command.encode(), effects)?;
         }
-        let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
+        let topic = self.existing(name)?;
         let ranges = topic.groups.settled_around(group, offsets);
         Ok(ranges.into_iter().flat_map(|range| lineage.runs(range)).collect())
     }
@@ -209,18 +170,18 @@ impl Relayed {
         mark.map_or(0, |mark| mark.1)
     }
 
-    fn offset(&self, topic: &Bytes, source: u64, revision: u64) -> Reply {
+    fn offset(&self, topic: &Bytes, source: u64, revision: u64) -> RelayedOffset {
         let find = |placed: &Arc<Placed>| {
             let offsets =
                 (placed.source == source && placed.topic == topic).then_some(&placed.offsets)?;
             let at = offsets.binary_search_by_key(&revision, |it| it.0).ok()?;
-            Some(Reply::Number(offsets[at].1))
+            Some(RelayedOffset::At(offsets[at].1))
         };
         // A transaction's records precede the feed's records of the same revision.
         if self.through(topic, source) < sequence(revision, 0) {
-            Reply::Pending
+            RelayedOffset::Pending
         } else {
-            self.recent.iter().rev().find_map(find).unwrap_or(Reply::Unknown)
+            self.recent.iter().rev().find_map(find).unwrap_or(RelayedOffset::Unknown)
         }
     }
 

@@ -6,21 +6,16 @@
 //! retained data, the oldest records are rewritten at its end: the same batches at the same
 //! offsets, verified against the checksums in the topic's index. This is invisible to readers.
 //!
-//! ```text
-//! carry     part...                                     follows the command number
-//! part      topic | id u64 | index u64 | bytes u32 | batch...
-//! ```
-//!
-//! Each part holds the records of one index point, previously stored in entry `index`. A part with
-//! the index 0 holds [scheduled records](release) instead. Numbers are little endian; batches are
-//! encoded as in responses. Pure; decoding never panics and copies nothing.
+//! The command is a sequence of [parts](Part). One with the index 0 holds [scheduled
+//! records](release) instead. Pure.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
+use super::part::Part;
 use super::scan::Scan;
 use super::topic::Topic;
+use crate::codec::Wire;
 use crate::log::command::refusal::Refusal;
-use crate::log::name::put_name;
 use crate::log::schedule::payloads::Payloads;
 use crate::log::schedule::pending::Pending;
 use crate::log::schedule::release;
@@ -104,11 +99,8 @@ impl<'a> Relocation<'a> {
             if self.is_full {
                 break;
             }
-            put_name(&mut self.out, name);
-            self.out.put_u64_le(topic.id);
-            self.out.put_u64_le(point.index);
-            self.out.put_u32_le(u32::try_from(batches.len()).map_err(|_| Refusal::Damaged)?);
-            self.out.put_slice(&batches);
+            let (id, index, batches) = (topic.id, point.index, batches.freeze());
+            Part { topic: name.clone(), id, index, batches }.write(&mut self.out);
             self.parts += 1;
         }
         Ok(())

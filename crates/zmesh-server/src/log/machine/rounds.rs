@@ -6,8 +6,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::LogMachine;
 use super::rewrite::Relocation;
-use super::{Changed, LogMachine};
+use crate::codec::Wire;
 use crate::log::command::answer::{Answer, Dirty};
 use crate::log::command::refusal::Refusal;
 use crate::log::compaction::Compact;
@@ -15,8 +16,13 @@ use crate::replica::AppliedLog;
 
 impl LogMachine {
     /// Starts a compaction round or applies one of its steps.
-    pub(super) fn compact(&mut self, index: u64, step: Bytes, level: u32) -> Changed {
-        let step = Compact::take(step).ok_or(Refusal::Invalid)?;
+    pub(super) fn compact(
+        &mut self,
+        index: u64,
+        step: Bytes,
+        level: u32,
+    ) -> Result<Answer, Refusal> {
+        let step = Compact::from_bytes(step).map_err(|_| Refusal::Invalid)?;
         self.topics.get(&step.topic).filter(|it| it.id == step.id).ok_or(Refusal::TopicUnknown)?;
         let done = self.with(&step.topic, |topic| match step.round {
             0 => topic.begin_round(index, step.until).map(Answer::Offset),
@@ -39,7 +45,7 @@ impl LogMachine {
         id: u64,
         until: u64,
         past: &dyn AppliedLog,
-    ) -> Changed {
+    ) -> Result<Bytes, Refusal> {
         let topic = self.topics.get(name).filter(|topic| topic.id == id);
         let (topic, mut carry) = (topic.ok_or(Refusal::TopicUnknown)?, Relocation::new(past));
         match until {
@@ -47,6 +53,6 @@ impl LogMachine {
             0 => carry.add(name, topic)?,
             until => carry.add_until(name, topic, until)?,
         }
-        Ok(Answer::Spare(carry.finish()))
+        Ok(carry.finish())
     }
 }

@@ -20,8 +20,8 @@ use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
 use crate::log::compaction::Moved;
 use crate::log::index::points::Point;
-use crate::log::relayed::RelayedAppend;
 use crate::log::schedule::release;
+use crate::log::table::{RelayedAppend, peek};
 use crate::replica::{AppliedLog, AppliedLogError};
 
 /// Bytes per log read.
@@ -236,7 +236,7 @@ impl<'a> Scan<'a> {
             {
                 let Some((index, command)) = self.commands.pop_front() else { break };
                 self.begin = index + 1;
-                let relayed = || RelayedAppend::peek(&command).filter(|_| index == place.index);
+                let relayed = || peek::<RelayedAppend>(&command).filter(|_| index == place.index);
                 let append = Append::peek(&command).or_else(|| Some(relayed()?.append));
                 if index == place.index {
                     name = append.as_ref().map(|first| first.topic.clone());

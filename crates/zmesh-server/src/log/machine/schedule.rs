@@ -6,22 +6,24 @@
 mod delivery;
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::LogMachine;
 use super::timers::Timer;
+use super::{LogMachine, page};
 use crate::log::batch::Batch;
-use crate::log::command::answer::Answer;
+use crate::log::command::answer::NamedPage;
 use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::log::command::refusal::Refusal;
 use crate::log::options::TopicOptions;
 use crate::log::record::{self, WithHeaders};
 use crate::log::schedule::payloads::{self, Payloads};
 use crate::log::schedule::pending::{Pending, Schedule};
-use crate::log::schedule::{Added, Due, IDS_MAX, Listing, ScheduleCommand, ScheduleQuery, release};
+use crate::log::schedule::{Due, FirstScheduled, IDS_MAX, Listing};
+use crate::log::table::{
+    CancelScheduled, CopyScheduled, CountScheduled, ListScheduled, ScheduleRecords,
+};
 use crate::log::{SCHEDULE_DELAY_MAX, SCHEDULED_MAX};
 use crate::replica::AppliedLog;
 
@@ -71,42 +73,6 @@ impl Schedules {
 }
 
 impl LogMachine {
-    /// Applies `command` and returns the response, if it is about scheduled records. Such commands
-    /// are unknown until the first stamp, and so below their feature level.
-    pub(super) fn apply_to_schedule(&mut self, index: u64, command: &Bytes) -> Option<Bytes> {
-        if !self.has_clock() {
-            return None;
-        }
-        if command.starts_with(&[release::RELEASE]) {
-            return Some(self.release(index, command.slice(1..)).encode());
-        }
-        let number = |number| Answer::Offset(number).encode();
-        let response = match ScheduleCommand::peek(command)? {
-            ScheduleCommand::Add { topic, must_exist, due, count, records } => self
-                .schedule(index, (&topic, must_exist), due, (&records, count))
-                .map(Added::encode),
-            ScheduleCommand::Cancel { topic, mirror, ids } => {
-                self.cancel(&topic, mirror, &ids).map(number)
-            }
-            ScheduleCommand::Copy { topic, id, mirror_end, items } => {
-                self.copy_scheduled(index, (&topic, id), mirror_end, &items).map(number)
-            }
-        };
-        Some(response.unwrap_or_else(|refusal| Answer::Refused(refusal).encode()))
-    }
-
-    pub(super) fn query_schedule(&self, query: ScheduleQuery, past: &dyn AppliedLog) -> Bytes {
-        let response = match query {
-            ScheduleQuery::Counts { after } => Ok(self.scheduled_counts(&after).encode()),
-            ScheduleQuery::Due { turn } => self.next_release(turn, past).map(|it| it.encode()),
-            ScheduleQuery::List { topic, after, limit, with_records } => {
-                let past = with_records.then_some(past);
-                self.list_scheduled(&topic, after, limit, past).map(|listing| listing.encode())
-            }
-        };
-        response.unwrap_or_else(|refusal| Answer::Refused(refusal).encode())
-    }
-
     /// Derives a topic's timer, and whether it is among the due topics.
     pub(super) fn update_schedule_timer(&mut self, name: &Bytes) {
         // Use the stored name: `name` may be a slice that would keep a whole frame alive.
@@ -161,14 +127,13 @@ impl LogMachine {
         self.with_schedule(name, forget).ok();
     }
 
-    fn schedule(
+    pub(super) fn schedule(
         &mut self,
         index: u64,
-        (name, must_exist): (&Bytes, bool),
-        due: Due,
-        (records, count): (&Bytes, u32),
-    ) -> Result<Added, Refusal> {
-        let (options, next_id) = match self.topics.get(name) {
+        command: &ScheduleRecords,
+    ) -> Result<FirstScheduled, Refusal> {
+        let ScheduleRecords { topic: ref name, must_exist, due, count, ref records } = *command;
+        let (options, next_id) = match self.topics.get(&**name) {
             Some(topic) if topic.is_mirror() => return Err(Refusal::Mirror),
             Some(topic) => (topic.options, topic.schedule.next_id),
             None if must_exist => return Err(Refusal::TopicUnknown),
@@ -187,12 +152,12 @@ impl LogMachine {
             added.push((id, pending(record, id, due, index, from_end)?));
             from_end -= bytes;
         }
-        if !self.topics.contains_key(name) {
+        if !self.topics.contains_key(&**name) {
             self.insert(index, name, options)?;
         }
         self.push_scheduled(name, added)?;
         self.schedules.next_id = first + u64::from(count);
-        Ok(Added { id: first, due: due.saturating_sub(self.time.ahead) })
+        Ok(FirstScheduled { id: first, due: due.saturating_sub(self.time.ahead) })
     }
 
     /// Converts a due time to log time. A time in the past becomes the present.
@@ -210,10 +175,11 @@ impl LogMachine {
     }
 
     /// Returns how many of the records were pending.
-    fn cancel(&mut self, name: &Bytes, mirror: u64, ids: &[u64]) -> Result<u64, Refusal> {
+    pub(super) fn cancel(&mut self, command: &CancelScheduled) -> Result<u64, Refusal> {
+        let CancelScheduled { topic: ref name, mirror, ref ids } = *command;
         if mirror != 0 {
             self.mirror(name, mirror)?;
-        } else if self.topics.get(name).is_some_and(|topic| topic.is_mirror()) {
+        } else if self.topics.get(&**name).is_some_and(|topic| topic.is_mirror()) {
             return Err(Refusal::Mirror);
         }
         self.with_schedule(name, |schedule| {
@@ -224,13 +190,12 @@ impl LogMachine {
     }
 
     /// Returns how many of the records were skipped and are not pending.
-    fn copy_scheduled(
+    pub(super) fn copy_scheduled(
         &mut self,
         index: u64,
-        (name, id): (&Bytes, u64),
-        mirror_end: Option<u64>,
-        items: &[Batch],
+        command: &CopyScheduled,
     ) -> Result<u64, Refusal> {
+        let CopyScheduled { topic: ref name, id, mirror_end, ref items } = *command;
         let topic = self.identified(name, id)?;
         match (mirror_end, topic.is_mirror()) {
             (None, true) => return Err(Refusal::Mirror),
@@ -263,26 +228,26 @@ impl LogMachine {
         })
     }
 
-    fn scheduled_counts(&self, after: &Bytes) -> Answer {
-        let topics = self.topics.range::<Bytes, _>((Bound::Excluded(after), Bound::Unbounded));
-        let topics = topics.filter(|(_, topic)| topic.schedule.count() > 0);
-        let mut counts = topics.map(|(name, topic)| (name.clone(), topic.schedule.count()));
-        let cursors = counts.by_ref().take(PAGE_ROWS_MAX.into()).collect();
-        Answer::Cursors { cursors, more: counts.next().is_some() }
+    pub(super) fn count_scheduled(
+        &self,
+        query: &CountScheduled,
+        is_listed: impl Fn(&Bytes) -> bool,
+    ) -> NamedPage<u64> {
+        page(&self.topics, &[], &query.after, PAGE_ROWS_MAX, |name, topic| {
+            Some(topic.schedule.count()).filter(|count| *count > 0 && is_listed(name))
+        })
     }
 
-    /// Lists pending records, with their payloads if there is a log to read them from.
-    fn list_scheduled(
+    pub(super) fn list_scheduled(
         &self,
-        name: &Bytes,
-        after: u64,
-        limit: u32,
-        past: Option<&dyn AppliedLog>,
+        query: &ListScheduled,
+        past: &dyn AppliedLog,
     ) -> Result<Listing, Refusal> {
-        let topic = self.topics.get(name).ok_or(Refusal::TopicUnknown)?;
+        let ListScheduled { topic: ref name, after, limit, with_records } = *query;
+        let topic = self.existing(name)?;
         let (schedule, ahead) = (&topic.schedule, self.time.ahead);
         let records = schedule.after(after).copied().take(limit.min(IDS_MAX) as usize);
-        let items: Vec<Batch> = match past {
+        let items: Vec<Batch> = match with_records.then_some(past) {
             Some(past) => Payloads::new(past, ahead).read(records, LISTING_BYTES)?,
             None => records.map(|(id, pending)| payloads::item(id, &pending, ahead)).collect(),
         };

@@ -30,6 +30,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::topic::{SPAN_ENTRIES, Topic};
 use super::{CURSORS_MAX, LogMachine, STEP_MAX, TOPIC_CURSORS_MAX, TOPICS_MAX};
+use crate::codec::Wire;
 use crate::log::compaction::Round;
 use crate::log::consumers::Groups;
 use crate::log::index::extent::Extent;
@@ -62,7 +63,7 @@ pub(crate) fn write(machine: &LogMachine, out: &mut dyn Write) -> io::Result<()>
         out.write_all(&bytes)?;
         for point in topic.points.iter() {
             bytes.clear();
-            point.put(&mut bytes);
+            point.write(&mut bytes);
             out.write_all(&bytes)?;
         }
         if version == SECTIONS_VERSION {

@@ -3,8 +3,13 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use zmesh_base::feature::Feature;
+
 use super::*;
-use crate::log::{Batch, Page, Record};
+use crate::codec::Wire;
+use crate::log::control::{self, Control};
+use crate::log::table::CopyRecords;
+use crate::log::{Answer, Command, Query, Record, ValidName};
 use crate::protocol::headers::Headers;
 use crate::replica::{AppliedCommands, AppliedLogError, FEATURE_LEVEL, image_bytes};
 
@@ -129,6 +134,10 @@ fn append_records(topic: &str, timestamp: u64, records: &[Record]) -> Append {
 
 fn name(topic: &str) -> Bytes {
     Bytes::from(topic.to_owned())
+}
+
+fn valid(topic: &str) -> ValidName {
+    name(topic).try_into().unwrap()
 }
 
 /// The offsets and values of a page's records, starting at `from`.

@@ -15,7 +15,7 @@ use crate::log::batch::Batch;
 use crate::log::command::answer::{Dirty, TopicView};
 use crate::log::compaction::{Compact, Round, SOURCES_MAX, Source};
 use crate::log::consumers::{Bounds, Groups};
-use crate::log::copy;
+use crate::log::control::MARK;
 use crate::log::index::points::{POINT_BYTES, Point, Points, checksum};
 use crate::log::options::{Compaction, TopicOptions, seconds};
 use crate::log::schedule::pending::Schedule;
@@ -202,14 +202,14 @@ impl Topic {
     pub(crate) fn clear_cursor(&mut self, cursor: &[u8]) {
         self.cursors.remove(cursor);
         self.copied.cursors.remove(cursor);
-        if cursor == copy::MARK {
+        if cursor == MARK {
             self.copied = Copied::default();
         }
     }
 
     /// Whether the topic mirrors another cluster and so rejects ordinary appends.
     pub(crate) fn is_mirror(&self) -> bool {
-        self.cursors.contains_key(copy::MARK)
+        self.cursors.contains_key(MARK)
     }
 
     /// Closes the last point, because no point may span an append that was not applied.

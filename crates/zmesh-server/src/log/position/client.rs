@@ -1,10 +1,13 @@
 //! Shell: Reads the positions of a topic's consumer groups.
 
-use super::{GroupPosition, POSITION};
-use crate::log::command::answer::Answer;
-use crate::log::command::query::Query;
+use bytes::Bytes;
+use zmesh_node::log::consumers::table::NextPosition;
+
+use super::{AsPosition, GroupPosition};
+use crate::codec::{Encoding, Row};
 use crate::log::relayed::Lineage;
-use crate::log::{Error, Topic, decode_answer, unexpected_answer};
+use crate::log::table::QueryGroups;
+use crate::log::{Error, Topic, request};
 
 /// Returns `None` if the leader runs a release that does not report positions.
 pub(crate) async fn positions(
@@ -12,17 +15,18 @@ pub(crate) async fn positions(
 ) -> Result<Option<Vec<(Lineage, GroupPosition)>>, Error> {
     let mut all = Vec::<(Lineage, GroupPosition)>::new();
     loop {
-        let after = all.last().map_or("", |(_, position)| &position.name);
-        let query = [&[POSITION], after.as_bytes()].concat().into();
-        let query = Query::Group { topic: topic.name_bytes(), query }.encode()?;
-        let (node, answer) = decode_answer(topic.client().await?.query(query).await?)?;
-        let Answer::Group(response) = answer else { return Err(unexpected_answer(node)) };
-        let Some(mut input) = response.strip_prefix(&[POSITION]) else { return Ok(None) };
-        if input.is_empty() {
-            return Ok(Some(all));
+        let after = all.last().map(|(_, position)| position.name.clone()).unwrap_or_default();
+        let query = NextPosition { after: after.into() }.request().expect("the row has no check");
+        let query = QueryGroups { topic: topic.name_bytes().try_into()?, query }.request()?;
+        let answer = topic.client().await?.query(query).await?;
+        let decode = |bytes: &Bytes| match NextPosition::response(&QueryGroups::response(bytes)?) {
+            Some(position) => AsPosition::decode(position).ok().map(Some),
+            None => Some(None),
+        };
+        match request::decode(answer, decode)? {
+            Some(Some(position)) => all.push(position),
+            Some(None) => return Ok(Some(all)),
+            None => return Ok(None),
         }
-        let found =
-            Lineage::read(&mut input).and_then(|it| Ok((it, GroupPosition::read(&mut input)?)));
-        all.push(found.map_err(|_| unexpected_answer(node))?);
     }
 }

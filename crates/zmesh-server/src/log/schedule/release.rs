@@ -1,7 +1,6 @@
 //! The commands in which the leader repeats scheduled records: to append or to relocate them.
 //!
 //! ```text
-//! release   19 | part...
 //! part      topic | id u64 | 0 u64 | bytes u32 | item...
 //! ```
 //!
@@ -15,8 +14,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::log::batch::Batch;
 use crate::log::name::put_name;
 
-/// The command number.
-pub(crate) const RELEASE: u8 = 19;
 /// The index that marks a part with scheduled records.
 pub(crate) const SCHEDULED: u64 = 0;
 

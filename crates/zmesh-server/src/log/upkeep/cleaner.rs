@@ -11,6 +11,7 @@ use std::hash::BuildHasher;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::codec::Wire;
 use crate::log::batch::Batch;
 use crate::log::command::Command;
 use crate::log::command::answer::{Answer, Dirty, Page};
@@ -174,6 +175,6 @@ impl<S: BuildHasher> Cleaner<S> {
 
     fn compact(&self, round: u64, until: u64, sources: Vec<(u64, u32)>, batches: Bytes) -> Command {
         let (topic, id) = (self.dirty.topic.clone(), self.dirty.id);
-        Command::Compact(Compact { topic, id, round, until, sources, batches }.encode())
+        Command::Compact(Compact { topic, id, round, until, sources, batches }.to_bytes())
     }
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use zmesh_base::watch;
 
 use super::{TIMEOUT, upgrade};
+use crate::codec::Row;
 use crate::consensus::Role;
 use crate::log::command::answer::Answer;
 use crate::log::command::refusal::Refusal;
-use crate::log::schedule::ScheduleQuery;
+use crate::log::table::NextRelease;
 use crate::replica::{Leadership, ReplicaError, WeakReplica};
 
 /// How long one query waits for due records.
@@ -41,7 +42,7 @@ pub(super) async fn run(replica: WeakReplica, mut leadership: watch::Receiver<Le
 
 /// Waits for due records and appends some. Returns the refusal if they cannot be read.
 async fn release(replica: &WeakReplica, turn: u32) -> Result<Option<Refusal>, ReplicaError> {
-    let query = ScheduleQuery::Due { turn }.encode().expect("the query has no name");
+    let query = NextRelease { turn }.request().expect("the query has no name");
     match Answer::decode(&replica.wait(query, WAIT).await?.response) {
         Ok(Answer::Spare(command)) if command.is_empty() => {}
         Ok(Answer::Spare(command)) => {

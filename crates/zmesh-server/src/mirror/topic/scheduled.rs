@@ -8,7 +8,9 @@
 
 use std::collections::VecDeque;
 
-use crate::log::schedule::{IDS_MAX, Listing, ScheduleCommand};
+use crate::log::ScheduleCommand;
+use crate::log::schedule::{IDS_MAX, Listing};
+use crate::log::table::{CancelScheduled, CopyScheduled};
 use crate::log::{Error, Refusal, Topic};
 
 /// A state of a topic's schedule. It changes whenever a record is scheduled or cancelled.
@@ -90,10 +92,15 @@ impl Follower {
         let Listing { next_id, cancelled, more, items, .. } = page;
         self.copied = Some(items.last().map_or(copied, |last| last.base));
         if !items.is_empty() {
-            let (topic, id, mirror_end) = (target.0.name_bytes(), target.1, Some(end));
+            let (topic, id, mirror_end) = (target.0.name_bytes().try_into()?, target.1, Some(end));
             target
                 .0
-                .change_schedule(&ScheduleCommand::Copy { topic, id, mirror_end, items })
+                .change_schedule(&ScheduleCommand::Copy(CopyScheduled {
+                    topic,
+                    id,
+                    mirror_end,
+                    items,
+                }))
                 .await?;
         }
         if !more {
@@ -134,8 +141,11 @@ impl Comparison {
         while self.absent.front().is_some_and(|(until, _)| *until <= end)
             && let Some((_, ids)) = self.absent.pop_front()
         {
-            let (topic, mirror) = (target.0.name_bytes(), target.1);
-            target.0.change_schedule(&ScheduleCommand::Cancel { topic, mirror, ids }).await?;
+            let (topic, mirror) = (target.0.name_bytes().try_into()?, target.1);
+            target
+                .0
+                .change_schedule(&ScheduleCommand::Cancel(CancelScheduled { topic, mirror, ids }))
+                .await?;
         }
         Ok(())
     }

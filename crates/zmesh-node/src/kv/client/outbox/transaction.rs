@@ -11,7 +11,7 @@ use crate::kv::command::outbox::{OutboxCommand, OutboxResponse, Output};
 use crate::kv::command::{Condition, InvalidCommand, Operation, StepResult, Unmet};
 use crate::kv::error::Error;
 use crate::log::groups::Delivery;
-use crate::log::relayed::{Parcel, Reply};
+use crate::log::relayed::{Parcel, RelayedOffset};
 use crate::log::{self, Claim, Topic, WithHeaders, is_name};
 
 /// A transaction that also appends records or acknowledges deliveries, created by
@@ -303,10 +303,9 @@ impl Committed {
         for (handle, count) in &self.appended {
             let topic = handle.name().to_owned();
             match handle.relayed_offset(self.source, self.revision).await {
-                Ok(Reply::Number(first)) => offsets.push((topic, first..first + count)),
-                Ok(Reply::Unknown) => return Err(Error::OffsetsUnknown { topic }),
-                Ok(Reply::Intake(_) | Reply::Lineage(_) | Reply::Pending | Reply::Settled(_))
-                | Err(_) => {
+                Ok(RelayedOffset::At(first)) => offsets.push((topic, first..first + count)),
+                Ok(RelayedOffset::Unknown) => return Err(Error::OffsetsUnknown { topic }),
+                Ok(RelayedOffset::Pending) | Err(_) => {
                     return Err(Error::NotRelayed { topic });
                 }
             }

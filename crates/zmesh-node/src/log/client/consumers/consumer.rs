@@ -9,9 +9,10 @@ use zmesh_base::watch;
 
 use super::delivery::Delivery;
 use super::error::GroupError;
-use super::group::{Group, invalid};
+use super::group::Group;
 use crate::error::Effect;
-use crate::log::consumers::{GroupCommand, GroupOptions, GroupResponse};
+use crate::log::consumers::GroupOptions;
+use crate::log::consumers::table::JoinGroup;
 use crate::node::lifecycle::{Draining, Item, Participant, Stage};
 use crate::node::{Counted, Node};
 use crate::time::Time;
@@ -111,9 +112,5 @@ impl Drop for DemandGuard {
 }
 
 pub(super) async fn join(group: &Group, name: &str) -> Result<(u64, GroupOptions), GroupError> {
-    let command = GroupCommand::Join { group: group.name().to_owned(), name: name.to_owned() };
-    match group.command(&command).await? {
-        (_, GroupResponse::Joined { member, options }) => Ok((member, options)),
-        (node, _) => Err(invalid(node)),
-    }
+    group.command(JoinGroup { group: group.name().to_owned(), name: name.to_owned() }).await
 }

@@ -3,12 +3,12 @@
 //! A dead letter is only an offset, so its record is subject to the topic's retention.
 
 use super::error::GroupError;
-use super::group::{Group, invalid};
+use super::group::Group;
+use crate::codec::{Malformed, Row};
 use crate::error::Effect;
 use crate::log::bookmark::Origin;
-use crate::log::consumers::{
-    BATCH_MAX, DeadLetter, GroupCommand, GroupQuery, GroupResponse, Outcome,
-};
+use crate::log::consumers::table::{ConsumerCommand, DropDead, ListDead, RequeueDead};
+use crate::log::consumers::{BATCH_MAX, DeadLetter, Outcome};
 use crate::log::{self, Error, ReadLimits, Stored};
 use crate::protocol::headers::Headers;
 use crate::replica::ClientError;
@@ -123,7 +123,7 @@ impl Group {
     ///
     /// If the future is dropped, any part of the operation may still take effect.
     pub async fn requeue(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
-        self.in_batches(offsets, |group, offsets| GroupCommand::Requeue { group, offsets }).await
+        self.in_batches(offsets, |group, offsets| RequeueDead { group, offsets }).await
     }
 
     /// Requeues the current dead letters, each at most once. Returns their offsets and outcomes.
@@ -151,7 +151,7 @@ impl Group {
     ///
     /// As [`requeue`](Self::requeue).
     pub async fn drop_dead(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
-        self.in_batches(offsets, |group, offsets| GroupCommand::Drop { group, offsets }).await
+        self.in_batches(offsets, |group, offsets| DropDead { group, offsets }).await
     }
 
     /// Discards the current dead letters. Returns their offsets and outcomes.
@@ -175,10 +175,7 @@ impl Group {
 
     async fn dead_page(&self, from: u64, max: usize) -> Result<Vec<DeadLetter>, GroupError> {
         let (group, max) = (self.name().to_owned(), u32::try_from(max).unwrap_or(u32::MAX));
-        match self.query(&GroupQuery::Dead { group, from, max }).await? {
-            (_, GroupResponse::Dead(dead)) => Ok(dead),
-            (node, _) => Err(invalid(node)),
-        }
+        self.topic().query_groups(ListDead { group, from, max }).await
     }
 
     async fn read_dead(&self, of: Origin, letter: DeadLetter) -> Result<DeadRecord, GroupError> {
@@ -197,15 +194,18 @@ impl Group {
 
     /// Sends one command per batch of offsets. No offsets still take one, so that a missing
     /// consumer group is reported.
-    async fn in_batches(
+    async fn in_batches<R>(
         &self,
         offsets: &[u64],
-        command: fn(String, Vec<u64>) -> GroupCommand,
-    ) -> Result<Vec<Outcome>, GroupError> {
+        command: fn(String, Vec<u64>) -> R,
+    ) -> Result<Vec<Outcome>, GroupError>
+    where
+        R: Row<Table = ConsumerCommand, Error = Malformed, Response = Vec<Outcome>>,
+    {
         let mut outcomes = Vec::new();
         for start in (0..offsets.len().max(1)).step_by(BATCH_MAX) {
             let batch = offsets[start..].iter().take(BATCH_MAX).copied().collect();
-            match self.settled(&command(self.name().to_owned(), batch)).await {
+            match self.command(command(self.name().to_owned(), batch)).await {
                 Ok(settled) => outcomes.extend(settled),
                 Err(error) if start == 0 || error.effect() == Effect::Unknown => return Err(error),
                 Err(error) => {

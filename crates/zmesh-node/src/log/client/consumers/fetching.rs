@@ -15,16 +15,16 @@ use tokio::task::{AbortHandle, JoinHandle};
 use super::consumer::{Consumer, join};
 use super::delivery::{Delivery, Settler, Ticket, send_settlements};
 use super::error::GroupError;
-use super::group::{Group, decode_answer, invalid};
+use super::group::{Group, decode};
 use super::recent::{DecodedPage, LIFETIME, Recent};
 use crate::id::NodeId;
 use crate::log::bookmark::Origin;
-use crate::log::consumers::{
-    Delivered, GroupCommand, GroupOptions, GroupResponse, Refusal, Settlement,
-};
+use crate::log::consumers::table::{FetchRecords, KeepMember, LeaveGroup};
+use crate::log::consumers::{Delivered, GroupOptions, Refusal, Settlement};
 use crate::log::{self, Error, ReadLimits, Stored};
 use crate::node::lifecycle::Phase;
 use crate::protocol::headers::Headers;
+use crate::replica::ClientError;
 
 /// The pause after a failed fetch, or an empty one that a replica had reported records for. While
 /// fetches fail or that replica lags, it doubles up to [`PAUSE_MAX`].
@@ -63,8 +63,8 @@ async fn keep_alive(group: Group, consumer: Arc<Consumer>, options: GroupOptions
     loop {
         tokio::time::sleep(options.session_timeout / HEARTBEATS_PER_TIMEOUT).await;
         let (group_name, member) = (group.name().to_owned(), consumer.member());
-        let alive = GroupCommand::KeepAlive { group: group_name, member };
-        if let Err(error) = group.done(&alive).await {
+        let alive = KeepMember { group: group_name, member };
+        if let Err(error) = group.command(alive).await {
             tracing::debug!(group = group.name(), member, %error, "heartbeat failed");
             if is_unknown(&error) {
                 consumer.lost.notify_one();
@@ -215,13 +215,9 @@ impl Task {
         // This expiry errs on the early side: the consumer group starts the ack timeout later, when
         // it assigns the records.
         let expires = self.consumer.node.clock().now() + self.options.ack_timeout;
-        let answer =
-            self.group.propose(GroupCommand::Fetch { group, member, max }.encode()).await?;
+        let answer = self.group.propose(FetchRecords { group, member, max }).await?;
         *index = answer.1.index;
-        let fetched = decode_answer(answer)?;
-        let (node, GroupResponse::Fetched(fetched)) = fetched else {
-            return Err(invalid(fetched.0));
-        };
+        let (node, fetched) = (answer.0.clone(), decode::<FetchRecords>(answer)?);
         let ticket = |delivered: &Delivered| {
             let Delivered { offset, delivery, .. } = *delivered;
             Ticket::new(Settlement { offset, delivery }, member, expires, self.settler.clone())
@@ -350,7 +346,7 @@ impl Task {
     /// consumer may have timed out or been replaced.
     async fn rejoin(&self) -> Result<(), GroupError> {
         let (group, member) = (self.group.name().to_owned(), self.consumer.member());
-        match self.group.done(&GroupCommand::KeepAlive { group, member }).await {
+        match self.group.command(KeepMember { group, member }).await {
             Err(GroupError::Refused(Refusal::NotMember)) => {}
             Err(GroupError::Refused(Refusal::NoGroup)) => return Err(self.why_gone(member).await),
             other => return other,
@@ -395,7 +391,7 @@ impl Task {
         let _late = tokio::time::timeout(limit, settled).await;
         alive.abort();
         let (group_name, member) = (group.name().to_owned(), consumer.member());
-        let goodbye = group.done(&GroupCommand::Leave { group: group_name, member }).await;
+        let goodbye = group.command(LeaveGroup { group: group_name, member }).await;
         ended.and(goodbye)
     }
 }
@@ -407,6 +403,11 @@ async fn free_when_idle(recent: &mut Recent) -> Infallible {
         *recent = Recent::default();
     }
     std::future::pending().await
+}
+
+/// The error for a page that lacks the records that `node` has assigned.
+fn invalid(node: NodeId) -> GroupError {
+    Error::from(ClientError::InvalidAnswer { node }).into()
 }
 
 /// Whether the error means that the replica does not know the consumer.

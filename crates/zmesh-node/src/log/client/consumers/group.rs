@@ -7,13 +7,17 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
+use crate::codec::{Encoding, Malformed, Row};
 use crate::id::NodeId;
-use crate::log::consumers::extended::ExtendedCommand;
-use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, GroupPolicy, Start};
-use crate::log::consumers::{GroupCommand, GroupQuery, Settlement, Verdict};
-use crate::log::consumers::{GroupResponse, GroupStatus, MemberStatus, Outcome};
-use crate::log::{Answer, Command, Error, Query, Topic};
-use crate::replica::{Applied, ClientError};
+use crate::log::consumers::table::{
+    AsGroupRefusal, ConsumerCommand, ConsumerQuery, DeleteGroup, GetGroup, HasRecords,
+    ListConsumers, ListGroups, RetryRecords, SettleRecords, SkipRecords,
+};
+use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, GroupPolicy, Refusal, Start};
+use crate::log::consumers::{GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
+use crate::log::table::{ChangeGroups, QueryGroups};
+use crate::log::{Error, Topic, request};
+use crate::replica::Applied;
 
 /// Maximum rows per response.
 #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
@@ -51,7 +55,22 @@ impl Topic {
     ///
     /// Dropping the future has no effect.
     pub async fn groups(&self) -> Result<Vec<GroupStatus>, GroupError> {
-        Group::all(self).await
+        // All consumer groups of a topic fit in one page.
+        const _: () = assert!(GROUPS_MAX <= BATCH_MAX);
+        self.query_groups(ListGroups { after: String::new(), max: PAGE }).await
+    }
+
+    /// Runs a query about the topic's consumer groups.
+    pub(super) async fn query_groups<R>(&self, row: R) -> Result<R::Response, GroupError>
+    where
+        R: Row<Table = ConsumerQuery, Error = Malformed>,
+    {
+        let query = self.wrap_query(&row)?;
+        decode::<R>(self.client().await?.query(query).await.map_err(Error::from)?)
+    }
+
+    pub(super) fn wrap_query(&self, row: &impl Row<Error = Malformed>) -> Result<Bytes, Error> {
+        Ok(QueryGroups { topic: self.valid_name()?, query: encode(row) }.request()?)
     }
 }
 
@@ -63,17 +82,6 @@ impl Group {
     /// The topic that the consumer group reads.
     pub fn topic(&self) -> &Topic {
         &self.topic
-    }
-
-    /// Lists all consumer groups of a topic.
-    async fn all(topic: &Topic) -> Result<Vec<GroupStatus>, GroupError> {
-        let any = Self::new(topic.clone(), String::new());
-        // All consumer groups of a topic fit in one page.
-        const _: () = assert!(GROUPS_MAX <= BATCH_MAX);
-        match any.query(&GroupQuery::Groups { after: String::new(), max: PAGE }).await? {
-            (_, GroupResponse::Groups(groups)) => Ok(groups),
-            (node, _) => Err(invalid(node)),
-        }
     }
 
     /// The name of the consumer group.
@@ -108,7 +116,7 @@ impl Group {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete(&self) -> Result<(), GroupError> {
-        self.done(&GroupCommand::Delete { group: self.name.clone() }).await
+        self.command(DeleteGroup { group: self.name.clone() }).await
     }
 
     /// Returns the status of the consumer group.
@@ -121,10 +129,7 @@ impl Group {
     ///
     /// Dropping the future has no effect.
     pub async fn status(&self) -> Result<GroupStatus, GroupError> {
-        match self.query(&GroupQuery::Status { group: self.name.clone() }).await? {
-            (_, GroupResponse::Status(status)) => Ok(*status),
-            (node, _) => Err(invalid(node)),
-        }
+        self.topic.query_groups(GetGroup { group: self.name.clone() }).await
     }
 
     /// Lists the consumers, in join order.
@@ -141,11 +146,11 @@ impl Group {
         loop {
             let from = members.last().map_or(0, |last| last.id + 1);
             let group = self.name.clone();
-            match self.query(&GroupQuery::Members { group, from, max: PAGE }).await? {
-                (_, GroupResponse::Members(page)) if page.is_empty() => return Ok(members),
-                (_, GroupResponse::Members(page)) => members.extend(page),
-                (node, _) => return Err(invalid(node)),
+            let page = self.topic.query_groups(ListConsumers { group, from, max: PAGE }).await?;
+            if page.is_empty() {
+                return Ok(members);
             }
+            members.extend(page);
         }
     }
 
@@ -154,16 +159,21 @@ impl Group {
         Ok(Self { topic: self.topic.pinned().await?, name: self.name.clone() })
     }
 
-    pub(crate) async fn command(
-        &self,
-        command: &GroupCommand,
-    ) -> Result<(NodeId, GroupResponse), GroupError> {
-        decode_answer(self.propose(command.encode()).await?)
+    /// Submits a command to the consumer group.
+    pub(super) async fn command<R>(&self, row: R) -> Result<R::Response, GroupError>
+    where
+        R: Row<Table = ConsumerCommand, Error = Malformed>,
+    {
+        decode::<R>(self.propose(row).await?)
     }
 
-    /// Proposes an encoded consumer group command.
-    pub(super) async fn propose(&self, command: Bytes) -> Result<(NodeId, Applied), Error> {
-        let command = Command::Group { topic: self.topic.name_bytes(), command }.encode()?;
+    /// Like [`command`](Self::command), but leaves the answer to be [decoded](decode).
+    pub(super) async fn propose<R>(&self, row: R) -> Result<(NodeId, Applied), Error>
+    where
+        R: Row<Table = ConsumerCommand, Error = Malformed>,
+    {
+        let topic = self.topic.valid_name()?;
+        let command = ChangeGroups { topic, command: encode(&row) }.request()?;
         Ok(self.topic.client().await?.command(command).await?)
     }
 
@@ -177,13 +187,12 @@ impl Group {
         let group = self.name.clone();
         let verdict = match report {
             Report::Retry if self.has_policies().await? => {
-                let retry = ExtendedCommand::Retry { group, member, deliveries };
-                return outcomes(decode_answer(self.propose(retry.encode()).await?)?);
+                return self.command(RetryRecords { group, member, deliveries }).await;
             }
             Report::Retry => Verdict::Again { after: Duration::ZERO },
             Report::Verdict(verdict) => verdict,
         };
-        self.settled(&GroupCommand::Settle { group, member, verdict, deliveries }).await
+        self.command(SettleRecords { group, member, verdict, deliveries }).await
     }
 
     /// Reports deliveries whose records were compacted away, and a range without any record. Does
@@ -195,8 +204,7 @@ impl Group {
         gap: Range<u64>,
     ) -> Result<(), GroupError> {
         if self.has_policies().await? {
-            let skip = ExtendedCommand::Skip { group: self.name.clone(), member, deliveries, gap };
-            decode_answer(self.propose(skip.encode()).await?)?;
+            self.command(SkipRecords { group: self.name.clone(), member, deliveries, gap }).await?;
         }
         Ok(())
     }
@@ -205,66 +213,25 @@ impl Group {
         Ok(Feature::ConsumerPolicies.is_enabled_at(self.topic.client().await?.agreed_level()))
     }
 
-    pub(crate) async fn done(&self, command: &GroupCommand) -> Result<(), GroupError> {
-        match self.command(command).await? {
-            (_, GroupResponse::Done) => Ok(()),
-            (node, _) => Err(invalid(node)),
-        }
-    }
-
-    pub(crate) async fn settled(&self, command: &GroupCommand) -> Result<Vec<Outcome>, GroupError> {
-        outcomes(self.command(command).await?)
-    }
-
     /// Waits until a record is available for the consumer, or until shortly before the timeout.
     /// Returns the log index at which a replica has seen one.
     pub(crate) async fn ready(&self, member: u64) -> Result<Option<u64>, GroupError> {
-        let query = self.wrap(&GroupQuery::Ready { group: self.name.clone(), member })?;
+        let query = self.topic.wrap_query(&HasRecords { group: self.name.clone(), member })?;
         let answer = self.topic.client().await?.wait(query).await.map_err(Error::from)?;
         let index = answer.1.index;
-        match decode_answer(answer)? {
-            (_, GroupResponse::Ready(is_ready)) => Ok(is_ready.then_some(index)),
-            (node, _) => Err(invalid(node)),
-        }
-    }
-
-    pub(super) async fn query(
-        &self,
-        query: &GroupQuery,
-    ) -> Result<(NodeId, GroupResponse), GroupError> {
-        decode_answer(
-            self.topic.client().await?.query(self.wrap(query)?).await.map_err(Error::from)?,
-        )
-    }
-
-    fn wrap(&self, query: &GroupQuery) -> Result<Bytes, GroupError> {
-        let query = Query::Group { topic: self.topic.name_bytes(), query: query.encode() };
-        Ok(query.encode().map_err(Error::from)?)
+        Ok(decode::<HasRecords>(answer)?.then_some(index))
     }
 }
 
 /// Decodes the consumer group's response, turning a refusal into an error.
-pub(super) fn decode_answer(
-    (node, applied): (NodeId, Applied),
-) -> Result<(NodeId, GroupResponse), GroupError> {
-    match Answer::decode(&applied.response) {
-        Ok(Answer::Group(response)) => match GroupResponse::decode(&response) {
-            Ok(GroupResponse::Refused(refusal)) => Err(refusal.into()),
-            Ok(response) => Ok((node, response)),
-            Err(_) => Err(invalid(node)),
-        },
-        Ok(Answer::Refused(refusal)) => Err(Error::from(refusal).into()),
-        Ok(_) | Err(_) => Err(invalid(node)),
-    }
+pub(super) fn decode<R: Row>(answer: (NodeId, Applied)) -> Result<R::Response, GroupError> {
+    let response: Result<R::Response, Refusal> = request::decode(answer, |bytes| {
+        let bytes = ChangeGroups::response(bytes)?;
+        R::response(&bytes).map(Ok).or_else(|| AsGroupRefusal::decode(bytes).ok().map(Err))
+    })?;
+    Ok(response?)
 }
 
-fn outcomes(answer: (NodeId, GroupResponse)) -> Result<Vec<Outcome>, GroupError> {
-    match answer {
-        (_, GroupResponse::Settled(outcomes)) => Ok(outcomes),
-        (node, _) => Err(invalid(node)),
-    }
-}
-
-pub(crate) fn invalid(node: NodeId) -> GroupError {
-    Error::from(ClientError::InvalidAnswer { node }).into()
+fn encode(row: &impl Row<Error = Malformed>) -> Bytes {
+    row.request().expect("only the state machine checks the rows of consumer groups")
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
-use super::group::{Group, decode_answer, invalid};
-use crate::log::consumers::extended::{self, ExtendedCommand, POLICIES_QUERY, Policies};
-use crate::log::consumers::{GroupCommand, GroupOptions, GroupPolicy, GroupResponse};
-use crate::log::consumers::{PolicyStatus, Refusal, Start, TIMEOUT_MAX};
-use crate::log::{Answer, Error, Query, Topic};
+use super::group::Group;
+use crate::codec::Row;
+use crate::log::consumers::table::{CreateGroup, CreateWithPolicy, ListPolicies, Policies};
+use crate::log::consumers::{GroupOptions, GroupPolicy, PolicyStatus, Refusal, Start, TIMEOUT_MAX};
+use crate::log::table::QueryGroups;
+use crate::log::{Error, Topic, request};
 
 impl Group {
     /// Like [`create`](Self::create), with a retry backoff or ordering by key.
@@ -36,18 +36,14 @@ impl Group {
             (longest(options.ack_timeout), longest(options.session_timeout));
         let options = GroupOptions { ack_timeout, session_timeout, ..options };
         if policy == GroupPolicy::default() {
-            return self.done(&GroupCommand::Create { group, start, options }).await;
+            return self.command(CreateGroup { group, start, options }).await;
         }
         // The encoding would hide fractions of a millisecond.
         policy.check()?;
         if !self.topic().gains(Feature::ConsumerPolicies).await? {
             return Err(GroupError::NoPolicy);
         }
-        let create = ExtendedCommand::Create { group, start, options, policy };
-        match decode_answer(self.propose(create.encode()).await?)? {
-            (_, GroupResponse::Done) => Ok(()),
-            (node, _) => Err(invalid(node)),
-        }
+        self.command(CreateWithPolicy { group, start, options, policy }).await
     }
 
     /// Returns the policy of the consumer group, and what its dead letters block.
@@ -71,11 +67,9 @@ impl Topic {
     /// The policies of all consumer groups, or `None` if the leader runs a release without them.
     #[doc(hidden)]
     pub async fn policies(&self) -> Result<Option<Policies>, Error> {
-        let query = Bytes::from_static(POLICIES_QUERY);
-        let query = Query::Group { topic: self.name_bytes(), query }.encode()?;
-        match crate::log::decode_answer(self.client().await?.query(query).await?)? {
-            (_, Answer::Group(response)) => Ok(extended::decode_policies(&response)),
-            (node, _) => Err(crate::log::unexpected_answer(node)),
-        }
+        let query = self.wrap_query(&ListPolicies {})?;
+        let answer = self.client().await?.query(query).await?;
+        let response = request::decode(answer, QueryGroups::response)?;
+        Ok(ListPolicies::response(&response).map(Policies::from_iter))
     }
 }

@@ -12,10 +12,9 @@ use super::claim::{Claim, Claimed};
 use super::consumer::join;
 use super::delivery::Delivery;
 use super::error::GroupError;
-use super::group::{Group, Report, decode_answer, invalid};
-use crate::log::consumers::{
-    Delivered, GroupCommand, GroupResponse, Outcome, Refusal, Settlement, Verdict,
-};
+use super::group::{Group, Report, decode};
+use crate::log::consumers::table::FetchRecords;
+use crate::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
 use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
 use crate::protocol::headers::Headers;
 use crate::time::Clock;
@@ -64,12 +63,11 @@ impl Group {
             member => member?,
         };
         loop {
-            let fetch = GroupCommand::Fetch { group: self.name().to_owned(), member, max };
-            let answer = group.propose(fetch.encode()).await?;
+            let fetch = FetchRecords { group: self.name().to_owned(), member, max };
+            let answer = group.propose(fetch).await?;
             let index = answer.1.index;
-            let fetched = match decode_answer(answer) {
-                Ok((_, GroupResponse::Fetched(given))) => group.read(member, &given).await?,
-                Ok((node, _)) => return Err(invalid(node)),
+            let fetched = match decode::<FetchRecords>(answer) {
+                Ok(given) => group.read(member, &given).await?,
                 // The consumer's session has just expired.
                 Err(GroupError::Refused(Refusal::NotMember)) => Vec::new(),
                 Err(error) => return Err(error),

@@ -90,7 +90,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 impl World {
     fn new() -> Self {
-        let topic = Topic::new(0, tight());
+        let topic = Topic::without_clock(0, tight());
         let (alarms, members) = (BTreeMap::new(), BTreeMap::new());
         Self {
             topic,

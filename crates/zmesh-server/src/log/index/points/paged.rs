@@ -14,6 +14,7 @@ use bytes::BytesMut;
 
 use super::queue::Queue;
 use super::{ENCODED_BYTES, Point};
+use crate::codec::Wire;
 use crate::cow;
 
 /// Maximum points per page: 20 KiB, which cover 2 MiB of small records.
@@ -181,6 +182,6 @@ impl Eq for Paged {}
 fn summary(points: &[Point]) -> Option<Point> {
     let bytes = points.iter().try_fold(0_u32, |bytes, point| bytes.checked_add(point.bytes))?;
     let mut encoded = BytesMut::with_capacity(points.len() * ENCODED_BYTES);
-    points.iter().for_each(|point| point.put(&mut encoded));
+    points.iter().for_each(|point| point.write(&mut encoded));
     Some(Point { bytes, span: 0, checksum: crc32c::crc32c(&encoded), ..*points.first()? })
 }

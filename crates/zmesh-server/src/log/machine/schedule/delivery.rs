@@ -5,14 +5,16 @@
 //!
 //! Pure.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
-use crate::log::command::answer::Answer;
+use crate::codec::Row;
+use crate::log::Refusal;
+use crate::log::machine::LogMachine;
 use crate::log::machine::part::Part;
 use crate::log::machine::topic::Topic;
-use crate::log::machine::{Changed, LogMachine};
 use crate::log::schedule::payloads::Payloads;
-use crate::log::schedule::release::{self, RELEASE};
+use crate::log::schedule::release;
+use crate::log::table::ReleaseScheduled;
 use crate::replica::AppliedLog;
 
 /// Maximum records per release, so that other commands keep their latency. The due topics share
@@ -34,13 +36,17 @@ impl LogMachine {
     }
 
     /// Builds the next release, which is empty if nothing is due.
-    pub(super) fn next_release(&self, turn: u32, past: &dyn AppliedLog) -> Changed {
+    pub(in crate::log::machine) fn next_release(
+        &self,
+        turn: u32,
+        past: &dyn AppliedLog,
+    ) -> Result<Bytes, Refusal> {
         let mut topics: Vec<_> = self.due_topics().take(RELEASE_RECORDS).collect();
         let shares = topics.len().max(1);
         topics.rotate_left(turn as usize % shares);
         let mut payloads = Payloads::new(past, self.time.ahead);
         let (mut out, mut failure) = (BytesMut::new(), None);
-        out.put_u8(RELEASE);
+        out.extend_from_slice(ReleaseScheduled::OPCODE);
         for (name, topic) in topics {
             let mut due =
                 topic.schedule.due(self.time.time).take(RELEASE_RECORDS / shares).peekable();
@@ -55,13 +61,13 @@ impl LogMachine {
             }
         }
         match out.len() {
-            1 => failure.map_or(Ok(Answer::Spare(Bytes::new())), Err),
-            _ => Ok(Answer::Spare(out.freeze())),
+            1 => failure.map_or(Ok(Bytes::new()), Err),
+            _ => Ok(out.freeze()),
         }
     }
 
     /// Applies a release.
-    pub(super) fn release(&mut self, index: u64, parts: Bytes) -> Answer {
+    pub(in crate::log::machine) fn release(&mut self, index: u64, parts: Bytes) {
         for part in Part::all(parts) {
             let Some(ids) = self.due_ids(&part) else { continue };
             let place = self.place(index);
@@ -71,7 +77,6 @@ impl LogMachine {
             self.with(&part.topic, append).ok();
             self.with_schedule(&part.topic, |it| ids.iter().all(|id| it.remove(*id))).ok();
         }
-        Answer::Done
     }
 
     /// The ids in a part of a release, provided that all are pending, due, unaltered and in order.

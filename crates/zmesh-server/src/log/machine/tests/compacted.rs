@@ -190,7 +190,7 @@ fn forged_steps_are_refused() {
     let mut cleaner = cleaner(&world, "", 99).unwrap();
     let good = loop {
         if let Step::Propose(Command::Compact(step)) = cleaner.step()
-            && let Some(compact) = Compact::take(step)
+            && let Ok(compact) = Compact::from_bytes(step)
             && compact.round > 0
         {
             break compact;
@@ -208,14 +208,14 @@ fn forged_steps_are_refused() {
         Compact { batches: [&good.batches[..], &good.batches[..]].concat().into(), ..good.clone() },
         Compact { round: 0, until: 8, ..good.clone() },
     ] {
-        let refused = world.apply(&Command::Compact(forged.encode()));
+        let refused = world.apply(&Command::Compact(forged.to_bytes()));
         assert!(matches!(refused, Answer::Refused(_)), "{forged:?}: {refused:?}");
         // Only the log size counter may change.
         let after = image_bytes(world.machine.snapshot());
         assert_eq!(after[13..], before[13..], "{forged:?}");
     }
     while step(&mut world, &mut cleaner).unwrap() {}
-    let again = world.apply(&Command::Compact(good.encode()));
+    let again = world.apply(&Command::Compact(good.to_bytes()));
     assert_eq!(again, Answer::Refused(Refusal::RoundOver));
     assert!(all(&world, "t", 9_999).iter().all(|(.., found)| *found == value));
 }

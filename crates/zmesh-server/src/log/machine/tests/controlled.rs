@@ -34,7 +34,9 @@ impl World {
     fn copy_in(&mut self, values: &[&str]) {
         let (TopicView { id, next, .. }, all) = (self.view("m"), append("m", 1, values));
         let batch = Batch { base: next, timestamp: 1, count: all.count, records: all.records };
-        self.checked(Copy { topic: name("m"), id, next, batches: vec![batch] }.encode());
+        self.checked(
+            CopyRecords { topic: valid("m"), id, next, batches: vec![batch] }.request().unwrap(),
+        );
     }
 
     fn all(&self, topic: &str) -> Vec<(u64, Bytes)> {

@@ -1,7 +1,7 @@
 //! A mirror holds another cluster's records, preserving their offsets and gaps.
 
 use super::*;
-use crate::log::copy::{Copy, MARK};
+use crate::log::control::MARK;
 use proptest::prelude::*;
 
 fn batch(base: u64, timestamp: u64, values: &[&str]) -> Batch {
@@ -22,8 +22,8 @@ fn mark(world: &mut World) {
 }
 
 fn copy(world: &mut World, id: u64, next: u64, batches: Vec<Batch>) -> Answer {
-    let copy = Copy { topic: name("m"), id, next, batches };
-    world.apply_bytes(copy.encode(), &mut effects())
+    let copy = CopyRecords { topic: valid("m"), id, next, batches };
+    world.apply_bytes(copy.request().unwrap(), &mut effects())
 }
 
 #[test]
@@ -48,8 +48,9 @@ fn mirror_accepts_only_copies_until_unmarked() {
         let refused = copy(&mut world, id, next, vec![batch(10, 1, &["x"])]);
         assert_eq!(refused, Answer::Refused(refusal));
     }
-    let older = Copy { topic: name("m"), id, next: 10, batches: vec![batch(10, 1, &["x"])] };
-    let refused = world.apply_bytes(older.encode(), &mut before(Feature::Mirrors));
+    let older =
+        CopyRecords { topic: valid("m"), id, next: 10, batches: vec![batch(10, 1, &["x"])] };
+    let refused = world.apply_bytes(older.request().unwrap(), &mut before(Feature::Mirrors));
     assert_eq!(refused, Answer::Refused(Refusal::Invalid), "other members may not support it");
 
     let (topic, cursor) = (name("m"), Bytes::from_static(MARK));
@@ -88,16 +89,16 @@ proptest! {
                         model.extend(offsets.map(|offset| (offset, name(&value))));
                     }
                     let end = other.end().unwrap();
-                    let copy = Copy { topic: name("m"), id, next, batches: vec![one, other] };
-                    let answer = world.apply_bytes(copy.encode(), &mut effects());
+                    let copy = CopyRecords { topic: valid("m"), id, next, batches: vec![one, other] };
+                    let answer = world.apply_bytes(copy.request().unwrap(), &mut effects());
                     prop_assert_eq!(answer, Answer::Appended { id, first: next, next: end });
                     (next, last) = (end, Some(copy));
                 }
                 // After a lost response, the copy is resent as a duplicate or outside its session.
                 4 => if let Some(copy) = &last {
-                    let index = world.put(copy.encode());
-                    world.machine.skip(index, &copy.encode());
-                    world.apply_bytes(copy.encode(), &mut effects());
+                    let index = world.put(copy.request().unwrap());
+                    world.machine.skip(index, &copy.request().unwrap());
+                    world.apply_bytes(copy.request().unwrap(), &mut effects());
                 },
                 5 => {
                     world.apply_with(&Command::Append(append("m", 1, &values)), &mut effects());

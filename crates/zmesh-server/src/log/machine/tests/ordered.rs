@@ -5,10 +5,11 @@ use std::collections::{BTreeSet, VecDeque};
 use proptest::prelude::*;
 
 use super::*;
-use crate::log::consumers::extended::{ExtendedCommand, POLICIES_QUERY, decode_policies};
+use crate::log::consumers::table::{CreateWithPolicy, ListPolicies};
 use crate::log::consumers::{DeadLetter, Delivered, GroupCommand, GroupOptions, GroupPolicy};
 use crate::log::consumers::{GroupQuery, GroupResponse, GroupStatus, Settlement, Start, Verdict};
 use crate::log::control::Action;
+use crate::log::machine::key_scans::KeyScan;
 use crate::log::position::GroupPosition;
 
 /// The topic `t` with the ordered consumer group `g`.
@@ -37,7 +38,7 @@ impl Queue {
         queue.append(backlog);
         let options = GroupOptions { tries_max: 3, ..GroupOptions::default() };
         let (group, start, policy) = (g(), Start::First, ordered());
-        queue.send(ExtendedCommand::Create { group, start, options, policy }.encode());
+        queue.send(CreateWithPolicy { group, start, options, policy }.request().unwrap());
         queue.join();
         queue
     }
@@ -220,7 +221,8 @@ fn dead_letter_blocks_its_key_until_it_is_requeued_or_dropped() {
     for (requeue, next) in [(true, 0), (false, 1)] {
         queue.settle(Verdict::Bury);
         assert!(queue.fetch(9).is_empty());
-        let status = decode_policies(&queue.query(POLICIES_QUERY.into())).unwrap()["g"];
+        let status =
+            ListPolicies::response(&queue.query(ListPolicies::OPCODE.into())).unwrap()[0].1;
         assert_eq!((status.policy, status.blocked_keys, status.blocked_records), (ordered(), 1, 2));
         queue.clear_dead(requeue);
         assert_eq!(queue.fetch(9), [next]);
@@ -265,7 +267,7 @@ fn mirrored_dead_letter_still_blocks_its_key() {
         queue.world.apply_bytes(command, &mut effects())
     };
     queue.append(&[1, 2, 1, 2]);
-    let (topic, cursor) = (name("t"), Bytes::from_static(copy::MARK));
+    let (topic, cursor) = (name("t"), Bytes::from_static(control::MARK));
     queue.world.apply(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 1 });
     let (id, dead) = (queue.world.view("t").id, vec![DeadLetter { offset: 0, tries: 1 }]);
     let (options, policy) = (GroupOptions::default(), ordered());
@@ -310,8 +312,9 @@ fn offset_that_a_recovery_reuses_is_another_job() {
 fn log_without_a_clock_refuses_a_policy_like_an_earlier_release() {
     let mut world = World::new();
     let (start, options) = (Start::First, GroupOptions::default());
-    let command = ExtendedCommand::Create { group: g(), start, options, policy: ordered() };
-    let answer = world.apply(&Command::Group { topic: name("t"), command: command.encode() });
+    let command = CreateWithPolicy { group: g(), start, options, policy: ordered() };
+    let answer =
+        world.apply(&Command::Group { topic: name("t"), command: command.request().unwrap() });
     let malformed = GroupResponse::Refused(crate::log::consumers::Refusal::Malformed);
     assert_eq!(answer, Answer::Group(malformed.encode()));
     assert!(world.machine.is_empty());

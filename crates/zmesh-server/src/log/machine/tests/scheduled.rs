@@ -1,7 +1,10 @@
 //! Tests of scheduled records.
 
 use super::*;
-use crate::log::schedule::{Added, Due, Listing, ScheduleCommand};
+use crate::log::schedule::Due;
+use crate::log::table::{
+    CancelScheduled, CopyScheduled, ListScheduled, NextRelease, ScheduleRecords,
+};
 use crate::log::{Compaction, SCHEDULED_HEADER, record};
 
 const START: u64 = 1_800_000_000_000;
@@ -28,10 +31,10 @@ impl World {
     }
 
     fn try_schedule(&mut self, topic: &str, due: Due, values: &[&str]) -> Result<u64, Refusal> {
-        let Append { topic, count, records, .. } = append(topic, 0, values);
-        let add = ScheduleCommand::Add { topic, must_exist: false, due, count, records };
-        let response = self.submit_bytes(&add.encode().unwrap());
-        Added::peek(&response).map(|it| it.id).ok_or_else(|| {
+        let Append { count, records, .. } = append(topic, 0, values);
+        let add = ScheduleRecords { topic: valid(topic), must_exist: false, due, count, records };
+        let response = self.submit_bytes(&add.request().unwrap());
+        ScheduleRecords::response(&response).map(|it| it.id).ok_or_else(|| {
             let Ok(Answer::Refused(refusal)) = Answer::decode(&response) else {
                 panic!("{response:?}")
             };
@@ -44,12 +47,12 @@ impl World {
     }
 
     fn cancel(&mut self, topic: &str, id: u64) -> bool {
-        let cancel = ScheduleCommand::Cancel { topic: name(topic), mirror: 0, ids: vec![id] };
-        Answer::decode(&self.submit_bytes(&cancel.encode().unwrap())) == Ok(Answer::Offset(1))
+        let cancel = CancelScheduled { topic: valid(topic), mirror: 0, ids: vec![id] };
+        Answer::decode(&self.submit_bytes(&cancel.request().unwrap())) == Ok(Answer::Offset(1))
     }
 
     fn next_release(&self) -> Option<Bytes> {
-        let query = ScheduleQuery::Due { turn: 0 }.encode().unwrap();
+        let query = NextRelease { turn: 0 }.request().unwrap();
         let answer = Answer::decode(&self.machine.poll_query(&query, &self.log)?).unwrap();
         let Answer::Spare(command) = answer else { panic!("{answer:?}") };
         Some(command)
@@ -224,22 +227,23 @@ fn promoted_mirror_appends_exactly_what_its_source_has_not() {
     let (mut source, mut target) = (World::with_clock(), World::with_clock());
     source.schedule("t", 1, &["a"]);
     source.schedule("t", 5, &["b"]);
-    let list = ScheduleQuery::List { topic: name("t"), after: 0, limit: 9, with_records: true };
-    let listing = source.machine.query(&list.encode().unwrap(), &source.log);
-    let items = Listing::peek(&listing).unwrap().items;
+    let list = ListScheduled { topic: valid("t"), after: 0, limit: 9, with_records: true };
+    let listing = source.machine.query(&list.request().unwrap(), &source.log);
+    let items = ListScheduled::response(&listing).unwrap().items;
     assert_eq!(record::first(&items[1].records).unwrap().record.value, "b");
     let control = |id, action| Control { topic: name("t"), id, action }.encode();
     let options = TopicOptions::default();
     target.submit_bytes(&control(0, control::Action::Begin { aside: None, options }));
     let id = target.view("t").id;
-    let copy = ScheduleCommand::Copy { topic: name("t"), id, mirror_end: Some(0), items };
-    target.submit_bytes(&copy.encode().unwrap());
+    let copy = CopyScheduled { topic: valid("t"), id, mirror_end: Some(0), items };
+    target.submit_bytes(&copy.request().unwrap());
     source.pass_to(START + 2);
     source.release_all();
     target.pass_to(START + 9);
     assert_eq!(target.next_release(), None, "a mirror appends nothing of its own");
     let batches = source.batches("t");
-    target.submit_bytes(&Copy { topic: name("t"), id, next: 0, batches }.encode());
+    target
+        .submit_bytes(&CopyRecords { topic: valid("t"), id, next: 0, batches }.request().unwrap());
     target.submit_bytes(&control(id, control::Action::Promote { next: 1 }));
     target.release_all();
     assert_eq!(target.values("t"), ["a", "b"]);

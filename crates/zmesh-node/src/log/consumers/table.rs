@@ -1,0 +1,177 @@
+//! Every command and query of a consumer group, which the log's [table](crate::log::table) carries
+//! to the consumer groups of one topic.
+//!
+//! Only the state machine checks names and limits, so that each has one refusal. The bytes are
+//! specified in `docs/internals/wire-store.md`. Pure; decoding never panics.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::fields::GroupText;
+use super::legacy::WheelKind;
+use super::options::{BATCH_MAX, GroupOptions, Start, TIMEOUT_MAX, check_name};
+use super::policy::{GroupPolicy, PolicyStatus};
+use super::refusal::Refusal;
+use super::response::{
+    DeadLetter, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict,
+};
+use crate::codec::{Feature, List, Malformed, Plain, Rest, Tagged};
+
+/// The policy status of each consumer group of a topic, by name.
+pub type Policies = BTreeMap<String, PolicyStatus>;
+
+/// The encoding of a [`Refusal`], with which any row may be answered.
+pub type AsGroupRefusal = Tagged<1>;
+type AsDone = Tagged<0>;
+type AsOutcomes = Tagged<4>;
+
+zmesh_protocol::table! {
+    /// A command that changes a consumer group. See also [`GroupCommand`](super::GroupCommand).
+    pub enum ConsumerCommand: Malformed;
+
+    /// Creates a consumer group, unless it exists with the same options.
+    [0] Initial => CreateGroup { group: String as GroupText, start: Start, options: GroupOptions }
+        -> () as AsDone;
+    /// Deletes a consumer group, if it exists.
+    [1] Initial => DeleteGroup { group: String as GroupText } -> () as AsDone;
+    /// Adds a consumer, and responds with its id.
+    [2] Initial => JoinGroup { group: String as GroupText, name: String as GroupText }
+        -> (u64, GroupOptions) as Tagged<2, (Plain, Plain)>;
+    /// Removes a consumer.
+    [3] Initial => LeaveGroup { group: String as GroupText, member: u64 } -> () as AsDone;
+    /// A consumer's heartbeat.
+    [4] Initial => KeepMember { group: String as GroupText, member: u64 } -> () as AsDone;
+    /// Assigns records to a consumer.
+    [5] Initial => FetchRecords { group: String as GroupText, member: u64, max: u32 }
+        -> Vec<Delivered> as Tagged<3>;
+    /// Settles deliveries.
+    [6] Initial => SettleRecords {
+        group: String as GroupText, member: u64, verdict: Verdict, deliveries: Vec<Settlement>
+    } -> Vec<Outcome> as AsOutcomes;
+    /// Requeues dead letters.
+    [7] Initial => RequeueDead { group: String as GroupText, offsets: Vec<u64> }
+        -> Vec<Outcome> as AsOutcomes;
+    /// Discards dead letters.
+    [8] Initial => DropDead { group: String as GroupText, offsets: Vec<u64> }
+        -> Vec<Outcome> as AsOutcomes;
+    /// Ends a round of a timer wheel, at feature levels 1 to 3.
+    [9] Initial => TurnWheel { group: String as GroupText, id: u64, wheel: WheelKind, round: u64 }
+        -> () as AsDone;
+    /// Creates a consumer group with a policy.
+    [16] ConsumerPolicies => CreateWithPolicy {
+        group: String as GroupText, start: Start, options: GroupOptions, policy: GroupPolicy
+    } -> () as AsDone;
+    /// Reports failed deliveries, which are redelivered after the backoff.
+    #[wire(ensure = |it: &Self| it.deliveries.len() <= BATCH_MAX)]
+    [17] ConsumerPolicies => RetryRecords {
+        group: String as GroupText, member: u64, deliveries: Vec<Settlement>
+    } -> Vec<Outcome> as AsOutcomes;
+    /// Reports deliveries whose records were compacted away, and a range without any record.
+    #[wire(ensure = |it: &Self| it.deliveries.len() <= BATCH_MAX && !it.gap.is_empty())]
+    [18] ConsumerPolicies => SkipRecords {
+        group: String as GroupText, member: u64, deliveries: Vec<Settlement>, gap: Range<u64>
+    } -> Vec<Outcome> as AsOutcomes;
+}
+
+zmesh_protocol::table! {
+    /// A query about consumer groups. See also [`GroupQuery`](super::GroupQuery).
+    pub enum ConsumerQuery: Malformed;
+
+    /// A page of consumer groups. `after` is empty for the first.
+    [0] Initial => ListGroups { after: String as GroupText, max: u32 }
+        -> Vec<GroupStatus> as Tagged<5>;
+    /// The status of a consumer group.
+    [1] Initial => GetGroup { group: String as GroupText } -> GroupStatus as Tagged<6>;
+    /// A page of consumers, from an id on.
+    [2] Initial => ListConsumers { group: String as GroupText, from: u64, max: u32 }
+        -> Vec<MemberStatus> as Tagged<7>;
+    /// A page of dead letters, from an offset on.
+    [3] Initial => ListDead { group: String as GroupText, from: u64, max: u32 }
+        -> Vec<DeadLetter> as Tagged<8>;
+    /// Whether a fetch would return records. As a waiting query, it waits until one would.
+    [4] Initial => HasRecords { group: String as GroupText, member: u64 } -> bool as Tagged<9>;
+    /// The policies of all consumer groups.
+    [16] ConsumerPolicies => ListPolicies {}
+        -> Vec<(String, PolicyStatus)> as Tagged<16, List<(GroupText, Plain)>>;
+    /// The lineage and position of the first consumer group after a name, or nothing.
+    [17] MirrorPromotion => NextPosition { after: Bytes as Rest } -> Bytes as Tagged<17, Rest>;
+}
+
+impl ConsumerCommand {
+    /// Decodes a command whose feature the Raft group `has`, and checks its names and limits.
+    ///
+    /// # Errors
+    ///
+    /// The refusal with which the command is answered.
+    pub fn parse(bytes: &Bytes, has: impl FnOnce(Feature) -> bool) -> Result<Self, Refusal> {
+        let command = Self::decode(bytes, has).and_then(Result::ok).ok_or(Refusal::Malformed)?;
+        check_name(command.group())?;
+        command.check().map(|()| command)
+    }
+
+    /// The name of the consumer group.
+    pub fn group(&self) -> &str {
+        match self {
+            Self::CreateGroup(CreateGroup { group, .. })
+            | Self::CreateWithPolicy(CreateWithPolicy { group, .. })
+            | Self::DeleteGroup(DeleteGroup { group })
+            | Self::DropDead(DropDead { group, .. })
+            | Self::FetchRecords(FetchRecords { group, .. })
+            | Self::JoinGroup(JoinGroup { group, .. })
+            | Self::KeepMember(KeepMember { group, .. })
+            | Self::LeaveGroup(LeaveGroup { group, .. })
+            | Self::RequeueDead(RequeueDead { group, .. })
+            | Self::RetryRecords(RetryRecords { group, .. })
+            | Self::SettleRecords(SettleRecords { group, .. })
+            | Self::SkipRecords(SkipRecords { group, .. })
+            | Self::TurnWheel(TurnWheel { group, .. }) => group,
+        }
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        let check_count = |count| if count <= BATCH_MAX { Ok(()) } else { Err(Refusal::Malformed) };
+        match self {
+            Self::CreateGroup(it) => it.options.check(),
+            Self::CreateWithPolicy(it) => it.options.check().and_then(|()| it.policy.check()),
+            Self::DropDead(DropDead { offsets, .. })
+            | Self::RequeueDead(RequeueDead { offsets, .. }) => check_count(offsets.len()),
+            Self::JoinGroup(it) => check_name(&it.name),
+            Self::SettleRecords(SettleRecords { verdict: Verdict::Again { after }, .. })
+                if *after > TIMEOUT_MAX =>
+            {
+                Err(Refusal::InvalidOptions)
+            }
+            Self::SettleRecords(it) => check_count(it.deliveries.len()),
+            Self::DeleteGroup(_)
+            | Self::FetchRecords(_)
+            | Self::KeepMember(_)
+            | Self::LeaveGroup(_)
+            | Self::RetryRecords(_)
+            | Self::SkipRecords(_)
+            | Self::TurnWheel(_) => Ok(()),
+        }
+    }
+}
+
+impl ConsumerQuery {
+    /// Decodes a query and checks its name.
+    ///
+    /// # Errors
+    ///
+    /// The refusal with which the query is answered.
+    pub fn parse(bytes: &Bytes) -> Result<Self, Refusal> {
+        let query = Self::decode(bytes, |_| true).and_then(Result::ok).ok_or(Refusal::Malformed)?;
+        match &query {
+            Self::ListGroups(it) if it.after.is_empty() => {}
+            Self::GetGroup(GetGroup { group })
+            | Self::HasRecords(HasRecords { group, .. })
+            | Self::ListConsumers(ListConsumers { group, .. })
+            | Self::ListDead(ListDead { group, .. })
+            | Self::ListGroups(ListGroups { after: group, .. }) => check_name(group)?,
+            Self::ListPolicies(_) | Self::NextPosition(_) => {}
+        }
+        Ok(query)
+    }
+}

@@ -1,0 +1,278 @@
+//! Every command and query of the log: its opcode, its feature, its fields and its response.
+//!
+//! To add one, add its row. The compiler then asks for its handler in `log/machine/dispatch.rs` and
+//! its rights in `log/machine/inspector.rs` of `zmesh-server`. A row whose body is plain bytes is
+//! built and decoded only by the server.
+//!
+//! The bytes are specified in `docs/internals/wire-store.md`. Pure; decoding never panics and copies
+//! no record.
+
+use bytes::Bytes;
+
+use super::batch::{Batch, Batches};
+use super::command::answer::{Answer, AppendedRange, Dirty, NamedPage, Page, TopicView};
+use super::command::query::Read;
+use super::command::valid_name::{NamePrefix, ValidName};
+use super::command::{Append, Expected, InvalidCommand, TOPIC_ID_BYTES};
+use super::name::NAME_BYTES_MAX;
+use super::options::TopicOptions;
+use super::relayed::{Intake, Lineage, OrUnknown, ProcessedJobs, RelayedOffset, Run};
+use super::schedule::{Due, FirstScheduled, IDS_MAX, Listing, are_items};
+use crate::codec::{Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
+use crate::codec::{Row, Tagged, Trailing, Value, Wire};
+
+/// The encoding of a response without content.
+pub type AsDone = Tagged<0>;
+/// The encoding of an offset or a count.
+pub type AsOffset = Tagged<3>;
+/// The encoding of a [`TopicView`].
+pub type AsView = Tagged<4>;
+/// The encoding of a [`Refusal`](super::Refusal), with which any row may be answered.
+pub type AsRefusal = Tagged<255>;
+/// The encoding of an id or an epoch for the relay.
+pub type AsRelayedNumber = Tagged<21, Tagged<0>>;
+/// The encoding of a command, or its body, that the leader should propose. Empty if there is none.
+type AsProposal = Tagged<9, Rest>;
+
+zmesh_protocol::table! {
+    /// A command that changes the log. See also [`Command`](super::Command).
+    pub enum LogCommand: InvalidCommand;
+
+    /// Appends records to a topic atomically.
+    [1] Initial => Append -> AppendedRange;
+    /// Creates a topic, unless it exists with the same options.
+    #[wire(check = |it: &Self| check_options(&it.options))]
+    [2] Initial => CreateTopic { topic: ValidName, options: TopicOptions } -> TopicView as AsView;
+    /// Replaces the options of a topic.
+    #[wire(check = |it: &Self| check_options(&it.options))]
+    [3] Initial => ConfigureTopic { topic: ValidName, options: TopicOptions }
+        -> TopicView as AsView;
+    /// Deletes a topic, if it exists.
+    [4] Initial => DeleteTopic { topic: ValidName } -> () as AsDone;
+    /// Removes the records below an offset, and responds with the oldest retained offset.
+    [5] Initial => TrimTopic { topic: ValidName, before: u64 } -> u64 as AsOffset;
+    /// Sets a cursor.
+    [6] Initial => SetCursor {
+        topic: ValidName, cursor: ValidName, expected: Expected, offset: u64
+    } -> () as AsDone;
+    /// Deletes a cursor, if it exists.
+    [7] Initial => ClearCursor { topic: ValidName, cursor: ValidName } -> () as AsDone;
+    /// Advances record age from `seen` by `step` seconds, at feature levels 1 to 3.
+    [8] Initial => AdvanceAge { seen: u32, step: u32 } -> () as AsDone;
+    /// Carries a [`ConsumerCommand`](super::consumers::table::ConsumerCommand) and its response.
+    [9] Initial => ChangeGroups { topic: ValidName, command: Bytes as Rest }
+        -> Bytes as Tagged<8, Rest>;
+    /// Relocates old records into this entry.
+    [10] Initial => RelocateRecords { parts: Bytes as Rest } -> () as AsDone;
+    /// Starts a compaction round, which responds with its end, or performs one step.
+    [11] Initial => CompactTopic { step: Bytes as Rest } -> Answer;
+
+    /// Appends records from another cluster to a mirror whose next offset is `next`. They keep their
+    /// offsets, between which there may be gaps.
+    #[wire(ensure = |it: &Self| it.batches.first().is_some_and(|first| first.base >= it.next))]
+    [12] Mirrors => CopyRecords {
+        topic: ValidName, id: u64, next: u64, batches: Vec<Batch> as Batches
+    } -> AppendedRange;
+    /// Begins, steers or ends a topic's time as a mirror. The response depends on the action.
+    [13] MirrorPromotion => ControlMirror { control: Bytes as Rest } -> Answer;
+    /// Passes the keys that the leader has read to an ordered consumer group.
+    [14] ConsumerPolicies => LearnKeys { scan: Bytes as Rest } -> () as AsDone;
+
+    /// Schedules records, which get consecutive ids.
+    [16] ScheduledRecords => ScheduleRecords {
+        topic: ValidName, must_exist: bool, due: Due, count: u32, records: Bytes as Rest
+    } -> FirstScheduled;
+    /// Cancels scheduled records, and responds with the number that were pending. A mirror process
+    /// sets `mirror` to the topic's id, and other clients to 0.
+    #[wire(ensure = |it: &Self| it.ids.len() <= IDS_MAX as usize)]
+    [17] ScheduledRecords => CancelScheduled { topic: ValidName, mirror: u64, ids: Vec<u64> }
+        -> u64 as AsOffset;
+    /// Schedules records from a dump or another cluster, preserving their ids. Ids that the topic
+    /// has already passed are skipped; the response counts those that are not pending. A mirror
+    /// process passes the end offset of its copy.
+    #[wire(ensure = |it: &Self| are_items(&it.items))]
+    [18] ScheduledRecords => CopyScheduled {
+        topic: ValidName, id: u64, mirror_end: Option<u64> as Padded, items: Vec<Batch> as Batches
+    } -> u64 as AsOffset;
+    /// Appends scheduled records that are due.
+    [19] ScheduledRecords => ReleaseScheduled { parts: Bytes as Rest } -> () as AsDone;
+
+    /// Appends the entries `first` to `last` of an outbox, unless the first was appended before.
+    /// Each transaction is its revision, and the number of records before its first.
+    #[wire(
+        ensure = |it: &Self| it.append.expected.is_none() && it.first <= it.last,
+        check = |it: &Self| it.append.check()
+    )]
+    [20] Outbox => RelayedAppend {
+        source: u64, first: u128, last: u128,
+        transactions: Vec<(u64, u64)> as List<(Plain, Plain)>, append: Append as Tagged<1>
+    } -> Intake;
+    /// Acknowledges records, whoever holds them, and responds with offsets that will never be
+    /// delivered again. Without jobs, it is the command of a recovery, which begins an
+    /// [epoch](Lineage) and responds with its [number](AsRelayedNumber).
+    #[wire(check = |it: &Self| it.jobs.as_ref().map_or(Ok(()), |it| check_length(&it.group)))]
+    [21] Outbox => AcknowledgeJobs { jobs: Option<ProcessedJobs> as Trailing }
+        -> Vec<Run> as Tagged<21, Tagged<3>>;
+
+    /// Moves a page of a topic's index into or out of memory.
+    [23] IndexPaging => MoveIndexPage { paging: Bytes as Rest } -> () as AsDone;
+}
+
+zmesh_protocol::table! {
+    /// A query about the log. See also [`Query`](super::Query).
+    ///
+    /// A query changes nothing, so a replica answers it whatever the agreed level. Its feature says
+    /// from when on every replica does.
+    pub enum LogQuery: InvalidCommand;
+
+    /// Reads records, with their headers if `headers` is set. As a waiting query, it waits for
+    /// records.
+    #[wire(check = |it: &Self| <ValidName>::validate(&it.read.topic))]
+    [1] Initial => ReadRecords { read: Read, headers: Option<()> as Trailing<Tagged<1>> }
+        -> Page as Tagged<2>;
+    /// The offset of the first record at or after a time.
+    [2] Initial => FindOffset { topic: ValidName, timestamp: u64 } -> u64 as AsOffset;
+    /// The options and state of a topic.
+    [3] Initial => GetTopic { topic: ValidName } -> TopicView as AsView;
+    /// A page of topics.
+    [4] Initial => ListTopics { prefix: NamePrefix, after: NamePrefix, limit: u16 }
+        -> NamedPage<TopicView> as Tagged<5>;
+    /// The offset of a cursor.
+    [5] Initial => GetCursor { topic: ValidName, cursor: ValidName }
+        -> Option<u64> as Tagged<6, Padded>;
+    /// A page of a topic's cursors.
+    [6] Initial => ListCursors { topic: ValidName, after: NamePrefix, limit: u16 }
+        -> NamedPage<u64> as Tagged<7>;
+    /// Carries a [`ConsumerQuery`](super::consumers::table::ConsumerQuery) and its response.
+    [7] Initial => QueryGroups { topic: ValidName, query: Bytes as Rest }
+        -> Bytes as Tagged<8, Rest>;
+    /// The parts to relocate, so that the Raft log has at most twice the retained bytes plus `slack`.
+    [8] Initial => NextRelocation { slack: u64 } -> Bytes as AsProposal;
+    /// The first topic after a name that is due for compaction.
+    [9] Initial => NextDirty { after: NamePrefix } -> Option<Dirty> as Tagged<10, Trailing>;
+    /// The next parts of a topic's sweep.
+    [10] Initial => NextSweep { topic: ValidName, id: u64, until: u64 } -> Bytes as AsProposal;
+
+    /// The [`LearnKeys`] after the one for this topic and consumer group id, or nothing. As a
+    /// waiting query, it waits until one is needed.
+    [14] ConsumerPolicies => NextKeyScan {
+        topic: Bytes as Name, group: u64, ignored: Bytes as Rest
+    } -> Bytes as Rest;
+
+    /// The pending records with ids above `after`.
+    [16] ScheduledRecords => ListScheduled {
+        topic: ValidName, after: u64, limit: u32, with_records: bool
+    } -> Listing;
+    /// A page of the topics that have pending records, and how many.
+    [17] ScheduledRecords => CountScheduled { after: NamePrefix } -> NamedPage<u64> as Tagged<7>;
+    /// The next [`ReleaseScheduled`]. `turn` selects the topic that goes first. As a waiting query,
+    /// it waits for due records.
+    [18] ScheduledRecords => NextRelease { turn: u32 } -> Bytes as AsProposal;
+
+    /// What a topic accepts, and what it has received from a store.
+    [20] Outbox => GetIntake { topic: ValidName, source: u64 } -> Intake;
+    /// The offset of a transaction's first record. As a waiting query, it waits while that is
+    /// pending.
+    [21, 0] Outbox => FindRelayed { topic: ValidName, source: u64, revision: u64 } -> RelayedOffset;
+    /// The lineage of a consumer group.
+    #[wire(check = |it: &Self| check_length(&it.group))]
+    [21, 1] Outbox => GetLineage { topic: ValidName, group: String as Name }
+        -> Option<Lineage> as OrUnknown<Tagged<21, Tagged<4>>>;
+    /// Like [`GetIntake`], as of before the first append that has an entry after `revision`, unless
+    /// that is too long ago.
+    [21, 2] Outbox => GetIntakeAt { topic: ValidName, source: u64, revision: u64 }
+        -> Option<Intake> as OrUnknown;
+    /// The id, if the consumer group exists, even in a topic that a mirror has set aside.
+    #[wire(check = |it: &Self| check_length(&it.group))]
+    [21, 3] Outbox => FindGroup { topic: ValidName, group: String as Name, id: u64 }
+        -> Option<u64> as OrUnknown<AsRelayedNumber>;
+
+    /// The [`MoveIndexPage`] commands that are due, in order.
+    [23] IndexPaging => NextIndexPages {} -> Vec<Bytes> as Repeated<Value>;
+    /// A [`ListTopics`] or [`CountScheduled`], limited to the topics that its caller may see.
+    [30] Permissions => ListPermitted { restricted: Bytes as Rest } -> Bytes as Rest;
+}
+
+impl LogCommand {
+    /// Decodes a command whose feature the Raft group `has` at this feature level, and the id of the
+    /// topic to which it is restricted, if any.
+    ///
+    /// # Errors
+    ///
+    /// Why the command is refused, which all releases must agree on.
+    #[inline]
+    pub fn parse(
+        bytes: &Bytes,
+        level: u32,
+        has: impl FnOnce(Feature) -> bool,
+    ) -> Result<(Self, Option<u64>), InvalidCommand> {
+        let has_ids = Feature::TopicIds.is_enabled_at(level);
+        match Self::decode(bytes, has).ok_or(InvalidCommand::Unknown)? {
+            Ok(Self::Append(mut append)) if has_ids => {
+                let id = append.take_id(level);
+                Ok((Self::Append(append), id))
+            }
+            Ok(command) => Ok((command, None)),
+            Err(error) => Self::split_id(bytes)
+                .filter(|_| has_ids)
+                .ok_or_else(|| reason(Self::ROWS, bytes, error)),
+        }
+    }
+
+    /// The topic of a command that may end with a topic id.
+    pub fn restrictable_topic(&self) -> Option<&Bytes> {
+        if let Self::Append(append) = self {
+            return Some(&append.topic);
+        }
+        let (Self::ClearCursor(ClearCursor { topic, .. })
+        | Self::ConfigureTopic(ConfigureTopic { topic, .. })
+        | Self::CreateTopic(CreateTopic { topic, .. })
+        | Self::DeleteTopic(DeleteTopic { topic })
+        | Self::SetCursor(SetCursor { topic, .. })
+        | Self::TrimTopic(TrimTopic { topic, .. })) = self
+        else {
+            return None;
+        };
+        Some(topic)
+    }
+
+    fn split_id(bytes: &Bytes) -> Option<(Self, Option<u64>)> {
+        let end = bytes.len().checked_sub(TOPIC_ID_BYTES)?;
+        let command = Self::decode(&bytes.slice(..end), |_| true)?.ok()?;
+        command.restrictable_topic()?;
+        Some((command, Some((&bytes[end..]).u64().ok()?)))
+    }
+}
+
+impl LogQuery {
+    /// Decodes a query.
+    ///
+    /// # Errors
+    ///
+    /// Why the query is refused.
+    #[inline]
+    pub fn parse(bytes: &Bytes) -> Result<Self, InvalidCommand> {
+        let query = Self::decode(bytes, |_| true).ok_or(InvalidCommand::Unknown)?;
+        query.map_err(|error| reason(Self::ROWS, bytes, error))
+    }
+}
+
+/// Decodes `bytes` if they are a valid `R`.
+pub fn peek<R: Row>(bytes: &Bytes) -> Option<R> {
+    R::matches(bytes).then(|| R::from_bytes(bytes.slice(R::OPCODE.len()..)).ok())?
+}
+
+/// Why a request is refused. Only the rows of the first release report what is wrong with them; a
+/// later one that is malformed is unknown.
+fn reason(rows: &[(&[u8], &str, Feature)], bytes: &[u8], error: InvalidCommand) -> InvalidCommand {
+    let is_initial = rows.iter().any(|row| bytes.starts_with(row.0) && row.2 == Feature::Initial);
+    if is_initial { error } else { InvalidCommand::Unknown }
+}
+
+fn check_options(options: &TopicOptions) -> Result<(), InvalidCommand> {
+    options.check().map_err(|_| InvalidCommand::Options)
+}
+
+fn check_length(group: &str) -> Result<(), InvalidCommand> {
+    if group.len() <= NAME_BYTES_MAX { Ok(()) } else { Err(InvalidCommand::Name) }
+}
