@@ -10,8 +10,10 @@ pub mod name;
 pub mod options;
 pub mod placement;
 pub mod record;
+#[doc(hidden)]
 pub mod relayed;
 pub mod request;
+#[doc(hidden)]
 pub mod schedule;
 pub mod table;
 

@@ -13,14 +13,16 @@ pub fn is_name(name: &[u8]) -> bool {
 }
 
 /// Writes `bytes u8 | name`.
-#[doc(hidden)]
+///
+/// # Panics
+///
+/// The name is too long.
 pub fn put_name(out: &mut BytesMut, name: &[u8]) {
     out.put_u8(u8::try_from(name.len()).expect("name length was validated"));
     out.put_slice(name);
 }
 
 /// Reads a name, or returns `None` if it is truncated or invalid.
-#[doc(hidden)]
 pub fn take_name(input: &mut Bytes) -> Option<Bytes> {
     let name = take_text(input)?;
     is_name(&name).then_some(name)

@@ -182,7 +182,6 @@ impl Compaction {
 }
 
 /// Converts to whole seconds, the unit of the replicated clock.
-#[doc(hidden)]
 pub fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
 }

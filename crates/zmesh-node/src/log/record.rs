@@ -189,7 +189,6 @@ fn key_bytes(field: u16, level: u32) -> (usize, bool) {
 /// # Errors
 ///
 /// [`InvalidRecord`]: a record or the whole batch exceeds its limits.
-#[doc(hidden)]
 pub fn encode(records: &[WithHeaders]) -> Result<Bytes, InvalidRecord> {
     encode_borrowed(records)
 }
@@ -227,7 +226,10 @@ pub(super) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, Inva
 }
 
 /// Decodes the record at the start of `bytes`.
-#[doc(hidden)]
+///
+/// # Errors
+///
+/// [`InvalidRecord`]: the input is malformed.
 pub fn first(bytes: &Bytes) -> Result<WithHeaders, InvalidRecord> {
     WithHeaders::take(&mut bytes.clone(), LEVEL_MAX)
 }
@@ -239,7 +241,6 @@ pub(super) fn length(bytes: &[u8], count: u32, level: u32) -> Option<(usize, boo
 }
 
 /// Like `length`, and calls `visit` with the key of each record, which is empty if it has none.
-#[doc(hidden)]
 pub fn skim(
     bytes: &[u8],
     count: u32,
@@ -263,7 +264,10 @@ pub fn skim(
 }
 
 /// Decodes a batch at feature level `level` and calls `visit` for each record.
-#[doc(hidden)]
+///
+/// # Errors
+///
+/// [`InvalidRecord`]: the input is malformed.
 pub fn walk(
     bytes: &Bytes,
     count: u32,

@@ -53,6 +53,13 @@ struct World {
 
 impl World {
     fn new() -> Self {
+        let mut world = Self::without_clock();
+        world.machine.advance(Stamp { time: 1, step: None }, &mut effects());
+        world
+    }
+
+    /// A log that has not applied a stamp, as at feature levels 1 to 3.
+    fn without_clock() -> Self {
         let log = Log { next: 2, entries_per_read: usize::MAX, ..Log::default() };
         Self { machine: LogMachine::new(), log }
     }
@@ -317,7 +324,7 @@ fn retention_by_count_is_exact_and_by_bytes_keeps_enough() {
 #[test]
 fn record_expires_soon_after_its_age() {
     for age in [1_u64, 5, 80, 1_000] {
-        let mut world = World::new();
+        let mut world = World::without_clock();
         let mut effects = before(Feature::LogTime);
         let age = Duration::from_secs(age);
         let options = TopicOptions { age: Some(age), ..TopicOptions::default() };

@@ -116,7 +116,7 @@ fn small_key_limit_gives_the_same_result() {
 /// reappear.
 #[test]
 fn tombstones_expire() {
-    let mut world = World::new();
+    let mut world = World::without_clock();
     let tombstones_for = Duration::from_secs(60);
     create(&mut world, "t", Compaction { tombstones_for, ..EAGER });
     let value = "v".repeat(3_000);
@@ -146,7 +146,7 @@ fn tombstones_expire() {
 /// Readers that lag by less than `after` see every record.
 #[test]
 fn recent_records_are_not_compacted() {
-    let mut world = World::new();
+    let mut world = World::without_clock();
     create(&mut world, "t", Compaction { after: Duration::from_secs(60), ..EAGER });
     let value = "v".repeat(3_000);
     (0..9).for_each(|_| set(&mut world, "t", 1, &value));
@@ -370,7 +370,7 @@ proptest! {
         events in prop::collection::vec(some_event(), 1..250), most in 1_usize..50,
         bytes_max in 1_u32..9_000, keys_max in 1_usize..9,
     ) {
-        let mut world = World::new();
+        let mut world = World::without_clock();
         world.log.entries_per_read = most;
         create(&mut world, "t0", EAGER);
         create(&mut world, "t1", Compaction { dirty_percent: 30, ..EAGER });

@@ -23,7 +23,7 @@ fn response(answer: &Answer) -> GroupResponse {
 /// A consumer may join before the first record exists, wait for it, and receive it once.
 #[test]
 fn member_waits_for_records_and_gets_them() {
-    let mut world = World::new();
+    let mut world = World::without_clock();
     let GroupResponse::Joined { member, .. } = response(&world.apply(&group("a", &join(1)))) else {
         panic!("not joined")
     };
@@ -49,7 +49,7 @@ fn member_waits_for_records_and_gets_them() {
 /// Deleting a topic also cancels the timers of its consumer groups.
 #[test]
 fn deleting_a_topic_deletes_its_consumer_groups() {
-    let mut world = World::new();
+    let mut world = World::without_clock();
     world.apply(&group("a", &join(1)));
     let alarms: Vec<u64> = world.machine.alarms().iter().map(|alarm| alarm.id).collect();
     assert!(!alarms.is_empty());

@@ -62,7 +62,7 @@ fn numbered(records: &[(u64, &str)]) -> Vec<(u64, Bytes)> {
 
 #[test]
 fn topic_that_is_set_aside_stays_readable_and_comes_back() {
-    let mut world = World::new();
+    let mut world = World::without_clock();
     for (topic, value) in [("m", "a"), ("other", "x"), ("m", "b")] {
         world.ordinary(&Command::Append(append(topic, 1, &[value])));
     }
@@ -92,7 +92,7 @@ fn topic_that_is_set_aside_stays_readable_and_comes_back() {
 
 #[test]
 fn promoted_topic_continues_after_the_offsets_that_it_missed() {
-    let mut world = World::new();
+    let mut world = World::without_clock();
     world.begin(None);
     world.copy_in(&["a", "b"]);
     assert_eq!(world.control(Action::Promote { next: 9 }), Answer::Offset(2));

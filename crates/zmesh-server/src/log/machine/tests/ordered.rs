@@ -310,7 +310,7 @@ fn offset_that_a_recovery_reuses_is_another_job() {
 
 #[test]
 fn log_without_a_clock_refuses_a_policy_like_an_earlier_release() {
-    let mut world = World::new();
+    let mut world = World::without_clock();
     let (start, options) = (Start::First, GroupOptions::default());
     let command = CreateWithPolicy { group: g(), start, options, policy: ordered() };
     let answer =
