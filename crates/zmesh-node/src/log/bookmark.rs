@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 /// One incarnation of a topic.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub(super) struct Origin {
+pub(super) struct TopicOrigin {
     /// The id of the topic's cluster.
     pub(super) cluster: Uuid,
     /// The topic's [id](super::TopicView::id) within that cluster.
@@ -40,7 +40,7 @@ pub(super) struct Origin {
 /// ```
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Bookmark {
-    pub(super) origin: Origin,
+    pub(super) origin: TopicOrigin,
     pub(super) offset: u64,
 }
 
@@ -65,7 +65,7 @@ impl Bookmark {
 
 impl fmt::Display for Bookmark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { origin: Origin { cluster, id }, offset } = self;
+        let Self { origin: TopicOrigin { cluster, id }, offset } = self;
         write!(f, "{offset}@{id}.{cluster}")
     }
 }
@@ -79,7 +79,7 @@ impl FromStr for Bookmark {
             Some((offset.parse().ok()?, id.parse().ok()?, cluster.parse().ok()?))
         });
         let (offset, id, cluster) = parts.ok_or(InvalidBookmark)?;
-        Ok(Self { origin: Origin { cluster, id }, offset })
+        Ok(Self { origin: TopicOrigin { cluster, id }, offset })
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
         /// A stored bookmark must parse back to the same value.
         #[test]
         fn bookmarks_round_trip(offset: u64, id: u64, cluster: u128) {
-            let origin = Origin { cluster: Uuid::from_u128(cluster), id };
+            let origin = TopicOrigin { cluster: Uuid::from_u128(cluster), id };
             let bookmark = Bookmark { origin, offset };
             prop_assert_eq!(bookmark.to_string().parse(), Ok(bookmark));
         }

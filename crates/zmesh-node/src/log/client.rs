@@ -79,7 +79,7 @@ pub struct Log {
     groups: Arc<OnceLock<u16>>,
     /// One client per Raft group, created on first use.
     clients: Arc<Mutex<Vec<Option<Client>>>>,
-    lookups: Arc<relayed::Lookups>,
+    lookups: Arc<relayed::RelayLookups>,
     /// The identity under which operations are checked, if not that of the node.
     behalf: Option<Identity>,
 }

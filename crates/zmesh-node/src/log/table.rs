@@ -19,7 +19,7 @@ use super::options::TopicOptions;
 use super::relayed::{Intake, Lineage, OrUnknown, ProcessedJobs, RelayedOffset, Run};
 use super::schedule::{Due, FirstScheduled, IDS_MAX, Listing, are_items};
 use crate::codec::{Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
-use crate::codec::{Row, Tagged, Trailing, Value, Wire};
+use crate::codec::{Row, Tagged, Trailing, Value};
 
 /// The encoding of a response without content.
 pub type AsDone = Tagged<0>;

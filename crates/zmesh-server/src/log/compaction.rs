@@ -1,7 +1,7 @@
 //! Key compaction: drops records that are superseded by a later record with the same key.
 //!
 //! A compaction round sweeps a topic from its oldest record, one index point (a small run of
-//! records, see [`Point`]) after another. It rewrites the surviving records of each point at the
+//! records, see [`IndexPoint`]) after another. It rewrites the surviving records of each point at the
 //! end of the Raft log. The leader selects the survivors
 //! ([`Latest`](crate::log::index::key_offsets::Latest)) and proposes them in steps. Each step lists
 //! the points that it replaces, called its sources. A replica accepts a step only if the sources
@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::codec::{List, Plain, Rest, Wire};
 use crate::log::batch::Batch;
-use crate::log::index::points::{self, POINT_BYTES, Point};
+use crate::log::index::points::{self, IndexPoint, POINT_BYTES};
 use crate::log::table::{CopyRecords, LogCommand};
 use crate::log::{InvalidCommand, ValidName, record};
 
@@ -27,7 +27,7 @@ pub(crate) const SOURCES_MAX: usize = 512;
 
 /// A compaction round in progress.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Round {
+pub(crate) struct CompactionRound {
     /// Index of the entry that started the round.
     pub(crate) id: u64,
     /// The offset at which the round ends.
@@ -55,11 +55,11 @@ pub(crate) struct Compact {
 
 /// A point to be replaced.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Source {
-    pub(crate) point: Point,
+pub(crate) struct SourcePoint {
+    pub(crate) point: IndexPoint,
     /// The offset at which the point ends.
     pub(crate) end: u64,
-    /// Upper bounds on the [`timestamp`](Point::timestamp) and [`stamp`](Point::stamp) of the
+    /// Upper bounds on the [`timestamp`](IndexPoint::timestamp) and [`stamp`](IndexPoint::stamp) of the
     /// point's newest record.
     pub(crate) newest: (u64, u32),
 }
@@ -72,9 +72,14 @@ impl Compact {
 
     /// Builds the points in entry `index` that replace the sources. Returns `None` if the records
     /// are out of order, missing, larger than before, or outside the sources.
-    pub(crate) fn points(&self, index: u64, sources: &[Source], level: u32) -> Option<Vec<Point>> {
+    pub(crate) fn points(
+        &self,
+        index: u64,
+        sources: &[SourcePoint],
+        level: u32,
+    ) -> Option<Vec<IndexPoint>> {
         let batches = Batch::take_all(&mut self.batches.clone()).ok()?;
-        let (mut points, mut sources) = (Vec::<Point>::new(), sources.iter().peekable());
+        let (mut points, mut sources) = (Vec::<IndexPoint>::new(), sources.iter().peekable());
         let mut left = sources.clone().map(|source| u64::from(source.point.bytes)).sum::<u64>();
         for batch in batches {
             record::walk(&batch.records, batch.count, level, |_| {}).ok()?;
@@ -96,12 +101,12 @@ impl Compact {
     }
 }
 
-impl Source {
+impl SourcePoint {
     /// Builds a point that starts with `batch`, unless the batch precedes this source.
-    fn point_of(&self, index: u64, batch: &Batch, bytes: u32) -> Option<Point> {
+    fn point_of(&self, index: u64, batch: &Batch, bytes: u32) -> Option<IndexPoint> {
         let (latest, newest) = self.newest;
         let is_first = batch.base == self.point.offset;
-        (batch.base >= self.point.offset).then(|| Point {
+        (batch.base >= self.point.offset).then(|| IndexPoint {
             offset: batch.base,
             index,
             // Clamp the batch timestamp so that point timestamps stay ordered.
@@ -158,10 +163,10 @@ mod tests {
         Batch { base, timestamp: 9, count, records: encode(&records).unwrap() }
     }
 
-    fn source(offset: u64, end: u64, bytes: u32) -> Source {
+    fn source(offset: u64, end: u64, bytes: u32) -> SourcePoint {
         let (index, timestamp, stamp) = (offset + 2, offset, 1);
-        let point = Point { offset, index, timestamp, stamp, bytes, span: 0, checksum: 5 };
-        Source { point, end, newest: (end, 2) }
+        let point = IndexPoint { offset, index, timestamp, stamp, bytes, span: 0, checksum: 5 };
+        SourcePoint { point, end, newest: (end, 2) }
     }
 
     fn compact(batches: &[Batch]) -> Compact {

@@ -26,7 +26,7 @@ mod timing;
 mod wheel;
 
 pub use legacy::{AlarmChange, GroupAlarm};
-pub(super) use machine::Context;
+pub(super) use machine::GroupContext;
 pub use machine::Groups;
 pub(crate) use zmesh_node::log::consumers::*;
 

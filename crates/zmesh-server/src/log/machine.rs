@@ -1,7 +1,7 @@
 //! The state machine of one Raft group of topics.
 //!
 //! Pure and deterministic: equal commands produce equal states, and equal states produce equal
-//! snapshots. The state machine holds no records, only an index ([`Topic`]) into the Raft log,
+//! snapshots. The state machine holds no records, only an index ([`TopicState`]) into the Raft log,
 //! which has the only copy. Time enters as stamps and ticks; see [`clock`].
 //!
 //! Invariant: the derived fields (`low_water_marks`, `ages`, `cursors`, `consumer_groups`,
@@ -19,7 +19,7 @@ use super::command::query::{PAGE_ROWS_MAX, Read};
 use super::command::refusal::Refusal;
 use super::command::{Append, Expected};
 use super::index::ages::Ages;
-use super::index::extent::Extent;
+use super::index::extent::LogExtent;
 use super::options::TopicOptions;
 use super::schedule::release;
 use super::table::{AcknowledgeJobs, ListCursors, ListTopics, LogCommand, ReadRecords};
@@ -29,12 +29,12 @@ use crate::replica::{
     Alarm, AppliedLog, Effects, Image, Inspector, InvalidSnapshot, Logged, Machine, Stamp,
 };
 use legacy::apply_timer_changes;
-use part::Part;
-use relayed::Relayed;
+use part::RelocationPart;
+use relayed::RelayState;
 use rewrite::Relocation;
 use schedule::Schedules;
-use timers::Timers;
-use topic::{Location, Topic};
+use timers::LogTimers;
+use topic::{RecordLocation, TopicState};
 
 mod clock;
 mod dispatch;
@@ -70,18 +70,18 @@ pub(super) const STEP_MAX: u32 = 10;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LogMachine {
     /// Shared with snapshots that are being written.
-    pub(super) topics: BTreeMap<Bytes, Arc<Topic>>,
+    pub(super) topics: BTreeMap<Bytes, Arc<TopicState>>,
     /// Log time, which is 0 until the first stamp.
     time: Logged,
-    timers: Timers,
+    timers: LogTimers,
     /// The topics with an ordered consumer group that needs a scan.
     key_scans: BTreeSet<Bytes>,
-    relayed: Relayed,
+    relayed: RelayState,
     schedules: Schedules,
     /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(super) clock: u32,
     /// Tracks the total size of all commands.
-    extent: Extent,
+    extent: LogExtent,
     /// The names of non-empty topics, keyed by low-water mark and topic id.
     low_water_marks: BTreeMap<(u64, u64), Bytes>,
     /// Total bytes of retained records.
@@ -117,11 +117,11 @@ impl LogMachine {
 
     /// Creates a state with these topics, and computes the derived fields.
     pub(super) fn from_parts(
-        topics: BTreeMap<Bytes, Arc<Topic>>,
+        topics: BTreeMap<Bytes, Arc<TopicState>>,
         clock: u32,
-        extent: Extent,
+        extent: LogExtent,
     ) -> Self {
-        let floor = |(name, topic): (&Bytes, &Arc<Topic>)| {
+        let floor = |(name, topic): (&Bytes, &Arc<TopicState>)| {
             topic.floor().map(|floor| ((floor, topic.id), name.clone()))
         };
         let low_water_marks = topics.iter().filter_map(floor).collect();
@@ -183,9 +183,9 @@ impl LogMachine {
     }
 
     /// The location of the current command's records.
-    fn place(&self, index: u64) -> Location {
+    fn place(&self, index: u64) -> RecordLocation {
         let stamp = self.clock.saturating_add(self.step().unwrap_or(STEP_MAX));
-        Location { index, position: self.extent.position(), stamp }
+        RecordLocation { index, position: self.extent.position(), stamp }
     }
 
     /// Adds a topic whose options the caller has validated.
@@ -196,7 +196,7 @@ impl LogMachine {
         // Copy the name: it is a slice of the received frame, which would otherwise stay in memory
         // as long as the topic exists.
         let name = Bytes::copy_from_slice(name);
-        self.topics.insert(name, Arc::new(Topic::new(index, options)));
+        self.topics.insert(name, Arc::new(TopicState::new(index, options)));
         Ok(())
     }
 
@@ -310,7 +310,7 @@ impl LogMachine {
     fn with<T>(
         &mut self,
         name: &Bytes,
-        change: impl FnOnce(&mut Topic) -> T,
+        change: impl FnOnce(&mut TopicState) -> T,
     ) -> Result<T, Refusal> {
         let topic = self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?;
         let (before, bytes) = (topic.floor(), topic.bytes);
@@ -337,7 +337,7 @@ impl LogMachine {
     /// Updates the index for relocated records.
     fn carry(&mut self, index: u64, parts: &Bytes) {
         let mut rest = parts.clone();
-        while let Some(part) = Part::take(&mut rest) {
+        while let Some(part) = RelocationPart::take(&mut rest) {
             if part.index == release::SCHEDULED {
                 self.relocate_scheduled(index, &part, rest.len());
                 continue;
@@ -379,7 +379,7 @@ impl LogMachine {
         }
     }
 
-    fn existing(&self, name: &Bytes) -> Result<&Topic, Refusal> {
+    fn existing(&self, name: &Bytes) -> Result<&TopicState, Refusal> {
         Ok(self.topics.get(name).ok_or(Refusal::TopicUnknown)?)
     }
 

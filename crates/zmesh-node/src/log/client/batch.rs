@@ -32,7 +32,7 @@ const BYTES_MAX: usize = 1024 * 1024;
 const WAITING_KIB_MAX: usize = 16 * 1024;
 
 /// The destination of a batch.
-pub(super) trait Appender: Clone + Send + Sync + 'static {
+pub(super) trait BatchAppender: Clone + Send + Sync + 'static {
     /// Appends the records atomically, at consecutive offsets.
     fn append_together(
         &self,
@@ -43,20 +43,20 @@ pub(super) trait Appender: Clone + Send + Sync + 'static {
 /// The append queue of one topic handle.
 #[derive(Debug)]
 pub(super) struct Batcher {
-    state: Mutex<State>,
+    state: Mutex<BatcherState>,
     capacity: Arc<Semaphore>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    waiting: VecDeque<Waiting>,
+struct BatcherState {
+    waiting: VecDeque<QueuedAppend>,
     /// Whether a task is draining the queue.
     is_sending: bool,
 }
 
 /// A queued append, whose records must stay together.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedAppend {
     records: Vec<WithHeaders>,
     bytes: usize,
     reply: oneshot::Sender<Result<Appended, Error>>,
@@ -93,7 +93,7 @@ impl Batcher {
     pub(super) fn put(
         self: &Arc<Self>,
         node: &Node,
-        topic: &impl Appender,
+        topic: &impl BatchAppender,
         records: Vec<WithHeaders>,
         departure: Option<Departure>,
         _permit: OwnedSemaphorePermit,
@@ -102,7 +102,14 @@ impl Batcher {
         let (reply, answer) = oneshot::channel();
         let bytes = records.iter().map(WithHeaders::encoded_bytes).sum();
         let mut state = self.state.lock();
-        state.waiting.push_back(Waiting { records, bytes, reply, departure, _permit, _pending });
+        state.waiting.push_back(QueuedAppend {
+            records,
+            bytes,
+            reply,
+            departure,
+            _permit,
+            _pending,
+        });
         if !std::mem::replace(&mut state.is_sending, true) {
             // A runtime that has ended drops the task immediately, which takes the lock.
             drop(state);
@@ -113,7 +120,7 @@ impl Batcher {
     }
 
     /// Takes the next batch. Returns `None` if the queue is empty, which ends the task.
-    fn take(&self) -> Option<Vec<Waiting>> {
+    fn take(&self) -> Option<Vec<QueuedAppend>> {
         let mut state = self.state.lock();
         let (mut batch, mut records, mut bytes) = (Vec::new(), 0, 0);
         while let Some(next) = state.waiting.front() {
@@ -136,7 +143,7 @@ struct Sending {
 
 impl Sending {
     /// Sends batches sequentially until the queue is empty.
-    async fn run(mut self, topic: impl Appender) {
+    async fn run(mut self, topic: impl BatchAppender) {
         while let Some(mut batch) = self.batcher.take() {
             let departures = batch.iter_mut().map(|waiting| waiting.departure.take()).collect();
             until_caller_leaves(all_left(departures), pin!(send(&topic, batch))).await;
@@ -148,13 +155,13 @@ impl Sending {
 impl Drop for Sending {
     fn drop(&mut self) {
         if !self.is_done {
-            let State { waiting, .. } = std::mem::take(&mut *self.batcher.state.lock());
+            let BatcherState { waiting, .. } = std::mem::take(&mut *self.batcher.state.lock());
             reply_all(waiting.into(), &Err(ClientError::Stopped { effect: Effect::None }.into()));
         }
     }
 }
 
-impl Waiting {
+impl QueuedAppend {
     /// Whether the refusal can only have been caused by other records in the batch.
     fn is_blameless(&self, refusal: Refusal) -> bool {
         if let Refusal::TooLarge { limit } = refusal {
@@ -174,7 +181,7 @@ async fn all_left(departures: Option<Vec<Departure>>) {
 
 /// Appends a batch and replies to each append in it. If a record is rejected, only its own append
 /// fails, and the other appends are retried without it.
-async fn send(topic: &impl Appender, mut batch: Vec<Waiting>) {
+async fn send(topic: &impl BatchAppender, mut batch: Vec<QueuedAppend>) {
     while !batch.is_empty() {
         let result = append(topic, &batch).await;
         let Err(Error::Refused(refusal)) = &result else { return reply_all(batch, &result) };
@@ -188,11 +195,11 @@ async fn send(topic: &impl Appender, mut batch: Vec<Waiting>) {
     }
 }
 
-async fn append(topic: &impl Appender, batch: &[Waiting]) -> Result<Appended, Error> {
+async fn append(topic: &impl BatchAppender, batch: &[QueuedAppend]) -> Result<Appended, Error> {
     topic.append_together(&Vec::from_iter(batch.iter().flat_map(|of| &of.records))).await
 }
 
-fn reply_all(batch: Vec<Waiting>, result: &Result<Appended, Error>) {
+fn reply_all(batch: Vec<QueuedAppend>, result: &Result<Appended, Error>) {
     let mut before = 0;
     for waiting in batch {
         let count = waiting.records.len() as u64;
@@ -212,7 +219,8 @@ mod tests {
         let permit = Arc::clone(&batcher.capacity).try_acquire_owned().unwrap();
         let records = vec![WithHeaders::default(); records];
         let _pending = PendingWrite::default();
-        let waiting = Waiting { records, bytes, reply, departure: None, _permit: permit, _pending };
+        let waiting =
+            QueuedAppend { records, bytes, reply, departure: None, _permit: permit, _pending };
         batcher.state.lock().waiting.push_back(waiting);
     }
 

@@ -5,7 +5,7 @@ use zmesh_base::feature::Feature;
 
 use super::known_topic::KnownTopic;
 use super::topic::Topic;
-use crate::log::bookmark::Origin;
+use crate::log::bookmark::TopicOrigin;
 use crate::log::command::Expected;
 use crate::log::error::Error;
 use crate::log::request;
@@ -149,7 +149,7 @@ impl Cursor {
 
     /// The topic incarnation that the cursor is bound to. A cursor that is not yet bound adopts the
     /// incarnation that the topic handle last saw, or else the current one.
-    async fn origin(&self) -> Result<Origin, Error> {
+    async fn origin(&self) -> Result<TopicOrigin, Error> {
         let origin = match self.known_topic.get().or_else(|| self.topic.known_topic().get()) {
             Some(origin) => origin,
             None => self.topic.lookup(self.topic.clock().now()).await?.0,

@@ -31,7 +31,7 @@ pub struct Lag {
 
 /// The position of a reader.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Position {
+pub(super) struct ReaderPosition {
     /// The next offset to read.
     pub(super) next: u64,
     /// The offset after the last record of the topic.
@@ -40,7 +40,7 @@ pub(super) struct Position {
     pub(super) timestamp: u64,
 }
 
-impl Position {
+impl ReaderPosition {
     pub(super) fn records(&self) -> u64 {
         self.end.saturating_sub(self.next)
     }
@@ -53,7 +53,7 @@ impl Position {
 
 impl Lag {
     /// Whether a reader at `at` exceeds either limit.
-    pub(super) fn is_exceeded(&self, at: Position, now_ms: u64) -> bool {
+    pub(super) fn is_exceeded(&self, at: ReaderPosition, now_ms: u64) -> bool {
         self.records.is_some_and(|limit| at.records() > limit)
             || self.age.is_some_and(|limit| at.records() > 0 && at.age(now_ms) > limit)
     }
@@ -77,7 +77,7 @@ mod tests {
     /// Checks both sides of each limit, and the unlimited default.
     #[test]
     fn lag_is_exceeded_beyond_its_limits_only() {
-        let at = Position { next: 10, end: 15, timestamp: 1_000 };
+        let at = ReaderPosition { next: 10, end: 15, timestamp: 1_000 };
         let records = |records| Lag { records: Some(records), age: None };
         assert!(!records(5).is_exceeded(at, 0));
         assert!(records(4).is_exceeded(at, 0));
@@ -88,7 +88,7 @@ mod tests {
         assert!(!age(0).is_exceeded(at, 900), "the writer's clock is ahead");
         assert_eq!(age(499).young_enough(1_500), Some(1_001));
         assert!(!Lag::default().is_exceeded(at, u64::MAX));
-        let all = Position { next: 15, ..at };
+        let all = ReaderPosition { next: 15, ..at };
         assert!(!age(0).is_exceeded(all, u64::MAX), "no unread records");
     }
 }

@@ -7,7 +7,7 @@ use zmesh_base::feature::Feature;
 use super::topic::Topic;
 use crate::codec::Row;
 use crate::id::NodeId;
-use crate::log::bookmark::Origin;
+use crate::log::bookmark::TopicOrigin;
 use crate::log::command::Expected;
 use crate::log::command::refusal::Refusal;
 use crate::log::error::Error;
@@ -20,7 +20,7 @@ impl Topic {
     /// recreated in between.
     pub(super) async fn propose_without_id(
         &self,
-        origin: Origin,
+        origin: TopicOrigin,
         command: Bytes,
         began: Time,
     ) -> Result<(NodeId, Applied), Error> {
@@ -32,7 +32,7 @@ impl Topic {
     /// of the new topic is skipped.
     pub(super) async fn undo_if_recreated(
         &self,
-        origin: Origin,
+        origin: TopicOrigin,
         cursor: &Bytes,
         offset: u64,
     ) -> Result<(), Error> {

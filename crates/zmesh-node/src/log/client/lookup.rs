@@ -12,7 +12,7 @@ use super::topic::{ReadLimits, Records, Stored, Topic};
 use crate::codec::Row;
 use crate::id::NodeId;
 use crate::log::batch::Batch;
-use crate::log::bookmark::Origin;
+use crate::log::bookmark::TopicOrigin;
 use crate::log::command::answer::{Page, TopicView};
 use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
@@ -42,7 +42,11 @@ impl Topic {
     /// Returns a client pinned to the cluster of the incarnation `of`, or to the current cluster if
     /// `of` is `None`. The client's timeout is the time remaining for an operation that started at
     /// `began`.
-    pub(super) async fn client_of(&self, of: Option<Origin>, began: Time) -> Result<Client, Error> {
+    pub(super) async fn client_of(
+        &self,
+        of: Option<TopicOrigin>,
+        began: Time,
+    ) -> Result<Client, Error> {
         let client = self.client().await?;
         let client = match of {
             Some(origin) => client.of_cluster(origin.cluster),
@@ -59,7 +63,7 @@ impl Topic {
 
     /// Returns a handle pinned to the cluster of the incarnation `of`, or to the current cluster if
     /// `of` is `None`.
-    pub(super) async fn pinned_to(&self, of: Option<Origin>) -> Result<Self, Error> {
+    pub(super) async fn pinned_to(&self, of: Option<TopicOrigin>) -> Result<Self, Error> {
         let client = self.client_of(of, self.clock().now()).await?.timeout(self.log.timeout);
         let mut pinned = self.clone();
         pinned.client = Arc::new(OnceCell::from(client));
@@ -68,17 +72,17 @@ impl Topic {
 
     /// Like [`view`](Self::view), but does not bind the handle to the topic. Shares the timeout of
     /// an operation that started at `began`.
-    pub(super) async fn lookup(&self, began: Time) -> Result<(Origin, TopicView), Error> {
+    pub(super) async fn lookup(&self, began: Time) -> Result<(TopicOrigin, TopicView), Error> {
         self.lookup_with(&self.client_of(None, began).await?).await
     }
 
-    async fn lookup_with(&self, client: &Client) -> Result<(Origin, TopicView), Error> {
+    async fn lookup_with(&self, client: &Client) -> Result<(TopicOrigin, TopicView), Error> {
         let view = request::query(client, GetTopic { topic: self.valid_name()? }).await?;
         Ok((origin(client, view.id), view))
     }
 
     /// Fails if the topic was deleted or recreated.
-    pub(super) async fn check(&self, origin: Origin, began: Time) -> Result<(), Error> {
+    pub(super) async fn check(&self, origin: TopicOrigin, began: Time) -> Result<(), Error> {
         let (is, _) = self.lookup_with(&self.client_of(Some(origin), began).await?).await?;
         if is.id == origin.id {
             Ok(())
@@ -91,10 +95,10 @@ impl Topic {
     /// Also returns the incarnation that was read.
     pub(in crate::log) async fn read_of(
         &self,
-        of: Option<Origin>,
+        of: Option<TopicOrigin>,
         from: u64,
         limits: ReadLimits,
-    ) -> Result<(Origin, Records, Vec<Headers>), Error> {
+    ) -> Result<(TopicOrigin, Records, Vec<Headers>), Error> {
         let (origin, page) = self.page_of(of, from, limits).await?;
         let Page { first, next: end, gaps, .. } = page;
         let (records, headers) = stored(&page, from)?.into_iter().unzip();
@@ -109,7 +113,7 @@ impl Topic {
         index: u64,
         from: u64,
         limits: ReadLimits,
-    ) -> Result<(Origin, Page), Error> {
+    ) -> Result<(TopicOrigin, Page), Error> {
         let client = self.client_of(None, self.clock().now()).await?;
         let send = |read| async {
             let answer = client.query_unless_suspect(replica, read).await?;
@@ -123,10 +127,10 @@ impl Topic {
 
     async fn page_of(
         &self,
-        of: Option<Origin>,
+        of: Option<TopicOrigin>,
         from: u64,
         limits: ReadLimits,
-    ) -> Result<(Origin, Page), Error> {
+    ) -> Result<(TopicOrigin, Page), Error> {
         let began = self.clock().now();
         let client = self.client_of(of, began).await?;
         let query = self.read_query(of, from, limits);
@@ -143,7 +147,7 @@ impl Topic {
 
     pub(super) async fn find(
         &self,
-        of: Option<Origin>,
+        of: Option<TopicOrigin>,
         timestamp: u64,
         began: Time,
     ) -> Result<u64, Error> {
@@ -152,7 +156,11 @@ impl Topic {
     }
 
     /// Submits a command to the incarnation `of`, or to the current incarnation if `of` is `None`.
-    pub(super) async fn command<R>(&self, of: Option<Origin>, row: R) -> Result<R::Response, Error>
+    pub(super) async fn command<R>(
+        &self,
+        of: Option<TopicOrigin>,
+        row: R,
+    ) -> Result<R::Response, Error>
     where
         R: Row<Table = LogCommand, Error = InvalidCommand>,
     {
@@ -162,7 +170,7 @@ impl Topic {
     /// Like [`command`](Self::command), without encoding and decoding.
     pub(super) async fn propose(
         &self,
-        of: Option<Origin>,
+        of: Option<TopicOrigin>,
         command: Bytes,
     ) -> Result<(NodeId, Applied), Error> {
         let Some(origin) = of else { return Ok(self.client().await?.command(command).await?) };
@@ -174,7 +182,12 @@ impl Topic {
         self.propose_without_id(origin, command, began).await
     }
 
-    pub(super) fn read_query(&self, of: Option<Origin>, from: u64, limits: ReadLimits) -> Read {
+    pub(super) fn read_query(
+        &self,
+        of: Option<TopicOrigin>,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Read {
         let ReadLimits { bytes: bytes_max, records: records_max } = limits;
         let id = of.map_or(0, |origin| origin.id);
         Read { topic: self.name_bytes(), id, from, bytes_max, records_max }
@@ -211,8 +224,8 @@ async fn current_page(client: &Client, read: Bytes, from: u64) -> Result<Page, E
 }
 
 /// The incarnation with this id in the cluster that `client` is pinned to.
-pub(super) fn origin(client: &Client, id: u64) -> Origin {
-    Origin { cluster: client.cluster().unwrap_or_default(), id }
+pub(super) fn origin(client: &Client, id: u64) -> TopicOrigin {
+    TopicOrigin { cluster: client.cluster().unwrap_or_default(), id }
 }
 
 /// Tries the read on each replica in turn, until `accept` returns a value for a page. This is the

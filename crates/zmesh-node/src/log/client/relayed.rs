@@ -26,7 +26,7 @@ const CACHED_MAX: usize = 1_024;
 
 /// The answers that all handles of one `Log` share.
 #[derive(Debug, Default)]
-pub(super) struct Lookups {
+pub(super) struct RelayLookups {
     /// By topic, with the time of the query. `None` if the log did not answer.
     intakes: Mutex<BTreeMap<String, (Time, Option<Intake>)>>,
     /// By cluster, topic, consumer group and consumer id.

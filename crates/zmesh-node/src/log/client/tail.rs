@@ -14,11 +14,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
-use super::lag::{OnLag, Position};
+use super::lag::{OnLag, ReaderPosition};
 use super::lookup::{origin, page, read_elsewhere, read_with, stored};
 use super::topic::{ReadLimits, Stored, Topic};
 use crate::error::{Effect, ErrorCode};
-use crate::log::bookmark::{Bookmark, Origin};
+use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::command::answer::Page;
 use crate::log::command::refusal::Refusal;
 use crate::log::consumers::Start;
@@ -68,8 +68,8 @@ pub struct Tail {
     /// The headers of the last record returned.
     headers: Headers,
     /// The prefetch of the next page, which returns `None` if the node stops.
-    ahead: Option<JoinHandle<Option<Fetched>>>,
-    source: Source,
+    ahead: Option<JoinHandle<Option<FetchedPage>>>,
+    source: PageSource,
     start: Start,
     /// The stream has yielded a terminal error.
     #[cfg(feature = "stream")]
@@ -78,10 +78,10 @@ pub struct Tail {
 
 /// The state needed to fetch pages.
 #[derive(Clone, Debug)]
-struct Source {
+struct PageSource {
     topic: Topic,
     /// The topic incarnation being read, once known.
-    origin: Option<Origin>,
+    origin: Option<TopicOrigin>,
     clock: Clock,
 }
 
@@ -98,17 +98,17 @@ enum PageStart {
 }
 
 /// Records with their headers, and the topic's end offset.
-type Found = (Vec<(Stored, Headers)>, u64);
+type FoundRecords = (Vec<(Stored, Headers)>, u64);
 
 /// The result of fetching a page.
 #[derive(Debug)]
-struct Fetched {
-    source: Source,
+struct FetchedPage {
+    source: PageSource,
     /// The start offset, if it was resolved. Valid even if `result` is an error.
     begin: Option<u64>,
     /// On success, at least one record and the topic's end offset. The records may start after
     /// `begin` if retention removed the earlier ones.
-    result: Result<Found, Error>,
+    result: Result<FoundRecords, Error>,
 }
 
 impl Topic {
@@ -138,7 +138,7 @@ impl Tail {
             page: VecDeque::new(),
             headers: Headers::new(),
             ahead: None,
-            source: Source { topic, origin: None, clock },
+            source: PageSource { topic, origin: None, clock },
             start,
             #[cfg(feature = "stream")]
             has_ended: false,
@@ -226,7 +226,7 @@ impl Tail {
     fn take(&mut self) -> Result<Option<Stored>, Error> {
         let Some((first, _)) = self.page.front() else { return Ok(None) };
         let now = self.source.topic.unix_ms();
-        let at = Position { next: first.offset, end: self.end, timestamp: first.timestamp };
+        let at = ReaderPosition { next: first.offset, end: self.end, timestamp: first.timestamp };
         match self.on_lag {
             OnLag::Fail(lag) if lag.is_exceeded(at, now) => {
                 return Err(Error::TooSlow { records: at.records(), age: at.age(now) });
@@ -269,7 +269,7 @@ impl Tail {
         let Some(ahead) = &mut self.ahead else { return Poll::Ready(Err(stopped())) };
         let fetched = ready!(Pin::new(ahead).poll(cx));
         self.ahead = None;
-        let Ok(Some(Fetched { source, begin, result })) = fetched else {
+        let Ok(Some(FetchedPage { source, begin, result })) = fetched else {
             return Poll::Ready(Err(stopped()));
         };
         self.source = source;
@@ -316,14 +316,14 @@ impl futures_core::Stream for Tail {
     }
 }
 
-impl Source {
+impl PageSource {
     /// Waits until a replica returns a record, or fails.
-    async fn fetch(mut self, from: PageStart, limits: ReadLimits, skips: bool) -> Fetched {
+    async fn fetch(mut self, from: PageStart, limits: ReadLimits, skips: bool) -> FetchedPage {
         let (begin, result) = match self.resolve(from).await {
             Ok(begin) => (Some(begin), self.fetch_from(begin, limits, skips).await),
             Err(error) => (None, Err(error)),
         };
-        Fetched { source: self, begin, result }
+        FetchedPage { source: self, begin, result }
     }
 
     /// Resolves `from` to an offset.
@@ -363,7 +363,7 @@ impl Source {
     }
 
     /// Pins further reads and returned offsets to this incarnation of the topic.
-    fn found(&mut self, origin: Origin) {
+    fn found(&mut self, origin: TopicOrigin) {
         if self.origin != Some(origin) {
             self.origin = Some(origin);
             self.topic.known_topic().set(origin);
@@ -375,7 +375,7 @@ impl Source {
         mut from: u64,
         limits: ReadLimits,
         skips: bool,
-    ) -> Result<Found, Error> {
+    ) -> Result<FoundRecords, Error> {
         let mut last_response = self.clock.now();
         loop {
             match self.long_poll(from, limits).await {
@@ -401,7 +401,11 @@ impl Source {
     }
 
     /// Long-polls for records.
-    async fn long_poll(&self, from: u64, limits: ReadLimits) -> Result<(Origin, Found), Error> {
+    async fn long_poll(
+        &self,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<(TopicOrigin, FoundRecords), Error> {
         let client = self.topic.client_of(self.origin, self.clock.now()).await?;
         let query = self.topic.read_query(self.origin, from, limits);
         read_with(&client, &query, |query| self.wait(&client, query, from)).await
@@ -413,7 +417,7 @@ impl Source {
         client: &Client,
         query: Bytes,
         from: u64,
-    ) -> Result<(Origin, Found), Error> {
+    ) -> Result<(TopicOrigin, FoundRecords), Error> {
         let decode = |page: Page| Ok((origin(client, page.id), records(&page, from)?));
         let answer = client.wait(query.clone()).await.map_err(Error::from);
         let error = match answer.and_then(page).and_then(decode) {
@@ -444,7 +448,7 @@ impl Source {
 }
 
 /// Decodes a page. Unless it is empty or the topic has gaps, it must start at the requested offset.
-fn records(page: &Page, from: u64) -> Result<Found, Error> {
+fn records(page: &Page, from: u64) -> Result<FoundRecords, Error> {
     let records = stored(page, from)?;
     let is_valid = records.first().is_some_and(|(first, _)| first.offset == from || page.gaps);
     if is_valid || page.batches.is_empty() {

@@ -9,12 +9,12 @@ use zmesh_base::feature::Feature;
 
 use super::Log;
 use super::appended::{Accepted, Appended};
-use super::batch::{Appender, Batcher};
+use super::batch::{BatchAppender, Batcher};
 use super::known_topic::KnownTopic;
 use crate::codec::Row;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
-use crate::log::bookmark::{Bookmark, Origin};
+use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::command::answer::{AppendedRange, TopicView};
 use crate::log::command::valid_name::ValidName;
 use crate::log::command::{Append, InvalidCommand};
@@ -99,7 +99,7 @@ impl Default for ReadLimits {
     }
 }
 
-impl Appender for Topic {
+impl BatchAppender for Topic {
     async fn append_together(&self, records: &[&WithHeaders]) -> Result<Appended, Error> {
         let append = Append::of(self.name_bytes(), self.unix_ms(), records)?;
         let count = u64::from(append.count);
@@ -281,7 +281,7 @@ impl Topic {
         // An append never rebinds a handle that is already bound to an incarnation.
         if self.known_topic.get().is_none() {
             let cluster = self.client.get().and_then(Client::cluster);
-            self.known_topic.set(cluster.map(|cluster| Origin { cluster, id }));
+            self.known_topic.set(cluster.map(|cluster| TopicOrigin { cluster, id }));
         }
         Ok(Appended { first, count, index, term, level })
     }
@@ -394,7 +394,7 @@ impl Topic {
     }
 
     /// Returns a handle bound to the given incarnation.
-    pub(super) fn bound_to(&self, origin: Origin) -> Self {
+    pub(super) fn bound_to(&self, origin: TopicOrigin) -> Self {
         Self { known_topic: KnownTopic::by(origin), ..self.clone() }
     }
 

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 /// A consumer group's view of the replicated clock.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Clock {
+pub(super) struct GroupClock {
     /// The log time of the last change.
     pub(super) now: u64,
     /// The timers, each with the first log time at which it is due.
-    pub(super) queue: BTreeSet<(u64, Timer)>,
+    pub(super) queue: BTreeSet<(u64, GroupTimer)>,
 }
 
 /// What a timer measures.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Timer {
+pub(super) enum GroupTimer {
     /// The ack timeout of the record at this offset.
     Ack(u64),
     /// The redelivery delay of the record at this offset.

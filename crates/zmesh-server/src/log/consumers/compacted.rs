@@ -7,11 +7,11 @@
 
 use std::ops::Range;
 
-use super::group::State;
-use super::keys::Keys;
+use super::group::GroupState;
+use super::keys::ScannedKeys;
 use super::response::{Outcome, Settlement};
 
-impl State {
+impl GroupState {
     /// Skips deliveries whose records are gone, and the unassigned offsets in `gap`, where the topic
     /// has no record. Other deliveries stay: their records may have been read in time.
     pub(super) fn skip(&mut self, deliveries: &[Settlement], gap: Range<u64>) -> Vec<Outcome> {
@@ -30,7 +30,7 @@ impl State {
     }
 
     /// Takes in the keys of a range of records, if the consumer group is ordered.
-    pub(super) fn learn(&mut self, keys: &Keys) {
+    pub(super) fn learn(&mut self, keys: &ScannedKeys) {
         for offset in self.order.as_ref().map_or_else(Vec::new, |order| order.missing(keys)) {
             if self.dead.remove(&offset).is_some() {
                 self.count_skipped(offset);

@@ -4,32 +4,32 @@
 
 use std::time::Duration;
 
-use super::clock::Timer;
-use super::group::{Delayed, State, Tried};
+use super::clock::GroupTimer;
+use super::group::{Delayed, DeliveryHistory, GroupState};
 use super::{Bounds, DeadLetter, Outcome};
 
-impl State {
+impl GroupState {
     /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used
     /// up.
-    pub(super) fn put_back(&mut self, offset: u64, tried: Tried, after: Duration) {
+    pub(super) fn put_back(&mut self, offset: u64, tried: DeliveryHistory, after: Duration) {
         if tried.tries >= self.options.tries_max {
             self.bury(offset, tried);
         } else if after.is_zero() {
             self.available.insert(offset, tried);
         } else {
-            let time = self.start_timer(Timer::Delay(offset), after);
+            let time = self.start_timer(GroupTimer::Delay(offset), after);
             self.delayed.insert(offset, Delayed { tried, time });
         }
     }
 
     /// Like [`put_back`](Self::put_back), for a delivery that ended without a verdict.
-    pub(super) fn abandon(&mut self, offset: u64, tried: Tried, after: Duration) {
+    pub(super) fn abandon(&mut self, offset: u64, tried: DeliveryHistory, after: Duration) {
         let is_suspect = self.clock.is_some() && tried.tries + 1 == self.options.tries_max;
-        self.put_back(offset, Tried { is_suspect, ..tried }, after);
+        self.put_back(offset, DeliveryHistory { is_suspect, ..tried }, after);
     }
 
-    pub(super) fn bury(&mut self, offset: u64, tried: Tried) {
-        self.dead.insert(offset, Tried { is_suspect: false, ..tried });
+    pub(super) fn bury(&mut self, offset: u64, tried: DeliveryHistory) {
+        self.dead.insert(offset, DeliveryHistory { is_suspect: false, ..tried });
         self.counts.buried += 1;
     }
 
@@ -45,7 +45,7 @@ impl State {
             self.dead.insert(offset, tried);
             return Outcome::Full;
         }
-        self.available.insert(offset, Tried { tries: 0, ..tried });
+        self.available.insert(offset, DeliveryHistory { tries: 0, ..tried });
         Outcome::Done
     }
 

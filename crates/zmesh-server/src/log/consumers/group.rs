@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::{Clock, Timer};
+use super::clock::{GroupClock, GroupTimer};
 use super::fields::GroupText;
 use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX};
-use super::order::Order;
+use super::order::KeyOrder;
 use super::policy::{GroupPolicy, PolicyStatus};
 use super::refusal::Refusal;
 use super::response::{Counts, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
@@ -23,11 +23,11 @@ use super::wheel::Wheel;
 use crate::codec::Wire;
 
 /// A topic's consumer groups by name. Each is copy-on-write between clones.
-pub(super) type GroupMap = BTreeMap<String, Arc<State>>;
+pub(super) type GroupMap = BTreeMap<String, Arc<GroupState>>;
 
 /// The state of a consumer group.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct State {
+pub(super) struct GroupState {
     /// The log index of the command that created the consumer group. It serves as a unique id.
     pub(super) id: u64,
     pub(super) options: GroupOptions,
@@ -36,16 +36,16 @@ pub(super) struct State {
     pub(super) next: u64,
     /// The last delivery number, counted from 1. Each redelivery gets a new number.
     pub(super) deliveries: u64,
-    pub(super) in_flight: BTreeMap<u64, InFlight>,
-    pub(super) available: BTreeMap<u64, Tried>,
+    pub(super) in_flight: BTreeMap<u64, InFlightRecord>,
+    pub(super) available: BTreeMap<u64, DeliveryHistory>,
     pub(super) delayed: BTreeMap<u64, Delayed>,
-    pub(super) dead: BTreeMap<u64, Tried>,
+    pub(super) dead: BTreeMap<u64, DeliveryHistory>,
     /// The consumers by id, which is the log index of their join command.
-    pub(super) members: BTreeMap<u64, Member>,
+    pub(super) members: BTreeMap<u64, GroupMember>,
     /// Present if the records are ordered by key.
-    pub(super) order: Option<Order>,
+    pub(super) order: Option<KeyOrder>,
     /// Present once the consumer group has been used on the replicated clock.
-    pub(super) clock: Option<Clock>,
+    pub(super) clock: Option<GroupClock>,
     /// Without the clock, runs while any record is in flight or delayed.
     pub(super) delivery_wheel: Wheel,
     /// Without the clock, runs while there are consumers.
@@ -58,7 +58,7 @@ pub(super) struct State {
 
 /// The delivery history of a record.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
-pub(super) struct Tried {
+pub(super) struct DeliveryHistory {
     /// The number of attempts, excluding deliveries that were released unprocessed.
     pub(super) tries: u32,
     /// The number of the last delivery. The consumer that received it may still acknowledge the
@@ -74,9 +74,9 @@ pub(super) struct Tried {
 /// A record assigned to a consumer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 #[wire(order(tried, member, time))]
-pub(super) struct InFlight {
+pub(super) struct InFlightRecord {
     pub(super) member: u64,
-    pub(super) tried: Tried,
+    pub(super) tried: DeliveryHistory,
     /// The time of the ack timeout.
     pub(super) time: u64,
 }
@@ -84,14 +84,14 @@ pub(super) struct InFlight {
 /// A record waiting for a delayed redelivery.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 pub(super) struct Delayed {
-    pub(super) tried: Tried,
+    pub(super) tried: DeliveryHistory,
     /// The time of the delay.
     pub(super) time: u64,
 }
 
 /// The state of one consumer.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
-pub(super) struct Member {
+pub(super) struct GroupMember {
     #[wire(with = GroupText)]
     pub(super) name: String,
     /// The time of the session timeout.
@@ -101,7 +101,7 @@ pub(super) struct Member {
     pub(super) in_flight: u32,
 }
 
-impl State {
+impl GroupState {
     /// Creates an empty consumer group that starts at offset `start`.
     pub(super) fn new(id: u64, options: GroupOptions, policy: GroupPolicy, start: u64) -> Self {
         Self {
@@ -115,7 +115,7 @@ impl State {
             delayed: BTreeMap::new(),
             dead: BTreeMap::new(),
             members: BTreeMap::new(),
-            order: policy.ordered_by_key.then(Order::default),
+            order: policy.ordered_by_key.then(KeyOrder::default),
             clock: None,
             delivery_wheel: Wheel::default(),
             member_wheel: Wheel::default(),
@@ -135,8 +135,8 @@ impl State {
         if let Some(earlier) = earlier {
             self.leave(earlier);
         }
-        let time = self.start_timer(Timer::Session(index), self.options.session_timeout);
-        let member = Member { name: name.to_owned(), time, in_flight: 0 };
+        let time = self.start_timer(GroupTimer::Session(index), self.options.session_timeout);
+        let member = GroupMember { name: name.to_owned(), time, in_flight: 0 };
         self.members.insert(index, member);
         self.repeats = 0;
         self.stop_idle_wheels();
@@ -152,8 +152,8 @@ impl State {
     /// Records activity from a consumer.
     pub(super) fn keep_alive(&mut self, member: u64) -> Result<(), Refusal> {
         let before = self.members.get(&member).ok_or(Refusal::NotMember)?.time;
-        self.cancel_timer(Timer::Session(member), before);
-        let time = self.start_timer(Timer::Session(member), self.options.session_timeout);
+        self.cancel_timer(GroupTimer::Session(member), before);
+        let time = self.start_timer(GroupTimer::Session(member), self.options.session_timeout);
         self.members.entry(member).and_modify(|member| member.time = time);
         Ok(())
     }
@@ -227,7 +227,7 @@ impl State {
 
     /// The status reported to clients.
     pub(super) fn status(&self, name: &str, bounds: Bounds) -> GroupStatus {
-        let pending = self.pending() + self.order.as_ref().map_or(0, Order::undelivered);
+        let pending = self.pending() + self.order.as_ref().map_or(0, KeyOrder::undelivered);
         GroupStatus {
             name: name.to_owned(),
             options: self.options,
@@ -251,7 +251,7 @@ impl State {
     /// Lists consumers, starting at id `from`.
     pub(super) fn members(&self, from: u64, max: usize) -> Vec<MemberStatus> {
         let members = self.members.range(from..).take(max);
-        let status = |(id, member): (&u64, &Member)| MemberStatus {
+        let status = |(id, member): (&u64, &GroupMember)| MemberStatus {
             id: *id,
             name: member.name.clone(),
             in_flight: member.in_flight,
@@ -266,7 +266,7 @@ impl State {
             self.available.keys().next(),
             self.delayed.keys().next(),
         ];
-        let undelivered = self.order.as_ref().and_then(Order::low_water_mark);
+        let undelivered = self.order.as_ref().and_then(KeyOrder::low_water_mark);
         first.into_iter().flatten().copied().chain(undelivered).min().unwrap_or(self.next)
     }
 
@@ -280,7 +280,7 @@ impl State {
     fn next_available(&self, member: u64, from: u64) -> Option<u64> {
         let mut available = self.available.range(from..);
         let (offset, tried) = available.next()?;
-        let is_held = |record: &InFlight| record.member == member && record.tried.is_suspect;
+        let is_held = |record: &InFlightRecord| record.member == member && record.tried.is_suspect;
         if tried.is_suspect && self.in_flight.values().any(is_held) {
             return available.find(|(_, tried)| !tried.is_suspect).map(|(offset, _)| *offset);
         }
@@ -289,7 +289,7 @@ impl State {
 
     fn has_new(&self, bounds: Bounds) -> bool {
         let is_there = self.next.max(bounds.first) < bounds.next;
-        self.order.as_ref().map_or(is_there, Order::has_ready)
+        self.order.as_ref().map_or(is_there, KeyOrder::has_ready)
             && self.pending() < u64::from(self.options.pending_max)
     }
 
@@ -313,14 +313,15 @@ impl State {
 
     /// Assigns a record that is available or new.
     fn deliver(&mut self, member: u64, offset: u64) -> Delivered {
-        let Tried { tries, is_suspect, .. } = self.available.remove(&offset).unwrap_or_default();
+        let DeliveryHistory { tries, is_suspect, .. } =
+            self.available.remove(&offset).unwrap_or_default();
         self.deliveries += 1;
         if tries > 0 {
             self.counts.redelivered += 1;
         }
-        let tried = Tried { tries: tries + 1, delivery: self.deliveries, is_suspect };
-        let time = self.start_timer(Timer::Ack(offset), self.options.ack_timeout);
-        self.in_flight.insert(offset, InFlight { member, tried, time });
+        let tried = DeliveryHistory { tries: tries + 1, delivery: self.deliveries, is_suspect };
+        let time = self.start_timer(GroupTimer::Ack(offset), self.options.ack_timeout);
+        self.in_flight.insert(offset, InFlightRecord { member, tried, time });
         if let Some(member) = self.members.get_mut(&member) {
             member.in_flight += 1;
         }
@@ -337,9 +338,9 @@ impl State {
             return Outcome::Stale;
         }
         if verdict == Verdict::Extend {
-            self.cancel_timer(Timer::Ack(offset), record.time);
-            let time = self.start_timer(Timer::Ack(offset), self.options.ack_timeout);
-            self.in_flight.insert(offset, InFlight { time, ..record });
+            self.cancel_timer(GroupTimer::Ack(offset), record.time);
+            let time = self.start_timer(GroupTimer::Ack(offset), self.options.ack_timeout);
+            self.in_flight.insert(offset, InFlightRecord { time, ..record });
             return Outcome::Done;
         }
         self.take_in_flight(offset);
@@ -387,9 +388,13 @@ impl State {
     }
 
     /// Removes a consumer, and redelivers its records after `delay`.
-    pub(super) fn remove_member(&mut self, member: u64, delay: fn(&Self, Tried) -> Duration) {
+    pub(super) fn remove_member(
+        &mut self,
+        member: u64,
+        delay: fn(&Self, DeliveryHistory) -> Duration,
+    ) {
         let Some(removed) = self.members.remove(&member) else { return };
-        self.cancel_timer(Timer::Session(member), removed.time);
+        self.cancel_timer(GroupTimer::Session(member), removed.time);
         let assigned = self.in_flight.iter().filter(|(_, record)| record.member == member);
         let assigned: Vec<_> = assigned.map(|(offset, record)| (*offset, record.tried)).collect();
         for (offset, tried) in assigned {
@@ -399,9 +404,9 @@ impl State {
     }
 
     /// Takes a record from its consumer.
-    pub(super) fn take_in_flight(&mut self, offset: u64) -> Option<Tried> {
+    pub(super) fn take_in_flight(&mut self, offset: u64) -> Option<DeliveryHistory> {
         let record = self.in_flight.remove(&offset)?;
-        self.cancel_timer(Timer::Ack(offset), record.time);
+        self.cancel_timer(GroupTimer::Ack(offset), record.time);
         if let Some(member) = self.members.get_mut(&record.member) {
             member.in_flight -= 1;
         }
@@ -409,9 +414,9 @@ impl State {
     }
 
     /// Ends the delay of a record.
-    pub(super) fn take_delayed(&mut self, offset: u64) -> Option<Tried> {
+    pub(super) fn take_delayed(&mut self, offset: u64) -> Option<DeliveryHistory> {
         let record = self.delayed.remove(&offset)?;
-        self.cancel_timer(Timer::Delay(offset), record.time);
+        self.cancel_timer(GroupTimer::Delay(offset), record.time);
         Some(record.tried)
     }
 }

@@ -16,7 +16,7 @@ pub(in crate::log) const SCAN_RECORDS_MAX: usize = 4_096;
 /// Every record that the topic had from offset `from` to below `until`.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[wire(ensure = Self::is_valid)]
-pub(in crate::log) struct Keys {
+pub(in crate::log) struct ScannedKeys {
     pub(in crate::log) from: u64,
     pub(in crate::log) until: u64,
     /// The offset and key hash of each, in order.
@@ -24,7 +24,7 @@ pub(in crate::log) struct Keys {
     pub(in crate::log) records: Vec<(u64, u64)>,
 }
 
-impl Keys {
+impl ScannedKeys {
     /// The first keys from offset `from` on, in batches that leave out no record.
     pub(in crate::log) fn of(from: u64, batches: &[Batch]) -> Result<Self, InvalidRecord> {
         let mut keys = Self { from, until: from, records: Vec::new() };

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use super::clock::{Timer, due};
-use super::group::State;
+use super::clock::{GroupTimer, due};
+use super::group::GroupState;
 use super::wheel::Wheel;
 use super::{GroupCommand, WheelKind};
 
@@ -33,13 +33,15 @@ pub enum AlarmChange {
     Set(GroupAlarm),
 }
 
-impl State {
+impl GroupState {
     /// Starts a timer that lasts `duration`, and returns its round.
-    pub(super) fn start_on_wheel(&mut self, timer: Timer, duration: Duration) -> u64 {
+    pub(super) fn start_on_wheel(&mut self, timer: GroupTimer, duration: Duration) -> u64 {
         match timer {
-            Timer::Ack(_) => self.delivery_wheel.start(),
-            Timer::Delay(_) => self.delivery_wheel.round_after(duration, self.options.ack_timeout),
-            Timer::Session(_) => self.member_wheel.start(),
+            GroupTimer::Ack(_) => self.delivery_wheel.start(),
+            GroupTimer::Delay(_) => {
+                self.delivery_wheel.round_after(duration, self.options.ack_timeout)
+            }
+            GroupTimer::Session(_) => self.member_wheel.start(),
         }
     }
 
@@ -55,20 +57,20 @@ impl State {
 
     /// Ends a round of a wheel. The command is ignored unless `round` is the current round.
     pub(super) fn end_round(&mut self, kind: WheelKind, round: u64) {
-        let timers: Vec<Timer> = match kind {
+        let timers: Vec<GroupTimer> = match kind {
             WheelKind::Deliveries if self.delivery_wheel.turn(round) => {
                 let wheel = self.delivery_wheel;
                 let late =
                     self.in_flight.iter().filter(|(_, it)| kind.has_expired(it.time, wheel.round));
                 let over = self.delayed.iter().filter(|(_, it)| it.time <= wheel.round);
-                let late = late.map(|(offset, _)| Timer::Ack(*offset));
-                late.chain(over.map(|(offset, _)| Timer::Delay(*offset))).collect()
+                let late = late.map(|(offset, _)| GroupTimer::Ack(*offset));
+                late.chain(over.map(|(offset, _)| GroupTimer::Delay(*offset))).collect()
             }
             WheelKind::Members if self.member_wheel.turn(round) => {
                 let wheel = self.member_wheel;
                 let silent =
                     self.members.iter().filter(|(_, it)| kind.has_expired(it.time, wheel.round));
-                silent.map(|(id, _)| Timer::Session(*id)).collect()
+                silent.map(|(id, _)| GroupTimer::Session(*id)).collect()
             }
             WheelKind::Deliveries | WheelKind::Members => Vec::new(),
         };
@@ -97,7 +99,7 @@ impl State {
     }
 }
 
-pub(super) fn alarms_of(name: &str, group: &State) -> Vec<GroupAlarm> {
+pub(super) fn alarms_of(name: &str, group: &GroupState) -> Vec<GroupAlarm> {
     let alarm = |(wheel, round, after): (WheelKind, u64, Duration)| GroupAlarm {
         id: group.id * 2 + u64::from(wheel.number()),
         after,

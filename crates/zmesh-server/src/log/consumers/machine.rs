@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::command::row_of;
-use super::group::{GroupMap, State};
-use super::keys::Keys;
+use super::group::{GroupMap, GroupState};
+use super::keys::ScannedKeys;
 use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
-use super::order::Order;
+use super::order::KeyOrder;
 use super::table::{ConsumerCommand, RetryRecords, SettleRecords, SkipRecords};
 use super::{
     BATCH_MAX, Bounds, DeadLetter, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy, GroupQuery,
@@ -31,7 +31,7 @@ pub struct Groups {
 
 /// The circumstances in which a command is applied.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::log) struct Context {
+pub(in crate::log) struct GroupContext {
     pub(in crate::log) index: u64,
     pub(in crate::log) bounds: Bounds,
     /// Log time, if the log has a clock.
@@ -63,7 +63,7 @@ impl Groups {
         command: &GroupCommand,
         alarms: &mut Vec<AlarmChange>,
     ) -> GroupResponse {
-        let context = Context { index, bounds, now: None };
+        let context = GroupContext { index, bounds, now: None };
         let response = self.apply_in(context, &row_of(command.clone()), alarms);
         response.and_then(|it| GroupResponse::decode(&it).map_err(|_| Refusal::Malformed)).into()
     }
@@ -71,7 +71,7 @@ impl Groups {
     /// Like [`apply`](Self::apply), for any row of the table. Returns the encoded response.
     pub(in crate::log) fn apply_in(
         &mut self,
-        context: Context,
+        context: GroupContext,
         command: &ConsumerCommand,
         alarms: &mut Vec<AlarmChange>,
     ) -> Result<Bytes, Refusal> {
@@ -160,8 +160,8 @@ impl Groups {
     pub(in crate::log) fn appended(&mut self, base: u64, batch: &Batch) {
         let mut keys = None;
         for group in self.groups.values_mut() {
-            if group.order.as_ref().is_some_and(Order::has_capacity) && group.next == base {
-                let read = || Keys::of(base, &[Batch { base, ..batch.clone() }]);
+            if group.order.as_ref().is_some_and(KeyOrder::has_capacity) && group.next == base {
+                let read = || ScannedKeys::of(base, &[Batch { base, ..batch.clone() }]);
                 if let Ok(keys) = keys.get_or_insert_with(read) {
                     Arc::make_mut(group).learn(keys);
                 }
@@ -176,7 +176,7 @@ impl Groups {
     }
 
     /// Passes scanned keys to the consumer group with this id.
-    pub(in crate::log) fn learn(&mut self, id: u64, bounds: Bounds, keys: &Keys) {
+    pub(in crate::log) fn learn(&mut self, id: u64, bounds: Bounds, keys: &ScannedKeys) {
         let group = self.groups.values_mut().find(|group| group.id == id);
         if let Some(group) = group.filter(|_| keys.until <= bounds.next) {
             Arc::make_mut(group).learn(keys);
@@ -257,7 +257,7 @@ impl Groups {
 
     /// Runs timers that are due at log time `now`, in a topic that begins at `first`.
     pub(in crate::log) fn run_timers(&mut self, now: u64, first: u64) {
-        let is_due = |group: &State| group.next_timer().is_some_and(|due| due <= now);
+        let is_due = |group: &GroupState| group.next_timer().is_some_and(|due| due <= now);
         for group in self.groups.values_mut().filter(|group| is_due(group)).map(Arc::make_mut) {
             group.set_time(now);
             group.trim(first);
@@ -293,8 +293,12 @@ impl Groups {
         snapshot::decode(bytes).map(|groups| Self { groups })
     }
 
-    fn change(&mut self, context: Context, command: &ConsumerCommand) -> Result<Bytes, Refusal> {
-        let (Context { index, bounds, now }, name) = (context, command.group());
+    fn change(
+        &mut self,
+        context: GroupContext,
+        command: &ConsumerCommand,
+    ) -> Result<Bytes, Refusal> {
+        let (GroupContext { index, bounds, now }, name) = (context, command.group());
         let policy = GroupPolicy::default();
         match command {
             ConsumerCommand::CreateGroup(it) => {
@@ -358,7 +362,7 @@ impl Groups {
 
     fn create(
         &mut self,
-        context: Context,
+        context: GroupContext,
         name: &str,
         start: Start,
         options: GroupOptions,
@@ -370,7 +374,7 @@ impl Groups {
             None if self.groups.len() >= GROUPS_MAX => Err(Refusal::TooManyGroups),
             None => {
                 let group =
-                    State::new(context.index, options, policy, start.resolve(context.bounds));
+                    GroupState::new(context.index, options, policy, start.resolve(context.bounds));
                 self.groups.insert(name.to_owned(), Arc::new(group));
                 Ok(())
             }
@@ -397,11 +401,11 @@ impl Groups {
         })
     }
 
-    fn find(&self, name: &str) -> Result<&State, Refusal> {
+    fn find(&self, name: &str) -> Result<&GroupState, Refusal> {
         Ok(self.groups.get(name).ok_or(Refusal::NoGroup)?)
     }
 
-    fn group(&mut self, name: &str, now: Option<u64>) -> Result<&mut State, Refusal> {
+    fn group(&mut self, name: &str, now: Option<u64>) -> Result<&mut GroupState, Refusal> {
         let group = self.groups.get_mut(name).map(Arc::make_mut).ok_or(Refusal::NoGroup)?;
         now.into_iter().for_each(|now| group.set_time(now));
         Ok(group)

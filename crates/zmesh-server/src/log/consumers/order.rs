@@ -1,8 +1,8 @@
 //! Ordering by key: which records of a consumer group may be delivered next.
 //!
-//! Each key with unfinished records has a [`Lane`]. Only its head can be delivered, and the next
+//! Each key with unfinished records has a [`KeyLane`]. Only its head can be delivered, and the next
 //! record becomes the head when that one is done. A lane queues a bounded number of offsets. Of the
-//! records beyond them it keeps only the range, and finds them again by a [scan](Keys) of the topic.
+//! records beyond them it keeps only the range, and finds them again by a [scan](ScannedKeys) of the topic.
 //! So the consumer group can read past any number of records of a blocked key.
 //!
 //! The state never reads the log. Keys arrive in commands: with the append if the consumer group has
@@ -18,7 +18,7 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::keys::{Keys, NO_KEY, SCAN_RECORDS_MAX};
+use super::keys::{NO_KEY, SCAN_RECORDS_MAX, ScannedKeys};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::log::position::KeyBacklog;
 
@@ -35,10 +35,10 @@ const QUEUE_LOW: usize = 2;
 
 /// The records that an ordered consumer group has read and not finished.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Order {
+pub(super) struct KeyOrder {
     /// By key hash. Keys with equal hashes are ordered as one key. The order of iteration
     /// differs between replicas, so output uses [`sorted_lanes`](Self::sorted_lanes).
-    lanes: HashMap<u64, Lane>,
+    lanes: HashMap<u64, KeyLane>,
     /// The records that can be delivered and never were: heads, and records without a key.
     ready: BTreeSet<u64>,
     /// The dead letters that a mirror has copied or that compaction may have removed, until a scan
@@ -54,7 +54,7 @@ pub(super) struct Order {
 
 /// The unfinished records of one key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-struct Lane {
+struct KeyLane {
     /// The oldest: ready, in flight, awaiting redelivery or a dead letter.
     head: Option<u64>,
     queue: VecDeque<u64>,
@@ -70,7 +70,7 @@ struct Overflow {
     count: u64,
 }
 
-impl Order {
+impl KeyOrder {
     /// Starts at a copied position. Nothing new is read until a scan has found the dead letters.
     pub(super) fn placed(
         dead: impl Iterator<Item = u64>,
@@ -96,7 +96,7 @@ impl Order {
     ) -> (Vec<u64>, Vec<KeyBacklog>) {
         let open =
             alive.chain(self.ready.iter().copied()).filter(|it| !self.heads.contains_key(it));
-        let backlog = |(hash, lane): (&u64, &Lane)| {
+        let backlog = |(hash, lane): (&u64, &KeyLane)| {
             let dead = lane.head.filter(|head| is_dead(*head));
             let head = lane.head.filter(|_| dead.is_none());
             let ends = lane.overflow.into_iter().flat_map(|it| [it.from, it.last]);
@@ -115,7 +115,7 @@ impl Order {
 
     /// Takes in the keys of a range, for a consumer group that has read up to `next`, and advances
     /// `next`. Returns the number of records that turned out to be removed from the topic.
-    pub(super) fn learn(&mut self, keys: &Keys, next: &mut u64) -> u64 {
+    pub(super) fn learn(&mut self, keys: &ScannedKeys, next: &mut u64) -> u64 {
         let (old, new) = keys.records.split_at(keys.records.partition_point(|it| it.0 < *next));
         let mut removed = 0;
         if keys.from < *next {
@@ -175,7 +175,7 @@ impl Order {
     }
 
     /// The dead letters that this scan has looked for and not found.
-    pub(super) fn missing(&self, keys: &Keys) -> Vec<u64> {
+    pub(super) fn missing(&self, keys: &ScannedKeys) -> Vec<u64> {
         let is_missing =
             |offset: &u64| keys.records.binary_search_by_key(offset, |it| it.0).is_err();
         self.unknown.range(keys.from..keys.until).copied().filter(is_missing).collect()
@@ -240,7 +240,7 @@ impl Order {
     }
 
     /// Makes the copied dead letters in the range the heads of their lanes.
-    fn identify(&mut self, keys: &Keys, records: &[(u64, u64)]) {
+    fn identify(&mut self, keys: &ScannedKeys, records: &[(u64, u64)]) {
         for offset in Vec::from_iter(self.unknown.range(keys.from..keys.until).copied()) {
             self.unknown.remove(&offset);
             let found = records.binary_search_by_key(&offset, |(offset, _)| *offset);
@@ -252,7 +252,7 @@ impl Order {
     }
 
     /// Moves records into the queues from the overflows that start in the range.
-    fn refill(&mut self, keys: &Keys, records: &[(u64, u64)]) -> u64 {
+    fn refill(&mut self, keys: &ScannedKeys, records: &[(u64, u64)]) -> u64 {
         let starts = self.lanes.iter().filter_map(|(key, lane)| Some((*key, lane.overflow?.from)));
         let starts = starts.filter(|(_, from)| (keys.from..keys.until).contains(from));
         let mut found: BTreeMap<u64, (u64, Vec<u64>)> =
@@ -295,7 +295,7 @@ impl Order {
         true
     }
 
-    fn sorted_lanes(&self) -> Vec<(&u64, &Lane)> {
+    fn sorted_lanes(&self) -> Vec<(&u64, &KeyLane)> {
         let mut lanes = Vec::from_iter(&self.lanes);
         lanes.sort_unstable_by_key(|(key, _)| **key);
         lanes
@@ -306,10 +306,10 @@ impl Order {
     }
 
     /// Changes a lane, gives it a head if it can have one, and updates the derived fields.
-    fn change(&mut self, key: u64, change: impl FnOnce(&mut Lane)) {
+    fn change(&mut self, key: u64, change: impl FnOnce(&mut KeyLane)) {
         let mut entry = match self.lanes.entry(key) {
             Entry::Occupied(entry) => entry,
-            Entry::Vacant(entry) => entry.insert_entry(Lane::default()),
+            Entry::Vacant(entry) => entry.insert_entry(KeyLane::default()),
         };
         let lane = entry.get_mut();
         let (head, hunger, behind) = (lane.head, lane.hunger(), lane.behind());
@@ -379,13 +379,13 @@ impl Order {
             require(head.is_none_or(|it| {
                 !order.heads.contains_key(&it) && (is_delivered(&it) || order.ready.contains(&it))
             }))?;
-            order.change(key, |lane| *lane = Lane { head, queue, overflow });
+            order.change(key, |lane| *lane = KeyLane { head, queue, overflow });
         }
         Ok(order)
     }
 }
 
-impl Lane {
+impl KeyLane {
     /// The start of the overflow, if it is time to scan it.
     fn hunger(&self) -> Option<u64> {
         self.overflow.filter(|_| self.queue.len() <= QUEUE_LOW).map(|overflow| overflow.from)

@@ -5,8 +5,8 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::group::{State, Tried};
-use super::order::Order;
+use super::group::{DeliveryHistory, GroupState};
+use super::order::KeyOrder;
 use super::{Bounds, GROUPS_MAX, Groups};
 use crate::log::position::GroupPosition;
 
@@ -15,7 +15,7 @@ impl Groups {
     pub(in crate::log) fn position_after(&self, after: &str) -> Option<GroupPosition> {
         let later = (Bound::Excluded(after), Bound::Unbounded);
         let (name, group) = self.groups.range::<str, _>(later).next()?;
-        let State { options, policy, next, repeats: finished, .. } = **group;
+        let GroupState { options, policy, next, repeats: finished, .. } = **group;
         let alive =
             group.in_flight.keys().chain(group.available.keys()).chain(group.delayed.keys());
         let (mut open, keys) = match &group.order {
@@ -38,14 +38,14 @@ impl Groups {
         }
         let GroupPosition { name, options, policy, next, open, dead, keys, finished } =
             at.within(bounds.first..bounds.next);
-        let mut group = State::new(self.id(&name).unwrap_or(index), options, policy, next);
+        let mut group = GroupState::new(self.id(&name).unwrap_or(index), options, policy, next);
         group.repeats = bounds.next.saturating_sub(next).min(finished);
-        let tried = |tries| Tried { tries, delivery: 1, is_suspect: false };
+        let tried = |tries| DeliveryHistory { tries, delivery: 1, is_suspect: false };
         group
             .dead
             .extend(dead.iter().map(|it| (it.offset, tried(it.tries.min(options.tries_max)))));
         if policy.ordered_by_key {
-            group.order = Some(Order::placed(group.dead.keys().copied(), open, &keys));
+            group.order = Some(KeyOrder::placed(group.dead.keys().copied(), open, &keys));
         } else {
             group.available.extend(open.into_iter().map(|offset| (offset, tried(0))));
         }

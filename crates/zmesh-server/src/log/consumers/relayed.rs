@@ -4,8 +4,8 @@
 
 use std::ops::Range;
 
-use super::group::State;
-use super::order::Order;
+use super::group::GroupState;
+use super::order::KeyOrder;
 use super::{BATCH_MAX, GroupCommand, Groups, Settlement, Verdict};
 
 impl Groups {
@@ -44,7 +44,7 @@ impl Groups {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
         // With ordering by key, records below `next` may not have been delivered yet.
         let undelivered =
-            group.order.as_ref().and_then(Order::low_water_mark).unwrap_or(group.next);
+            group.order.as_ref().and_then(KeyOrder::low_water_mark).unwrap_or(group.next);
         let around = |&offset: &u64| {
             let start = group.unsettled(0..offset).max().map_or(0, |before| before + 1);
             let end = group.unsettled(offset..u64::MAX).fold(undelivered, u64::min);
@@ -57,7 +57,7 @@ impl Groups {
     }
 }
 
-impl State {
+impl GroupState {
     fn last_delivery(&self, offset: u64) -> Option<u64> {
         let tried = (self.in_flight.get(&offset).map(|it| &it.tried))
             .or_else(|| self.delayed.get(&offset).map(|it| &it.tried))

@@ -27,9 +27,9 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::fields::GroupText;
-use super::group::{GroupMap, State};
+use super::group::{GroupMap, GroupState};
 use super::options::{GROUPS_MAX, MEMBERS_MAX, check_name};
-use super::order::Order;
+use super::order::KeyOrder;
 use super::policy::GroupPolicy;
 use super::wheel::Wheel;
 use crate::codec::{Encoding, Malformed, Reader, Wire, Writer};
@@ -80,13 +80,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
 
 /// The oldest version that can store these consumer groups.
 fn version_of(groups: &GroupMap) -> u8 {
-    let is_plain = |it: &Arc<State>| {
+    let is_plain = |it: &Arc<GroupState>| {
         it.clock.is_none() && it.policy == GroupPolicy::default() && it.repeats == 0
     };
     if groups.values().all(is_plain) { VERSION } else { POLICY_VERSION }
 }
 
-fn put_policy(out: &mut BytesMut, group: &State) {
+fn put_policy(out: &mut BytesMut, group: &GroupState) {
     out.put_u64_le(group.clock.as_ref().map_or(0, |clock| clock.now));
     group.policy.write(out);
     out.put_u64_le(group.repeats);
@@ -94,7 +94,7 @@ fn put_policy(out: &mut BytesMut, group: &State) {
     group.order.iter().for_each(|order| order.put(out));
 }
 
-fn read_policy(input: &mut Bytes, group: &mut State) -> Result<(), Malformed> {
+fn read_policy(input: &mut Bytes, group: &mut GroupState) -> Result<(), Malformed> {
     if let now @ 1.. = input.u64()? {
         group.queue_timers(now);
     }
@@ -107,13 +107,13 @@ fn read_policy(input: &mut Bytes, group: &mut State) -> Result<(), Malformed> {
         tried.ok_or(Malformed)?.is_suspect = true;
     }
     if group.policy.ordered_by_key {
-        group.order = Some(Order::read(input, group.next, &delivered(group))?);
+        group.order = Some(KeyOrder::read(input, group.next, &delivered(group))?);
     }
     Ok(())
 }
 
-/// The offsets of the [suspects](super::group::Tried::is_suspect), sorted.
-fn suspects(group: &State) -> Vec<u64> {
+/// The offsets of the [suspects](super::group::DeliveryHistory::is_suspect), sorted.
+fn suspects(group: &GroupState) -> Vec<u64> {
     let in_flight = group.in_flight.iter().map(|(offset, it)| (offset, &it.tried));
     let delayed = group.delayed.iter().map(|(offset, it)| (offset, &it.tried));
     let suspects = in_flight.chain(delayed).chain(&group.available).filter(|it| it.1.is_suspect);
@@ -123,15 +123,15 @@ fn suspects(group: &State) -> Vec<u64> {
 }
 
 /// The offsets that were delivered and are not done, sorted.
-fn delivered(group: &State) -> Vec<u64> {
-    let State { in_flight, available, delayed, dead, .. } = group;
+fn delivered(group: &GroupState) -> Vec<u64> {
+    let GroupState { in_flight, available, delayed, dead, .. } = group;
     let offsets = in_flight.keys().chain(available.keys()).chain(delayed.keys()).chain(dead.keys());
     let mut offsets = Vec::from_iter(offsets.copied());
     offsets.sort_unstable();
     offsets
 }
 
-fn put_group(out: &mut BytesMut, name: &String, group: &State) {
+fn put_group(out: &mut BytesMut, name: &String, group: &GroupState) {
     GroupText::write(name, out);
     group.id.write(out);
     group.options.write(out);
@@ -152,10 +152,10 @@ fn put_map(out: &mut BytesMut, map: &BTreeMap<u64, impl Wire>) {
     });
 }
 
-fn read_group(input: &mut Bytes, version: u8) -> Result<(String, State), Malformed> {
+fn read_group(input: &mut Bytes, version: u8) -> Result<(String, GroupState), Malformed> {
     let name = GroupText::read(input)?;
     let (id, options, next) = (input.u64()?, Wire::read(input)?, input.u64()?);
-    let mut group = State::new(id, options, GroupPolicy::default(), next);
+    let mut group = GroupState::new(id, options, GroupPolicy::default(), next);
     group.deliveries = input.u64()?;
     [group.delivery_wheel, group.member_wheel] = <[Wheel; 2]>::read(input)?;
     group.counts = Wire::read(input)?;
@@ -182,8 +182,8 @@ fn read_map<T: Wire<Error = Malformed>>(input: &mut Bytes) -> Result<BTreeMap<u6
 
 /// Whether the state is consistent, that is, whether some sequence of commands could have produced
 /// it.
-fn is_consistent(group: &State) -> bool {
-    let State { options, in_flight, available, delayed, dead, members, .. } = group;
+fn is_consistent(group: &GroupState) -> bool {
+    let GroupState { options, in_flight, available, delayed, dead, members, .. } = group;
     let are_known = delivered(group).iter().chain([&group.next]).is_sorted_by(|a, b| a < b);
 
     let with_members = in_flight.values().map(|record| &record.tried);

@@ -3,18 +3,18 @@
 //! On the replicated clock, a timer's time is the first log time at which it is due. Below feature
 //! level 4 it is a round of a [wheel](super::legacy).
 //!
-//! Pure and deterministic. Invariant: with a [`Clock`], the wheels are stopped, and its queue has
+//! Pure and deterministic. Invariant: with a [`GroupClock`], the wheels are stopped, and its queue has
 //! exactly the times of the consumers and of the records in flight or delayed.
 
 use std::time::Duration;
 
-use super::clock::{Clock, Timer, due};
-use super::group::{State, Tried};
+use super::clock::{GroupClock, GroupTimer, due};
+use super::group::{DeliveryHistory, GroupState};
 
 /// The number of a consumer group's timers that a tick runs.
 const TICK_TIMERS: usize = 1_024;
 
-impl State {
+impl GroupState {
     /// Sets log time. The first call moves the timers from the wheels to the clock.
     pub(super) fn set_time(&mut self, now: u64) {
         if let Some(clock) = &mut self.clock {
@@ -33,21 +33,21 @@ impl State {
 
     /// Sets the clock, and derives its queue from times that are log times.
     pub(super) fn queue_timers(&mut self, now: u64) {
-        let acks = self.in_flight.iter().map(|(offset, it)| (it.time, Timer::Ack(*offset)));
-        let delays = self.delayed.iter().map(|(offset, it)| (it.time, Timer::Delay(*offset)));
-        let sessions = self.members.iter().map(|(id, it)| (it.time, Timer::Session(*id)));
-        self.clock = Some(Clock { now, queue: acks.chain(delays).chain(sessions).collect() });
+        let acks = self.in_flight.iter().map(|(offset, it)| (it.time, GroupTimer::Ack(*offset)));
+        let delays = self.delayed.iter().map(|(offset, it)| (it.time, GroupTimer::Delay(*offset)));
+        let sessions = self.members.iter().map(|(id, it)| (it.time, GroupTimer::Session(*id)));
+        self.clock = Some(GroupClock { now, queue: acks.chain(delays).chain(sessions).collect() });
     }
 
     /// Starts a timer that lasts `duration`, and returns its time.
-    pub(super) fn start_timer(&mut self, timer: Timer, duration: Duration) -> u64 {
+    pub(super) fn start_timer(&mut self, timer: GroupTimer, duration: Duration) -> u64 {
         let Some(clock) = &mut self.clock else { return self.start_on_wheel(timer, duration) };
         let time = due(clock.now, duration);
         clock.queue.insert((time, timer));
         time
     }
 
-    pub(super) fn cancel_timer(&mut self, timer: Timer, time: u64) {
+    pub(super) fn cancel_timer(&mut self, timer: GroupTimer, time: u64) {
         if let Some(clock) = &mut self.clock {
             clock.queue.remove(&(time, timer));
         }
@@ -56,14 +56,14 @@ impl State {
     /// Runs timers that are due on the clock.
     pub(super) fn run_timers(&mut self) {
         for _ in 0..TICK_TIMERS {
-            let Some(Clock { now, queue }) = &self.clock else { return };
+            let Some(GroupClock { now, queue }) = &self.clock else { return };
             let Some(&(_, timer)) = queue.first().filter(|(time, _)| time <= now) else { return };
             self.fire(timer);
         }
     }
 
     /// The delay after a failed delivery. Without the clock there is none.
-    pub(super) fn backoff(&self, tried: Tried) -> Duration {
+    pub(super) fn backoff(&self, tried: DeliveryHistory) -> Duration {
         match self.clock {
             Some(_) => self.policy.backoff.delay(tried.tries, tried.delivery),
             None => Duration::ZERO,
@@ -83,18 +83,18 @@ impl State {
         self.queue_timers(now);
     }
 
-    pub(super) fn fire(&mut self, timer: Timer) {
+    pub(super) fn fire(&mut self, timer: GroupTimer) {
         match timer {
-            Timer::Ack(offset) => {
+            GroupTimer::Ack(offset) => {
                 let Some(tried) = self.take_in_flight(offset) else { return };
                 self.counts.expired += 1;
                 self.abandon(offset, tried, self.backoff(tried));
             }
-            Timer::Delay(offset) => {
+            GroupTimer::Delay(offset) => {
                 let Some(tried) = self.take_delayed(offset) else { return };
                 self.available.insert(offset, tried);
             }
-            Timer::Session(member) => {
+            GroupTimer::Session(member) => {
                 self.counts.lost += 1;
                 self.remove_member(member, Self::backoff);
             }

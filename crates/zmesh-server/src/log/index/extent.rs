@@ -10,18 +10,18 @@ use bytes::{BufMut, BytesMut};
 
 /// Minimum bytes between two marks.
 const MARK_BYTES: u64 = 256 * 1024;
-/// [`Extent::thin`] leaves at most about twice this many marks.
+/// [`LogExtent::thin`] leaves at most about twice this many marks.
 const MARKS_KEPT: usize = 1_024;
 
 /// The total size of all commands, with sampled positions.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Extent {
+pub(crate) struct LogExtent {
     position: u64,
     /// Pairs of a log index and the total size of the commands before it, both ascending.
     marks: VecDeque<(u64, u64)>,
 }
 
-impl Extent {
+impl LogExtent {
     pub(crate) fn new(position: u64) -> Self {
         Self { position, marks: VecDeque::new() }
     }
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn thinned_marks_are_bounded_and_never_underestimate() {
-        let mut extent = Extent::default();
+        let mut extent = LogExtent::default();
         for index in 0..50_000 {
             extent.add(index, 1 << 20, Some(0));
             extent.thin();
@@ -117,7 +117,7 @@ mod tests {
     /// The estimate may be slightly high, but must never be low.
     #[test]
     fn distance_to_end_is_accurate_to_one_mark() {
-        let mut extent = Extent::default();
+        let mut extent = LogExtent::default();
         let bytes = 1_000;
         for index in 0..2_000 {
             extent.add(index, bytes, Some(500));

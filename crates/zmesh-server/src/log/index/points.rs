@@ -18,7 +18,7 @@ use bytes::Buf;
 use crate::codec::Wire;
 use crate::log::batch::Batch;
 use paged::Paged;
-pub(crate) use paged::{PAGE_POINTS, Page};
+pub(crate) use paged::{PAGE_POINTS, PointPage};
 
 /// Maximum record bytes per index point, unless a single batch is larger.
 pub(crate) const POINT_BYTES: u32 = 4 * 1024;
@@ -28,7 +28,7 @@ pub(crate) const ENCODED_BYTES: usize = 40;
 
 /// An index point: a few records of a topic that are close together in the Raft log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
-pub(crate) struct Point {
+pub(crate) struct IndexPoint {
     /// Offset of the first record.
     pub(crate) offset: u64,
     /// Log index of the entry that holds the first record.
@@ -69,7 +69,7 @@ pub(crate) fn checksum(before: u32, batch: &Batch) -> u32 {
     crc32c::crc32c_append(sum, records)
 }
 
-impl Point {
+impl IndexPoint {
     /// Log index of the point's last entry.
     pub(crate) fn last(&self) -> u64 {
         self.index + u64::from(self.span)
@@ -90,17 +90,17 @@ impl Point {
 
 impl Points {
     /// Appends an unswept point.
-    pub(crate) fn push(&mut self, point: Point) {
+    pub(crate) fn push(&mut self, point: IndexPoint) {
         self.rest.push(point);
     }
 
     /// Appends a swept point. Call [`settle`](Self::settle) afterwards to end a completed sweep.
-    pub(crate) fn push_swept(&mut self, point: Point) {
+    pub(crate) fn push_swept(&mut self, point: IndexPoint) {
         self.swept.push(point);
     }
 
     /// Removes and returns the next point to sweep.
-    pub(crate) fn sweep(&mut self) -> Option<Point> {
+    pub(crate) fn sweep(&mut self) -> Option<IndexPoint> {
         self.rest.pop_front()
     }
 
@@ -113,23 +113,23 @@ impl Points {
         is_over
     }
 
-    pub(crate) fn pop_front(&mut self) -> Option<Point> {
+    pub(crate) fn pop_front(&mut self) -> Option<IndexPoint> {
         self.swept.pop_front().or_else(|| self.rest.pop_front())
     }
 
-    pub(crate) fn last_mut(&mut self) -> Option<&mut Point> {
+    pub(crate) fn last_mut(&mut self) -> Option<&mut IndexPoint> {
         self.rest.last_mut()
     }
 
     /// Replaces `points` with their page, which is stored in `entry`. Returns false, and changes
     /// nothing, if they cannot be paged out.
-    pub(crate) fn page_out(&mut self, points: &[Point], entry: u64) -> bool {
+    pub(crate) fn page_out(&mut self, points: &[IndexPoint], entry: u64) -> bool {
         self.swept.page_out(points, entry) || self.rest.page_out(points, entry)
     }
 
     /// Replaces a page with its `points`. Returns false, and changes nothing, if they are not those
     /// of the next page to be used.
-    pub(crate) fn page_in(&mut self, points: &[Point]) -> bool {
+    pub(crate) fn page_in(&mut self, points: &[IndexPoint]) -> bool {
         self.swept.page_in(points) || self.rest.page_in(points)
     }
 
@@ -143,7 +143,7 @@ impl Points {
     }
 
     /// The page that the point at `position` stands for, if any.
-    pub(crate) fn page(&self, position: usize) -> Option<&Page> {
+    pub(crate) fn page(&self, position: usize) -> Option<&PointPage> {
         match position.checked_sub(self.swept.len()) {
             Some(position) => self.rest.page(position),
             None => self.swept.page(position),
@@ -151,18 +151,18 @@ impl Points {
     }
 
     /// All pages, with their positions.
-    pub(crate) fn pages(&self) -> impl Iterator<Item = (usize, &Page)> {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = (usize, &PointPage)> {
         let rest = self.rest.pages().map(|(position, page)| (position + self.swept.len(), page));
         self.swept.pages().chain(rest)
     }
 
     /// The pages that retention or a sweep will reach soon.
-    pub(crate) fn to_page_in(&self) -> impl Iterator<Item = &Page> {
+    pub(crate) fn to_page_in(&self) -> impl Iterator<Item = &PointPage> {
         self.swept.to_page_in().into_iter().chain(self.rest.to_page_in())
     }
 
     /// The points that should be paged out, page by page.
-    pub(crate) fn to_page_out(&self) -> impl Iterator<Item = Vec<Point>> {
+    pub(crate) fn to_page_out(&self) -> impl Iterator<Item = Vec<IndexPoint>> {
         self.swept.to_page_out().chain(self.rest.to_page_out())
     }
 
@@ -175,28 +175,28 @@ impl Points {
         self.swept.len()
     }
 
-    pub(crate) fn front(&self) -> Option<&Point> {
+    pub(crate) fn front(&self) -> Option<&IndexPoint> {
         self.at(0)
     }
 
-    pub(crate) fn last(&self) -> Option<&Point> {
+    pub(crate) fn last(&self) -> Option<&IndexPoint> {
         self.rest.last()
     }
 
     /// The point at a zero-based position.
-    pub(crate) fn at(&self, position: usize) -> Option<&Point> {
+    pub(crate) fn at(&self, position: usize) -> Option<&IndexPoint> {
         match position.checked_sub(self.swept.len()) {
             Some(position) => self.rest.at(position),
             None => self.swept.at(position),
         }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Point> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &IndexPoint> {
         self.swept.iter().chain(self.rest.iter())
     }
 
     /// The number of leading points for which `is_before` holds.
-    pub(crate) fn partition(&self, is_before: impl Fn(&Point) -> bool) -> usize {
+    pub(crate) fn partition(&self, is_before: impl Fn(&IndexPoint) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low + (high - low) / 2;
@@ -222,8 +222,16 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn point(offset: u64) -> Point {
-        Point { offset, index: offset + 2, timestamp: 0, stamp: 0, bytes: 1, span: 0, checksum: 0 }
+    fn point(offset: u64) -> IndexPoint {
+        IndexPoint {
+            offset,
+            index: offset + 2,
+            timestamp: 0,
+            stamp: 0,
+            bytes: 1,
+            span: 0,
+            checksum: 0,
+        }
     }
 
     proptest! {
@@ -257,7 +265,7 @@ mod tests {
                             model.remove(position);
                         } else {
                             model[position].span = 5;
-                            points.push_swept(Point { span: 5, ..swept });
+                            points.push_swept(IndexPoint { span: 5, ..swept });
                         }
                         points.settle();
                     }

@@ -13,7 +13,7 @@
 use bytes::Bytes;
 
 use super::legacy::{CLOCK_TIMER, apply_timer_changes};
-use super::timers::Timer;
+use super::timers::LogTimer;
 use super::{LogMachine, STEP_MAX};
 use crate::log::options::TopicOptions;
 use crate::replica::{Effects, Stamp};
@@ -46,9 +46,9 @@ impl LogMachine {
     pub(super) fn run_timers(&mut self, _index: u64, effects: &mut Effects) {
         for timer in Vec::from_iter(self.timers.due(self.time.time).take(TICK_TIMERS).cloned()) {
             match timer {
-                Timer::Age => self.age_by(self.step().unwrap_or(0), effects),
-                Timer::Groups(topic) => self.run_group_timers(&topic),
-                Timer::Scheduled(topic) => self.mark_due(&topic),
+                LogTimer::Age => self.age_by(self.step().unwrap_or(0), effects),
+                LogTimer::Groups(topic) => self.run_group_timers(&topic),
+                LogTimer::Scheduled(topic) => self.mark_due(&topic),
             }
         }
     }
@@ -103,7 +103,7 @@ impl LogMachine {
     pub(super) fn restart_age_step(&mut self, effects: &mut Effects) {
         if self.has_clock() {
             let due = self.step().map(|step| self.time.time + u64::from(step) * 1_000);
-            return self.timers.set(Timer::Age, due);
+            return self.timers.set(LogTimer::Age, due);
         }
         self.restart_age_alarm(effects);
     }

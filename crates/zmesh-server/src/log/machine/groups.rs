@@ -8,12 +8,12 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::legacy::apply_timer_changes;
-use super::timers::Timer;
+use super::timers::LogTimer;
 use super::{CONSUMER_GROUPS_MAX, LogMachine};
 use crate::codec::{Encoding, Row};
 use crate::log::command::refusal::Refusal;
 use crate::log::consumers::table::{AsGroupRefusal, ConsumerCommand, ConsumerQuery};
-use crate::log::consumers::{self, Context};
+use crate::log::consumers::{self, GroupContext};
 use crate::log::options::TopicOptions;
 use crate::log::position::{AsPosition, HOLD};
 use crate::replica::Effects;
@@ -51,7 +51,7 @@ impl LogMachine {
             return Ok(response);
         }
         let (mut alarms, before) = (Vec::new(), topic.groups.len());
-        let context = Context { index, bounds: topic.bounds(), now };
+        let context = GroupContext { index, bounds: topic.bounds(), now };
         let response = topic.groups.apply_in(context, &command, &mut alarms);
         self.consumer_groups = self.consumer_groups - before + topic.groups.len();
         if makes_local(&command) && response.is_ok() {
@@ -136,7 +136,7 @@ impl LogMachine {
             None => (name.clone(), None),
         };
         self.update_key_scans(&name);
-        self.timers.set(Timer::Groups(name), due);
+        self.timers.set(LogTimer::Groups(name), due);
     }
 
     fn has_group(&self, name: &Bytes, command: &ConsumerCommand) -> bool {

@@ -9,12 +9,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::topic::Topic;
+use super::topic::TopicState;
 use super::{LogMachine, scan};
 use crate::codec::{Name, Row, Wire};
 use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
-use crate::log::consumers::keys::{Keys, SCAN_RECORDS_MAX};
+use crate::log::consumers::keys::{SCAN_RECORDS_MAX, ScannedKeys};
 use crate::log::table::{self, LearnKeys, NextKeyScan};
 use crate::replica::AppliedLog;
 
@@ -28,7 +28,7 @@ pub(in crate::log) struct KeyScan {
     pub(in crate::log) topic: Bytes,
     /// The id of the consumer group, which is unique in the Raft group.
     group: u64,
-    ranges: Vec<Keys>,
+    ranges: Vec<ScannedKeys>,
 }
 
 impl KeyScan {
@@ -89,7 +89,7 @@ impl LogMachine {
     }
 }
 
-impl Topic {
+impl TopicState {
     /// The consumer groups that need a scan, by id, with the offsets to scan from. One that follows
     /// a mirror's source needs none, because it is replaced whenever the source's changes.
     fn key_scans(&self) -> impl Iterator<Item = (u64, impl Iterator<Item = u64>)> {
@@ -99,9 +99,14 @@ impl Topic {
     }
 }
 
-fn read_keys(name: &Bytes, topic: &Topic, from: u64, past: &dyn AppliedLog) -> Option<Keys> {
+fn read_keys(
+    name: &Bytes,
+    topic: &TopicState,
+    from: u64,
+    past: &dyn AppliedLog,
+) -> Option<ScannedKeys> {
     let records_max = u32::try_from(SCAN_RECORDS_MAX).unwrap_or(u32::MAX);
     let read = Read { topic: name.clone(), id: topic.id, from, bytes_max: SCAN_BYTES, records_max };
     let page = scan::read(topic, &read, past).ok()?;
-    Keys::of(from, &page.batches).ok().filter(|keys| keys.until > from)
+    ScannedKeys::of(from, &page.batches).ok().filter(|keys| keys.until > from)
 }

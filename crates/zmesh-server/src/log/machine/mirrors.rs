@@ -10,7 +10,7 @@ use zmesh_base::feature::Feature;
 
 use super::TOPIC_CURSORS_MAX;
 use super::legacy::wrap_timer;
-use super::topic::{Copied, Topic};
+use super::topic::{Copied, TopicState};
 use super::{CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPICS_MAX};
 use crate::log::command::Expected;
 use crate::log::command::answer::{Answer, AppendedRange};
@@ -19,7 +19,7 @@ use crate::log::control::{Action, Control, GUARDED, MARK};
 use crate::log::options::TopicOptions;
 use crate::log::position::GroupPosition;
 use crate::log::record;
-use crate::log::schedule::pending::Schedule;
+use crate::log::schedule::pending::TopicSchedule;
 use crate::log::table::{ControlMirror, CopyRecords};
 use crate::replica::Effects;
 
@@ -123,14 +123,14 @@ impl LogMachine {
     }
 
     /// Returns the topic with this name, provided that it has this id.
-    pub(super) fn identified(&self, name: &Bytes, id: u64) -> Result<&Topic, Refusal> {
+    pub(super) fn identified(&self, name: &Bytes, id: u64) -> Result<&TopicState, Refusal> {
         match self.topics.get(name).ok_or(Refusal::TopicUnknown)? {
             topic if topic.id == id => Ok(topic),
             topic => Err(Refusal::TopicRemade { was: id, is: topic.id }),
         }
     }
 
-    pub(super) fn mirror(&self, name: &Bytes, id: u64) -> Result<&Topic, Refusal> {
+    pub(super) fn mirror(&self, name: &Bytes, id: u64) -> Result<&TopicState, Refusal> {
         Some(self.identified(name, id)?).filter(|it| it.is_mirror()).ok_or(Refusal::CursorMissing)
     }
 
@@ -178,7 +178,7 @@ impl LogMachine {
             Some(_) => {}
         }
         // The source's ids may be lower than those that the topic has had.
-        self.with_schedule(name, |schedule| *schedule = Schedule::default())?;
+        self.with_schedule(name, |schedule| *schedule = TopicSchedule::default())?;
         self.set_cursor(name, &Bytes::from_static(MARK), Expected::Any, GUARDED)?;
         self.topic(name).map(Answer::Topic).ok_or(Refusal::TopicUnknown)
     }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::LogMachine;
 use super::topic::SPAN_ENTRIES;
 use crate::codec::{Repeated, Row, Wire};
-use crate::log::index::points::{PAGE_POINTS, Page, Point};
+use crate::log::index::points::{IndexPoint, PAGE_POINTS, PointPage};
 use crate::log::table::{MoveIndexPage, NextIndexPages, peek};
 use crate::log::{InvalidCommand, Refusal, ValidName};
 use crate::replica::{AppliedCommands, AppliedLog};
@@ -34,7 +34,7 @@ pub(super) struct Paging {
     topic: Bytes,
     id: u64,
     #[wire(with = Repeated)]
-    points: Vec<Point>,
+    points: Vec<IndexPoint>,
 }
 
 impl Paging {
@@ -43,7 +43,8 @@ impl Paging {
     }
 
     fn is_valid(&self) -> bool {
-        let is_valid = |point: &Point| point.bytes > 0 && u64::from(point.span) <= SPAN_ENTRIES;
+        let is_valid =
+            |point: &IndexPoint| point.bytes > 0 && u64::from(point.span) <= SPAN_ENTRIES;
         self.points.len() <= PAGE_POINTS && self.points.iter().all(is_valid)
     }
 }
@@ -65,7 +66,7 @@ impl LogMachine {
         let due = self.topics.iter().flat_map(|(name, topic)| {
             let paging =
                 move |is_in, points| Paging { is_in, topic: name.clone(), id: topic.id, points };
-            let read = move |page: &Page| points_of(page, &past.commands(page.entry, 0).ok()?);
+            let read = move |page: &PointPage| points_of(page, &past.commands(page.entry, 0).ok()?);
             let ins = topic.points.to_page_in().filter_map(read);
             let outs = topic.points.to_page_out().map(move |points| paging(false, points));
             ins.map(move |points| paging(true, points)).chain(outs)
@@ -81,7 +82,7 @@ pub(crate) fn commands(answer: Bytes) -> impl Iterator<Item = Bytes> {
 }
 
 /// The points of a page, from the log read at its entry; `None` if the log does not have them.
-pub(super) fn points_of(page: &Page, read: &AppliedCommands) -> Option<Vec<Point>> {
+pub(super) fn points_of(page: &PointPage, read: &AppliedCommands) -> Option<Vec<IndexPoint>> {
     let (_, command) = read.commands.first()?;
     Some(Paging::of(&peek(command)?).ok()?.points).filter(|points| page.holds(points))
 }

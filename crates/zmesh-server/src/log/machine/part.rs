@@ -4,16 +4,16 @@
 
 use bytes::Bytes;
 
-use super::topic::Topic;
+use super::topic::TopicState;
 use crate::codec::{Value, Wire};
 use crate::log::batch::Batch;
-use crate::log::index::points::{self, Point};
+use crate::log::index::points::{self, IndexPoint};
 use crate::log::{InvalidCommand, ValidName};
 
 /// The records of one index point.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[wire(error = InvalidCommand)]
-pub(crate) struct Part {
+pub(crate) struct RelocationPart {
     #[wire(with = ValidName)]
     pub(crate) topic: Bytes,
     /// The topic's id.
@@ -24,7 +24,7 @@ pub(crate) struct Part {
     pub(crate) batches: Bytes,
 }
 
-impl Part {
+impl RelocationPart {
     /// Decodes the parts of a relocation, up to the first invalid one.
     pub(crate) fn all(mut input: Bytes) -> impl Iterator<Item = Self> {
         std::iter::from_fn(move || Self::take(&mut input))
@@ -37,13 +37,13 @@ impl Part {
 
     /// Returns the batches if they match `point`, whose records end at offset `end` (exclusive). A
     /// part may be forged, so this is checked both when it is applied and when it is read.
-    pub(crate) fn batches_of(&self, point: &Point, end: u64) -> Option<Vec<Batch>> {
+    pub(crate) fn batches_of(&self, point: &IndexPoint, end: u64) -> Option<Vec<Batch>> {
         let batches = Batch::take_all(&mut self.batches.clone()).ok()?;
         match_point(&batches, point, end).then_some(batches)
     }
 
     /// Whether this part matches the next point in the topic's sweep.
-    pub(crate) fn is_next_of(&self, topic: &Topic) -> bool {
+    pub(crate) fn is_next_of(&self, topic: &TopicState) -> bool {
         let next = topic.points.swept();
         topic.points.at(next).is_some_and(|point| {
             self.id == topic.id
@@ -56,7 +56,7 @@ impl Part {
 
 /// Whether `batches`, which must be in offset order, are the records of `point`, which ends at
 /// offset `end` (exclusive).
-pub(crate) fn match_point(batches: &[Batch], point: &Point, end: u64) -> bool {
+pub(crate) fn match_point(batches: &[Batch], point: &IndexPoint, end: u64) -> bool {
     let bytes: usize = batches.iter().map(|batch| batch.records.len()).sum();
     let ends_before = |batch: &Batch| batch.end().is_some_and(|last| last <= end);
     batches.first().is_some_and(|batch| batch.base >= point.offset)
@@ -75,8 +75,8 @@ mod tests {
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let (offset, index, timestamp, stamp) = (0, 2, 0, 0);
-            let point = Point { offset, index, timestamp, stamp, bytes: 6, span: 0, checksum: 0 };
-            for part in Part::all(Bytes::from(bytes)) {
+            let point = IndexPoint { offset, index, timestamp, stamp, bytes: 6, span: 0, checksum: 0 };
+            for part in RelocationPart::all(Bytes::from(bytes)) {
                 drop(part.batches_of(&point, 1));
             }
         }

@@ -37,7 +37,7 @@ const TRANSACTIONS_MAX: usize = 65_536;
 
 /// What the Raft group has received from outboxes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Relayed {
+pub(super) struct RelayState {
     /// By topic, each source with its last sequence number; the most recent source is last.
     marks: BTreeMap<Bytes, Vec<(u64, u128)>>,
     /// Oldest first.
@@ -164,7 +164,7 @@ impl LogMachine {
     }
 }
 
-impl Relayed {
+impl RelayState {
     fn through(&self, topic: &Bytes, source: u64) -> u128 {
         let mark = self.marks.get(topic).into_iter().flatten().find(|mark| mark.0 == source);
         mark.map_or(0, |mark| mark.1)

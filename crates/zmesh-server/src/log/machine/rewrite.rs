@@ -6,18 +6,18 @@
 //! retained data, the oldest records are rewritten at its end: the same batches at the same
 //! offsets, verified against the checksums in the topic's index. This is invisible to readers.
 //!
-//! The command is a sequence of [parts](Part). One with the index 0 holds [scheduled
+//! The command is a sequence of [parts](RelocationPart). One with the index 0 holds [scheduled
 //! records](release) instead. Pure.
 
 use bytes::{Bytes, BytesMut};
 
-use super::part::Part;
-use super::scan::Scan;
-use super::topic::Topic;
+use super::part::RelocationPart;
+use super::scan::LogScan;
+use super::topic::TopicState;
 use crate::codec::Wire;
 use crate::log::command::refusal::Refusal;
-use crate::log::schedule::payloads::Payloads;
-use crate::log::schedule::pending::Pending;
+use crate::log::schedule::payloads::ScheduledPayloads;
+use crate::log::schedule::pending::ScheduleEntry;
 use crate::log::schedule::release;
 use crate::replica::AppliedLog;
 
@@ -33,15 +33,15 @@ const SCHEDULED_BYTES: usize = 128 * 1024;
 pub(crate) struct Relocation<'a> {
     out: BytesMut,
     parts: usize,
-    scan: Scan<'a>,
-    payloads: Payloads<'a>,
+    scan: LogScan<'a>,
+    payloads: ScheduledPayloads<'a>,
     /// The command has reached its size or read limit.
     is_full: bool,
 }
 
 impl<'a> Relocation<'a> {
     pub(crate) fn new(past: &'a dyn AppliedLog) -> Self {
-        let (scan, payloads) = (Scan::new(past), Payloads::new(past, 0));
+        let (scan, payloads) = (LogScan::new(past), ScheduledPayloads::new(past, 0));
         Self { out: BytesMut::new(), parts: 0, scan, payloads, is_full: false }
     }
 
@@ -50,7 +50,7 @@ impl<'a> Relocation<'a> {
     pub(crate) fn add_below(
         &mut self,
         name: &Bytes,
-        topic: &Topic,
+        topic: &TopicState,
         end: u64,
     ) -> Result<(), Refusal> {
         if topic.points.floor().is_some_and(|floor| floor < end) {
@@ -59,7 +59,7 @@ impl<'a> Relocation<'a> {
         if !self.is_full && topic.schedule.floor().is_some_and(|floor| floor < end) {
             let free = SCHEDULED_BYTES.saturating_sub(self.out.len());
             let records = || topic.schedule.unswept().copied();
-            let fits = |(_, first): (u64, Pending)| first.bytes as usize <= free;
+            let fits = |(_, first): (u64, ScheduleEntry)| first.bytes as usize <= free;
             let items = if self.out.is_empty() || records().next().is_some_and(fits) {
                 self.payloads.read(records(), free)?
             } else {
@@ -73,7 +73,7 @@ impl<'a> Relocation<'a> {
 
     /// Adds the next points of a topic's sweep until the command is full. Add topics in log order,
     /// so that the log is read only once.
-    pub(crate) fn add(&mut self, name: &Bytes, topic: &Topic) -> Result<(), Refusal> {
+    pub(crate) fn add(&mut self, name: &Bytes, topic: &TopicState) -> Result<(), Refusal> {
         self.add_until(name, topic, u64::MAX)
     }
 
@@ -81,7 +81,7 @@ impl<'a> Relocation<'a> {
     pub(crate) fn add_until(
         &mut self,
         name: &Bytes,
-        topic: &Topic,
+        topic: &TopicState,
         until: u64,
     ) -> Result<(), Refusal> {
         self.scan.follow();
@@ -100,7 +100,7 @@ impl<'a> Relocation<'a> {
                 break;
             }
             let (id, index, batches) = (topic.id, point.index, batches.freeze());
-            Part { topic: name.clone(), id, index, batches }.write(&mut self.out);
+            RelocationPart { topic: name.clone(), id, index, batches }.write(&mut self.out);
             self.parts += 1;
         }
         Ok(())

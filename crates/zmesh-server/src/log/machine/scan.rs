@@ -11,15 +11,15 @@ use bytes::Bytes;
 use zmesh_base::feature::LEVEL_MAX;
 
 use super::paging;
-use super::part::{Part, match_point};
-use super::topic::Topic;
+use super::part::{RelocationPart, match_point};
+use super::topic::TopicState;
 use crate::log::batch::Batch;
 use crate::log::command::Append;
 use crate::log::command::answer::Page;
 use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
 use crate::log::compaction::Moved;
-use crate::log::index::points::Point;
+use crate::log::index::points::IndexPoint;
 use crate::log::schedule::release;
 use crate::log::table::{RelayedAppend, peek};
 use crate::replica::{AppliedLog, AppliedLogError};
@@ -33,7 +33,7 @@ const FETCHES_MAX: u32 = 64;
 pub(crate) const PAGE_BYTES_MAX: u32 = 4 * 1024 * 1024;
 
 /// A buffered reader over the Raft log.
-pub(crate) struct Scan<'a> {
+pub(crate) struct LogScan<'a> {
     past: &'a dyn AppliedLog,
     commands: VecDeque<(u64, Bytes)>,
     /// The log index and unread remainder of the last relocation, compaction or mirror command that
@@ -47,7 +47,7 @@ pub(crate) struct Scan<'a> {
 }
 
 /// Why a scan stopped early.
-enum End {
+enum ScanEnd {
     /// The read limit for one query is reached.
     ReadLimit,
     Refused(Refusal),
@@ -58,7 +58,11 @@ enum End {
 /// # Errors
 ///
 /// [`Refusal`]: the records are no longer retained, or this replica cannot read them.
-pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<Page, Refusal> {
+pub(crate) fn read(
+    topic: &TopicState,
+    read: &Read,
+    past: &dyn AppliedLog,
+) -> Result<Page, Refusal> {
     if read.from < topic.first {
         return Err(Refusal::OffsetTooOld { first: topic.first });
     }
@@ -71,7 +75,7 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
     let bytes_max = read.bytes_max.min(PAGE_BYTES_MAX) as usize;
     let end = read.from.saturating_add(u64::from(read.records_max));
     let (mut bytes, mut is_full) = (0, false);
-    let mut scan = Scan::new(past);
+    let mut scan = LogScan::new(past);
     // The last point that begins at or before the offset.
     let begin = topic.points.partition(|point| point.offset <= read.from).saturating_sub(1);
     'points: for position in begin..topic.points.len() {
@@ -94,9 +98,9 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
                 Ok(()) if is_full => break 'points,
                 Ok(()) => {}
                 // A partially read point lacks only trailing batches, so the page has no hole.
-                Err(End::ReadLimit) if !page.batches.is_empty() => break 'points,
-                Err(End::ReadLimit) => return Err(Refusal::Damaged),
-                Err(End::Refused(refusal)) => return Err(refusal),
+                Err(ScanEnd::ReadLimit) if !page.batches.is_empty() => break 'points,
+                Err(ScanEnd::ReadLimit) => return Err(Refusal::Damaged),
+                Err(ScanEnd::Refused(refusal)) => return Err(refusal),
             }
         }
     }
@@ -105,10 +109,10 @@ pub(crate) fn read(topic: &Topic, read: &Read, past: &dyn AppliedLog) -> Result<
 
 /// The point at `position`, or the points of the page that it stands for.
 fn points_at<'a>(
-    topic: &'a Topic,
+    topic: &'a TopicState,
     position: usize,
     past: &dyn AppliedLog,
-) -> Result<Cow<'a, [Point]>, Refusal> {
+) -> Result<Cow<'a, [IndexPoint]>, Refusal> {
     if let Some(page) = topic.points.page(position) {
         let part = past.commands(page.entry, 0).map_err(refusal_of)?;
         return paging::points_of(page, &part).map(Cow::Owned).ok_or(Refusal::Damaged);
@@ -130,7 +134,11 @@ fn refusal_of(error: AppliedLogError) -> Refusal {
 /// # Errors
 ///
 /// [`Refusal`]: this replica cannot read the log.
-pub(crate) fn find(topic: &Topic, timestamp: u64, past: &dyn AppliedLog) -> Result<u64, Refusal> {
+pub(crate) fn find(
+    topic: &TopicState,
+    timestamp: u64,
+    past: &dyn AppliedLog,
+) -> Result<u64, Refusal> {
     let later = topic.points.partition(|point| point.timestamp < timestamp);
     let Some(position) = later.checked_sub(1) else { return Ok(topic.first) };
     let points = points_at(topic, position, past)?;
@@ -139,7 +147,7 @@ pub(crate) fn find(topic: &Topic, timestamp: u64, past: &dyn AppliedLog) -> Resu
     let point = &points[later.saturating_sub(1)];
     let end = points.get(later).map_or_else(|| topic.end_of(position), |next| next.offset);
     let (mut latest, mut found) = (point.timestamp, None);
-    let ended = Scan::new(past).point(topic, point, end, |batch| {
+    let ended = LogScan::new(past).point(topic, point, end, |batch| {
         latest = latest.max(batch.timestamp);
         if found.is_none() && latest >= timestamp {
             found = Some(batch.base);
@@ -147,14 +155,14 @@ pub(crate) fn find(topic: &Topic, timestamp: u64, past: &dyn AppliedLog) -> Resu
     });
     match ended {
         Ok(()) => Ok(found.unwrap_or(end).max(topic.first)),
-        Err(End::ReadLimit) => Err(Refusal::Damaged),
-        Err(End::Refused(refusal)) => Err(refusal),
+        Err(ScanEnd::ReadLimit) => Err(Refusal::Damaged),
+        Err(ScanEnd::Refused(refusal)) => Err(refusal),
     }
 }
 
 /// Takes a point's batches from the remainder of a compaction step, skipping those of earlier
 /// points.
-fn compacted(point: &Point, end: u64, left: &mut Bytes) -> Option<Vec<Batch>> {
+fn compacted(point: &IndexPoint, end: u64, left: &mut Bytes) -> Option<Vec<Batch>> {
     let mut batches = Vec::new();
     while let Some((batch, rest)) = Batch::peek(left).filter(|(batch, _)| batch.base < end) {
         *left = rest;
@@ -170,8 +178,8 @@ fn compacted(point: &Point, end: u64, left: &mut Bytes) -> Option<Vec<Batch>> {
 /// was found, and its start offset otherwise. Parts that were rejected when the command was
 /// applied are skipped here too.
 fn visit_moved(
-    topic: &Topic,
-    point: &Point,
+    topic: &TopicState,
+    point: &IndexPoint,
     end: u64,
     moved: &mut Moved,
     visit: &mut impl FnMut(Batch),
@@ -183,7 +191,7 @@ fn visit_moved(
             let batches = std::mem::take(&mut copy.batches);
             match_point(&batches, point, end).then_some(batches)
         }
-        Moved::Released(parts) => std::iter::from_fn(|| Part::take(parts))
+        Moved::Released(parts) => std::iter::from_fn(|| RelocationPart::take(parts))
             .filter(|part| part.id == topic.id)
             .map(|part| release::batches(part.batches, point.offset))
             .find(|batches| match_point(batches, point, end)),
@@ -195,13 +203,18 @@ fn visit_moved(
 }
 
 /// Finds a point's batches among the parts of a relocation.
-fn carried(topic: &Topic, point: &Point, end: u64, parts: &mut Bytes) -> Option<Vec<Batch>> {
-    let is_of = |part: &Part| part.id == topic.id;
-    std::iter::from_fn(|| Part::take(parts))
+fn carried(
+    topic: &TopicState,
+    point: &IndexPoint,
+    end: u64,
+    parts: &mut Bytes,
+) -> Option<Vec<Batch>> {
+    let is_of = |part: &RelocationPart| part.id == topic.id;
+    std::iter::from_fn(|| RelocationPart::take(parts))
         .find_map(|part| if is_of(&part) { part.batches_of(point, end) } else { None })
 }
 
-impl<'a> Scan<'a> {
+impl<'a> LogScan<'a> {
     /// Switches to another topic, keeping the buffered commands.
     pub(crate) fn follow(&mut self) {
         // Discard the partly read command: it may hold points of the new topic before the position
@@ -216,12 +229,12 @@ impl<'a> Scan<'a> {
     /// Passes each batch of a point, which ends at offset `end`, to `visit`, in order.
     fn point(
         &mut self,
-        topic: &Topic,
-        place: &Point,
+        topic: &TopicState,
+        place: &IndexPoint,
         end: u64,
         mut visit: impl FnMut(Batch),
-    ) -> Result<(), End> {
-        let damaged = End::Refused(Refusal::Damaged);
+    ) -> Result<(), ScanEnd> {
+        let damaged = ScanEnd::Refused(Refusal::Damaged);
         let (last, mut base) = (place.last(), place.offset);
         let (mut name, mut bytes) = (None, 0);
         let mut moved = self.moved.take().filter(|(at, _)| *at == place.index);
@@ -275,15 +288,15 @@ impl<'a> Scan<'a> {
     /// point.
     pub(crate) fn whole_point(
         &mut self,
-        topic: &Topic,
+        topic: &TopicState,
         point: usize,
         visit: impl FnMut(Batch),
     ) -> Result<bool, Refusal> {
         let place = topic.points.at(point).ok_or(Refusal::Damaged)?;
         match self.point(topic, place, topic.end_of(point), visit) {
             Ok(()) => Ok(true),
-            Err(End::ReadLimit) => Ok(false),
-            Err(End::Refused(refusal)) => Err(refusal),
+            Err(ScanEnd::ReadLimit) => Ok(false),
+            Err(ScanEnd::Refused(refusal)) => Err(refusal),
         }
     }
 
@@ -299,16 +312,16 @@ impl<'a> Scan<'a> {
         self.begin = index;
     }
 
-    fn fetch(&mut self) -> Result<(), End> {
+    fn fetch(&mut self) -> Result<(), ScanEnd> {
         if self.fetches == FETCHES_MAX {
-            return Err(End::ReadLimit);
+            return Err(ScanEnd::ReadLimit);
         }
         self.fetches += 1;
         let part = self.past.commands(self.next, FETCH_BYTES);
-        let part = part.map_err(|error| End::Refused(refusal_of(error)))?;
+        let part = part.map_err(|error| ScanEnd::Refused(refusal_of(error)))?;
         if part.next <= self.next {
             // An applied entry is missing from the log.
-            return Err(End::Refused(Refusal::Damaged));
+            return Err(ScanEnd::Refused(Refusal::Damaged));
         }
         self.next = part.next;
         self.commands.extend(part.commands);

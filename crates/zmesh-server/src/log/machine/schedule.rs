@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::timers::Timer;
+use super::timers::LogTimer;
 use super::{LogMachine, page};
 use crate::log::batch::Batch;
 use crate::log::command::answer::NamedPage;
@@ -18,8 +18,8 @@ use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::log::command::refusal::Refusal;
 use crate::log::options::TopicOptions;
 use crate::log::record::{self, WithHeaders};
-use crate::log::schedule::payloads::{self, Payloads};
-use crate::log::schedule::pending::{Pending, Schedule};
+use crate::log::schedule::payloads::{self, ScheduledPayloads};
+use crate::log::schedule::pending::{ScheduleEntry, TopicSchedule};
 use crate::log::schedule::{Due, FirstScheduled, IDS_MAX, Listing};
 use crate::log::table::{
     CancelScheduled, CopyScheduled, CountScheduled, ListScheduled, ScheduleRecords,
@@ -41,19 +41,19 @@ pub(super) struct Schedules {
     /// The number of pending records, and below their bytes. Both are derived from the topics.
     count: u64,
     bytes: u64,
-    /// The topics that are [due](Schedule::is_due), also derived.
+    /// The topics that are [due](TopicSchedule::is_due), also derived.
     due: BTreeSet<Bytes>,
 }
 
 impl Schedules {
     /// Counts the records of a topic.
-    pub(super) fn add(&mut self, schedule: &Schedule) {
+    pub(super) fn add(&mut self, schedule: &TopicSchedule) {
         self.count += schedule.count();
         self.bytes += schedule.bytes();
     }
 
     /// Reverses [`add`](Self::add).
-    pub(super) fn remove(&mut self, schedule: &Schedule) {
+    pub(super) fn remove(&mut self, schedule: &TopicSchedule) {
         self.count -= schedule.count();
         self.bytes -= schedule.bytes();
     }
@@ -81,7 +81,7 @@ impl LogMachine {
             Some((name, topic)) => (name, topic.schedule.first_due(), topic.schedule.is_due),
             None => (name, None, false),
         };
-        self.timers.set(Timer::Scheduled(name.clone()), due.filter(|_| !is_due));
+        self.timers.set(LogTimer::Scheduled(name.clone()), due.filter(|_| !is_due));
         if is_due {
             self.schedules.due.insert(name.clone())
         } else {
@@ -93,7 +93,7 @@ impl LogMachine {
     pub(super) fn with_schedule<T>(
         &mut self,
         name: &Bytes,
-        change: impl FnOnce(&mut Schedule) -> T,
+        change: impl FnOnce(&mut TopicSchedule) -> T,
     ) -> Result<T, Refusal> {
         let now = self.time.time;
         self.schedules.remove(&self.topics.get(name).ok_or(Refusal::TopicUnknown)?.schedule);
@@ -114,7 +114,7 @@ impl LogMachine {
             return;
         }
         let records = batches.iter().flat_map(|it| it.decode_with_headers().unwrap_or_default());
-        let forget = |schedule: &mut Schedule| {
+        let forget = |schedule: &mut TopicSchedule| {
             for record in records {
                 if let Some(id) = payloads::id_in(&record.headers)
                     && let Some(pending) = schedule.get(id)
@@ -222,7 +222,11 @@ impl LogMachine {
         Ok(gone as u64)
     }
 
-    fn push_scheduled(&mut self, name: &Bytes, added: Vec<(u64, Pending)>) -> Result<(), Refusal> {
+    fn push_scheduled(
+        &mut self,
+        name: &Bytes,
+        added: Vec<(u64, ScheduleEntry)>,
+    ) -> Result<(), Refusal> {
         self.with_schedule(name, |schedule| {
             added.into_iter().for_each(|(id, pending)| schedule.push(id, pending));
         })
@@ -248,7 +252,7 @@ impl LogMachine {
         let (schedule, ahead) = (&topic.schedule, self.time.ahead);
         let records = schedule.after(after).copied().take(limit.min(IDS_MAX) as usize);
         let items: Vec<Batch> = match with_records.then_some(past) {
-            Some(past) => Payloads::new(past, ahead).read(records, LISTING_BYTES)?,
+            Some(past) => ScheduledPayloads::new(past, ahead).read(records, LISTING_BYTES)?,
             None => records.map(|(id, pending)| payloads::item(id, &pending, ahead)).collect(),
         };
         Ok(Listing {
@@ -270,9 +274,9 @@ fn pending(
     due: u64,
     index: u64,
     from_end: usize,
-) -> Result<Pending, Refusal> {
+) -> Result<ScheduleEntry, Refusal> {
     let delivered = payloads::delivered(record, id)?;
     let size = |bytes: usize| u32::try_from(bytes).map_err(|_| Refusal::Records);
     let (from_end, bytes) = (size(from_end)?, size(delivered.len())?);
-    Ok(Pending { due, index, from_end, bytes, checksum: crc32c::crc32c(&delivered) })
+    Ok(ScheduleEntry { due, index, from_end, bytes, checksum: crc32c::crc32c(&delivered) })
 }

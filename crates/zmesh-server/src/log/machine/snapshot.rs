@@ -28,13 +28,13 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::topic::{SPAN_ENTRIES, Topic};
+use super::topic::{SPAN_ENTRIES, TopicState};
 use super::{CURSORS_MAX, LogMachine, STEP_MAX, TOPIC_CURSORS_MAX, TOPICS_MAX};
 use crate::codec::Wire;
-use crate::log::compaction::Round;
+use crate::log::compaction::CompactionRound;
 use crate::log::consumers::Groups;
-use crate::log::index::extent::Extent;
-use crate::log::index::points::Point;
+use crate::log::index::extent::LogExtent;
+use crate::log::index::points::IndexPoint;
 use crate::log::name::{NAME_BYTES_MAX, is_name, put_name};
 use crate::log::options::TopicOptions;
 use crate::replica::InvalidSnapshot;
@@ -85,7 +85,7 @@ fn version_of(machine: &LogMachine) -> u8 {
 }
 
 /// Encodes a topic, excluding its points.
-fn put_topic(out: &mut BytesMut, name: &[u8], topic: &Topic) {
+fn put_topic(out: &mut BytesMut, name: &[u8], topic: &TopicState) {
     put_name(out, name);
     out.put_u64_le(topic.id);
     topic.options.put(out);
@@ -112,7 +112,7 @@ fn put_topic(out: &mut BytesMut, name: &[u8], topic: &Topic) {
 }
 
 pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> {
-    let mut input = Input(input);
+    let mut input = SnapshotInput(input);
     let version = input.u8()?;
     if ![VERSION, SECTIONS_VERSION].contains(&version) {
         return Err(InvalidSnapshot::new(format!(
@@ -124,7 +124,7 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> 
     let extent = read_extent(&mut input)?;
     let count = input.u32()?;
     require(count as usize <= TOPICS_MAX, "too many topics")?;
-    let mut topics = BTreeMap::<Bytes, Arc<Topic>>::new();
+    let mut topics = BTreeMap::<Bytes, Arc<TopicState>>::new();
     let mut cursors = 0;
     for _ in 0..count {
         let name = input.name()?;
@@ -151,9 +151,9 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> 
     Ok(machine)
 }
 
-fn read_extent(input: &mut Input<'_>) -> Result<Extent, InvalidSnapshot> {
+fn read_extent(input: &mut SnapshotInput<'_>) -> Result<LogExtent, InvalidSnapshot> {
     let (position, count) = (input.u64()?, input.u32()?);
-    let mut extent = Extent::new(position);
+    let mut extent = LogExtent::new(position);
     for _ in 0..count {
         let is_next = extent.push_mark(input.u64()?, input.u64()?);
         require(is_next, "marks are not in order")?;
@@ -161,11 +161,15 @@ fn read_extent(input: &mut Input<'_>) -> Result<Extent, InvalidSnapshot> {
     Ok(extent)
 }
 
-fn read_topic(input: &mut Input<'_>, clock: u32, position: u64) -> Result<Topic, InvalidSnapshot> {
+fn read_topic(
+    input: &mut SnapshotInput<'_>,
+    clock: u32,
+    position: u64,
+) -> Result<TopicState, InvalidSnapshot> {
     let id = input.u64()?;
     let options = TopicOptions::take(&mut Bytes::copy_from_slice(&input.array::<OPTIONS_BYTES>()?));
     let options = options.map_err(|error| InvalidSnapshot::new(error.to_string()))?;
-    let mut topic = Topic::new(id, options);
+    let mut topic = TopicState::new(id, options);
     (topic.first, topic.next) = (input.u64()?, input.u64()?);
     (topic.timestamp, topic.stamp) = (input.u64()?, input.u32()?);
     let (is_open, began) = (input.u8()?, input.u64()?);
@@ -212,7 +216,10 @@ fn read_topic(input: &mut Input<'_>, clock: u32, position: u64) -> Result<Topic,
     Ok(topic)
 }
 
-fn read_cursors(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSnapshot> {
+fn read_cursors(
+    input: &mut SnapshotInput<'_>,
+    topic: &mut TopicState,
+) -> Result<(), InvalidSnapshot> {
     let count = input.u32()?;
     require(count as usize <= TOPIC_CURSORS_MAX, "too many cursors")?;
     for _ in 0..count {
@@ -224,23 +231,23 @@ fn read_cursors(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidS
     Ok(())
 }
 
-fn read_round(input: &mut Input<'_>) -> Result<Option<Round>, InvalidSnapshot> {
+fn read_round(input: &mut SnapshotInput<'_>) -> Result<Option<CompactionRound>, InvalidSnapshot> {
     let (id, until) = (input.u64()?, input.u64()?);
     require(id > 0 || until == 0, "a compaction round has an end but no id")?;
-    Ok((id > 0).then_some(Round { id, until }))
+    Ok((id > 0).then_some(CompactionRound { id, until }))
 }
 
 /// Reads a point that must follow `last` in offset order and `before` in log order. Both are the
 /// previous point, except that `before` is `None` for the first unswept point, which is earlier in
 /// the log than the swept points.
 fn read_point(
-    input: &mut Input<'_>,
-    topic: &mut Topic,
-    before: Option<Point>,
-    last: Option<Point>,
-) -> Result<Point, InvalidSnapshot> {
-    let point = Point::decode(&input.array()?);
-    let Point { index, bytes, span, .. } = point;
+    input: &mut SnapshotInput<'_>,
+    topic: &mut TopicState,
+    before: Option<IndexPoint>,
+    last: Option<IndexPoint>,
+) -> Result<IndexPoint, InvalidSnapshot> {
+    let point = IndexPoint::decode(&input.array()?);
+    let IndexPoint { index, bytes, span, .. } = point;
     require(u64::from(span) <= SPAN_ENTRIES && bytes > 0, "a point is too long")?;
     require(index >= topic.id && index.checked_add(u64::from(span)).is_some(), "no such entry")?;
     // Points that were relocated together share an entry.
@@ -257,9 +264,9 @@ fn require(holds: bool, what_is_wrong: &str) -> Result<(), InvalidSnapshot> {
 }
 
 /// Reads numbers and names.
-struct Input<'a>(&'a mut dyn Read);
+struct SnapshotInput<'a>(&'a mut dyn Read);
 
-impl Input<'_> {
+impl SnapshotInput<'_> {
     fn array<const N: usize>(&mut self) -> Result<[u8; N], InvalidSnapshot> {
         let mut bytes = [0; N];
         self.0.read_exact(&mut bytes)?;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What a tick does when a timer is due.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Timer {
+pub(super) enum LogTimer {
     /// Advances the age of all records by one step. This variant sorts first.
     Age,
     /// Runs the timeouts and delays of the consumer groups of this topic.
@@ -17,14 +17,14 @@ pub(super) enum Timer {
 
 /// The timers, each with the first log time at which it is due.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Timers {
-    queue: BTreeSet<(u64, Timer)>,
-    times: BTreeMap<Timer, u64>,
+pub(super) struct LogTimers {
+    queue: BTreeSet<(u64, LogTimer)>,
+    times: BTreeMap<LogTimer, u64>,
 }
 
-impl Timers {
+impl LogTimers {
     /// Sets or moves a timer; `None` cancels it.
-    pub(super) fn set(&mut self, timer: Timer, due: Option<u64>) {
+    pub(super) fn set(&mut self, timer: LogTimer, due: Option<u64>) {
         if self.get(&timer) == due {
             return;
         }
@@ -39,17 +39,17 @@ impl Timers {
     }
 
     /// When a timer is due, if it is set.
-    pub(super) fn get(&self, timer: &Timer) -> Option<u64> {
+    pub(super) fn get(&self, timer: &LogTimer) -> Option<u64> {
         self.times.get(timer).copied()
     }
 
     /// The timers that are due at `now`, earliest first.
-    pub(super) fn due(&self, now: u64) -> impl Iterator<Item = &Timer> {
+    pub(super) fn due(&self, now: u64) -> impl Iterator<Item = &LogTimer> {
         self.queue.iter().take_while(move |(due, _)| *due <= now).map(|(_, timer)| timer)
     }
 
     /// The first time later than `after` at which a timer is due.
     pub(super) fn next(&self, after: u64) -> Option<u64> {
-        self.queue.range((after.saturating_add(1), Timer::Age)..).next().map(|(due, _)| *due)
+        self.queue.range((after.saturating_add(1), LogTimer::Age)..).next().map(|(due, _)| *due)
     }
 }

@@ -13,12 +13,12 @@ use bytes::Bytes;
 
 use crate::log::batch::Batch;
 use crate::log::command::answer::{Dirty, TopicView};
-use crate::log::compaction::{Compact, Round, SOURCES_MAX, Source};
+use crate::log::compaction::{Compact, CompactionRound, SOURCES_MAX, SourcePoint};
 use crate::log::consumers::{Bounds, Groups};
 use crate::log::control::MARK;
-use crate::log::index::points::{POINT_BYTES, Point, Points, checksum};
+use crate::log::index::points::{IndexPoint, POINT_BYTES, Points, checksum};
 use crate::log::options::{Compaction, TopicOptions, seconds};
-use crate::log::schedule::pending::Schedule;
+use crate::log::schedule::pending::TopicSchedule;
 
 /// Maximum log entries that one point spans. This bounds the entries of other topics that a read
 /// must skip.
@@ -28,7 +28,7 @@ const SPAN_BYTES: u64 = 64 * 1024;
 
 /// The state of a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Topic {
+pub(crate) struct TopicState {
     /// The log index of the entry that created the topic.
     pub(crate) id: u64,
     pub(crate) options: TopicOptions,
@@ -52,11 +52,11 @@ pub(crate) struct Topic {
     /// The records below this offset contain no duplicate keys.
     pub(crate) cleaned: u64,
     /// The compaction round that drives the current sweep, if any.
-    pub(crate) round: Option<Round>,
+    pub(crate) round: Option<CompactionRound>,
     pub(crate) cursors: BTreeMap<Bytes, u64>,
     pub(crate) groups: Groups,
     pub(crate) copied: Copied,
-    pub(crate) schedule: Schedule,
+    pub(crate) schedule: TopicSchedule,
 }
 
 /// The cursors and consumer groups of a mirror that follow those of its source.
@@ -68,7 +68,7 @@ pub(crate) struct Copied {
 
 /// The log location and append time of a batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Location {
+pub(crate) struct RecordLocation {
     /// The log index of its entry.
     pub(crate) index: u64,
     /// The total size of all preceding commands.
@@ -77,7 +77,7 @@ pub(crate) struct Location {
     pub(crate) stamp: u32,
 }
 
-impl Topic {
+impl TopicState {
     pub(crate) fn new(id: u64, options: TopicOptions) -> Self {
         Self {
             id,
@@ -95,12 +95,12 @@ impl Topic {
             cursors: BTreeMap::new(),
             groups: Groups::new(),
             copied: Copied::default(),
-            schedule: Schedule::default(),
+            schedule: TopicSchedule::default(),
         }
     }
 
     /// Indexes a batch that starts at the next offset.
-    pub(crate) fn append(&mut self, place: Location, batch: &Batch) {
+    pub(crate) fn append(&mut self, place: RecordLocation, batch: &Batch) {
         self.take_skip();
         let bytes = u32::try_from(batch.records.len()).expect("batch size is bounded");
         self.timestamp = self.timestamp.max(batch.timestamp);
@@ -117,7 +117,7 @@ impl Topic {
                     u32::try_from(place.index - last.index).expect("a span is below SPAN_ENTRIES");
             }
             Some(_) | None => {
-                self.points.push(Point {
+                self.points.push(IndexPoint {
                     offset: self.next,
                     index: place.index,
                     timestamp: self.timestamp,
@@ -137,7 +137,7 @@ impl Topic {
 
     /// Indexes batches from another cluster, or scheduled records that are due. They get a point of
     /// their own, because the offsets within a point of ordinary appends must be consecutive.
-    pub(crate) fn copy(&mut self, place: Location, batches: &[Batch]) {
+    pub(crate) fn copy(&mut self, place: RecordLocation, batches: &[Batch]) {
         let (Some(first), Some(end)) = (batches.first(), batches.last().and_then(Batch::end))
         else {
             return;
@@ -156,7 +156,7 @@ impl Topic {
         let bytes = batches.iter().map(|batch| batch.records.len()).sum::<usize>();
         let bytes = u32::try_from(bytes).expect("command size is bounded");
         self.stamp = self.stamp.max(place.stamp);
-        self.points.push(Point {
+        self.points.push(IndexPoint {
             offset: self.next,
             index: place.index,
             timestamp: self.timestamp.max(first.timestamp),
@@ -230,7 +230,7 @@ impl Topic {
     /// Relocates the next point of the sweep to entry `index`.
     pub(crate) fn carry(&mut self, index: u64) {
         let Some(point) = self.points.sweep() else { return };
-        self.points.push_swept(Point { index, span: 0, ..point });
+        self.points.push_swept(IndexPoint { index, span: 0, ..point });
         // The point was swept without being compacted, which aborts the round.
         self.round = None;
         if self.points.settle() {
@@ -246,7 +246,7 @@ impl Topic {
         let Compaction { after, tombstones_for, dirty_percent } = self.options.compaction?;
         let from = self.cleaned.max(self.first);
         let until = self.older_than(after, clock);
-        let is_dirty = |point: &&Point| (from..until).contains(&point.offset);
+        let is_dirty = |point: &&IndexPoint| (from..until).contains(&point.offset);
         let points = self.points.iter().filter(is_dirty);
         let bytes: u64 = points.map(|point| u64::from(point.bytes)).sum();
         let is_due = u128::from(bytes) * 100 >= u128::from(self.bytes) * u128::from(dirty_percent);
@@ -268,7 +268,7 @@ impl Topic {
             0 => last,
             // A point is old enough once the next point's first record is.
             age => {
-                let begun = |point: &Point| point.stamp.saturating_add(age) <= clock;
+                let begun = |point: &IndexPoint| point.stamp.saturating_add(age) <= clock;
                 self.points.partition(begun).saturating_sub(1)
             }
         };
@@ -283,7 +283,7 @@ impl Topic {
         let may_begin = self.options.compaction.is_some()
             && self.points.swept() == 0
             && until > self.cleaned.max(self.first);
-        may_begin.then(|| self.round = Some(Round { id: index, until }))?;
+        may_begin.then(|| self.round = Some(CompactionRound { id: index, until }))?;
         Some(until)
     }
 
@@ -296,13 +296,13 @@ impl Topic {
 
     /// Replaces a page with its points, and applies the limits that fall within it. Returns false
     /// if they are not the points of the next page.
-    pub(crate) fn page_in(&mut self, points: &[Point]) -> bool {
+    pub(crate) fn page_in(&mut self, points: &[IndexPoint]) -> bool {
         if !self.points.page_in(points) {
             return false;
         }
         if let Some(round) = self.round {
             let until = self.round_down(round.until).unwrap_or(round.until);
-            self.round = Some(Round { until, ..round });
+            self.round = Some(CompactionRound { until, ..round });
             self.settle_round();
         }
         self.trim(self.first);
@@ -332,7 +332,7 @@ impl Topic {
     }
 
     /// The points that a step replaces, if they are next in the sweep and in the round.
-    fn sources(&self, step: &Compact) -> Option<Vec<Source>> {
+    fn sources(&self, step: &Compact) -> Option<Vec<SourcePoint>> {
         let until = self.round?.until;
         if step.sources.is_empty() || step.sources.len() > SOURCES_MAX {
             return None;
@@ -343,14 +343,14 @@ impl Topic {
                 && next.offset <= until
                 && self.points.page(position).is_none();
             let newest = (next.timestamp, next.stamp);
-            matches.then_some(Source { point: *point, end: next.offset, newest })
+            matches.then_some(SourcePoint { point: *point, end: next.offset, newest })
         };
         (self.points.swept()..).zip(&step.sources).map(source).collect()
     }
 
     /// Ends the round if it is complete.
     fn settle_round(&mut self) {
-        let Some(Round { until, .. }) = self.round else { return };
+        let Some(CompactionRound { until, .. }) = self.round else { return };
         let next = self.points.at(self.points.swept()).map(|point| point.offset);
         if next.is_none_or(|next| next >= until) {
             (self.round, self.cleaned) = (None, until);
@@ -377,7 +377,7 @@ impl Topic {
 }
 
 /// Whether a batch can extend the last point, which starts at byte position `began`.
-fn fits(last: &Point, began: u64, place: Location, bytes: u32) -> bool {
+fn fits(last: &IndexPoint, began: u64, place: RecordLocation, bytes: u32) -> bool {
     place.index.checked_sub(last.index).is_some_and(|span| span < SPAN_ENTRIES)
         && place.position - began < SPAN_BYTES
         && last.bytes.saturating_add(bytes) <= POINT_BYTES

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::pending::Pending;
+use super::pending::ScheduleEntry;
 use crate::log::SCHEDULED_HEADER;
 use crate::log::batch::Batch;
 use crate::log::command::refusal::Refusal;
@@ -21,7 +21,7 @@ const READ_BYTES_MAX: usize = 4 << 20;
 const ENTRY_BYTES_MIN: usize = 4 << 10;
 
 /// The entries that one query has read.
-pub(crate) struct Payloads<'a> {
+pub(crate) struct ScheduledPayloads<'a> {
     past: &'a dyn AppliedLog,
     commands: BTreeMap<u64, Bytes>,
     read_bytes: usize,
@@ -29,7 +29,7 @@ pub(crate) struct Payloads<'a> {
     ahead: u64,
 }
 
-impl<'a> Payloads<'a> {
+impl<'a> ScheduledPayloads<'a> {
     pub(crate) fn new(past: &'a dyn AppliedLog, ahead: u64) -> Self {
         Self { past, commands: BTreeMap::new(), read_bytes: 0, ahead }
     }
@@ -38,7 +38,7 @@ impl<'a> Payloads<'a> {
     /// returned regardless of its size.
     pub(crate) fn read(
         &mut self,
-        records: impl Iterator<Item = (u64, Pending)>,
+        records: impl Iterator<Item = (u64, ScheduleEntry)>,
         bytes_max: usize,
     ) -> Result<Vec<Batch>, Refusal> {
         let (mut items, mut bytes) = (Vec::new(), 0);
@@ -78,7 +78,7 @@ impl<'a> Payloads<'a> {
 }
 
 /// Describes a pending record, without its payload.
-pub(crate) fn item(id: u64, pending: &Pending, ahead: u64) -> Batch {
+pub(crate) fn item(id: u64, pending: &ScheduleEntry, ahead: u64) -> Batch {
     let timestamp = pending.due.saturating_sub(ahead);
     Batch { base: id, timestamp, count: 1, records: Bytes::new() }
 }

@@ -16,14 +16,14 @@ const ITEM_BYTES: u64 = 24;
 
 /// The scheduled records of a topic. Clones share memory.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Schedule {
-    by_id: Map<u64, Pending>,
+pub(crate) struct TopicSchedule {
+    by_id: Map<u64, ScheduleEntry>,
     /// Due times with ids, in the order of delivery.
     by_due: Map<(u64, u64), ()>,
     bytes: u64,
     /// The topic has had no id from this one on.
     pub(crate) next_id: u64,
-    pub(crate) sweep: Sweep,
+    pub(crate) sweep: ScheduleSweep,
     /// The number of records that were ever cancelled. A mirror process watches it.
     pub(crate) cancelled: u64,
     /// Whether a tick has found a record due, so that the topic waits for the leader instead of a
@@ -33,7 +33,7 @@ pub(crate) struct Schedule {
 
 /// The rest of the last sweep.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Sweep {
+pub(crate) struct ScheduleSweep {
     /// The ids from `from` up to `until` have yet to be relocated.
     pub(crate) from: u64,
     pub(crate) until: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Sweep {
 
 /// A record that has not been appended yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Pending {
+pub(crate) struct ScheduleEntry {
     /// In log time. The record is due once the clock has passed it, because stamps are rounded down.
     pub(crate) due: u64,
     /// The log index of the entry that holds the record.
@@ -55,9 +55,9 @@ pub(crate) struct Pending {
     pub(crate) checksum: u32,
 }
 
-impl Schedule {
+impl TopicSchedule {
     /// Adds a record whose id is above all others.
-    pub(crate) fn push(&mut self, id: u64, pending: Pending) {
+    pub(crate) fn push(&mut self, id: u64, pending: ScheduleEntry) {
         let former = self.by_id.insert(id, pending);
         assert!(former.is_none(), "an id is used once");
         self.by_due.insert((pending.due, id), ());
@@ -78,13 +78,14 @@ impl Schedule {
         let is_next = self.unswept().next().is_some_and(|(next, _)| *next == id);
         let Some(&pending) = self.get(id).filter(|it| is_next && it.is(record)) else { return };
         if !self.is_sweeping() {
-            self.sweep = Sweep { from: id, until: self.next_id, floor: self.floor().unwrap_or(0) };
+            self.sweep =
+                ScheduleSweep { from: id, until: self.next_id, floor: self.floor().unwrap_or(0) };
         }
-        self.by_id.insert(id, Pending { index, from_end, ..pending });
+        self.by_id.insert(id, ScheduleEntry { index, from_end, ..pending });
         self.sweep.from = id + 1;
     }
 
-    pub(crate) fn get(&self, id: u64) -> Option<&Pending> {
+    pub(crate) fn get(&self, id: u64) -> Option<&ScheduleEntry> {
         self.by_id.get(&id)
     }
 
@@ -99,12 +100,12 @@ impl Schedule {
     }
 
     /// The records with ids above `id`.
-    pub(crate) fn after(&self, id: u64) -> impl Iterator<Item = &(u64, Pending)> {
+    pub(crate) fn after(&self, id: u64) -> impl Iterator<Item = &(u64, ScheduleEntry)> {
         self.by_id.range((Bound::Excluded(id), Bound::Unbounded))
     }
 
     /// The records that are due at `now`, in the order of delivery.
-    pub(crate) fn due(&self, now: u64) -> impl Iterator<Item = (u64, Pending)> {
+    pub(crate) fn due(&self, now: u64) -> impl Iterator<Item = (u64, ScheduleEntry)> {
         let ids = self.by_due.range(..(now, 0)).map(|((_, id), ())| *id);
         ids.filter_map(|id| Some((id, *self.get(id)?)))
     }
@@ -115,8 +116,8 @@ impl Schedule {
     }
 
     /// The rest of the sweep, or all records if it is complete.
-    pub(crate) fn unswept(&self) -> impl Iterator<Item = &(u64, Pending)> {
-        let Sweep { from, until, .. } = self.sweep;
+    pub(crate) fn unswept(&self) -> impl Iterator<Item = &(u64, ScheduleEntry)> {
+        let ScheduleSweep { from, until, .. } = self.sweep;
         self.by_id.range(if self.is_sweeping() { from..until } else { 0..u64::MAX })
     }
 
@@ -135,16 +136,16 @@ impl Schedule {
     }
 }
 
-impl PartialEq for Schedule {
+impl PartialEq for TopicSchedule {
     fn eq(&self, other: &Self) -> bool {
         let state = |it: &Self| (it.next_id, it.sweep, it.cancelled, it.is_due);
         state(self) == state(other) && self.by_id.iter().eq(other.by_id.iter())
     }
 }
 
-impl Eq for Schedule {}
+impl Eq for TopicSchedule {}
 
-impl Pending {
+impl ScheduleEntry {
     /// Whether these bytes are the record as it is delivered.
     pub(crate) fn is(&self, record: &[u8]) -> bool {
         record.len() == self.bytes as usize && crc32c::crc32c(record) == self.checksum

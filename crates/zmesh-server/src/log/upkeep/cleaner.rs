@@ -20,7 +20,7 @@ use crate::log::command::refusal::Refusal;
 use crate::log::compaction::Compact;
 use crate::log::index::key_offsets::Latest;
 use crate::log::index::points;
-use crate::log::machine::part::Part;
+use crate::log::machine::part::RelocationPart;
 
 /// Bytes per read. A read blocks other work on the replica.
 const READ_BYTES: u32 = 256 * 1024;
@@ -161,7 +161,7 @@ impl<S: BuildHasher> Cleaner<S> {
     /// Returns the index and checksum of each point, and their surviving records.
     fn survivors_of(&self, parts: &Bytes) -> Result<(Vec<(u64, u32)>, Bytes), RoundError> {
         let (mut sources, mut left) = (Vec::new(), BytesMut::new());
-        for part in Part::all(parts.clone()) {
+        for part in RelocationPart::all(parts.clone()) {
             let batches = Batch::take_all(&mut part.batches.clone());
             let batches = batches.map_err(|_| RoundError::UnexpectedAnswer)?;
             sources.push((part.index, batches.iter().fold(0, points::checksum)));

@@ -19,7 +19,7 @@ use crate::time::Time;
 
 /// A consumer that has joined.
 #[derive(Debug)]
-pub(super) struct Consumer {
+pub(super) struct JoinedConsumer {
     pub(super) node: Node,
     /// The fetched records that the application has not received, and retryable errors.
     pub(super) buffer: Mutex<mpsc::Receiver<Result<Delivery, GroupError>>>,
@@ -41,7 +41,7 @@ pub(super) struct Consumer {
     pub(super) left: watch::Receiver<Option<Result<(), GroupError>>>,
 }
 
-impl Consumer {
+impl JoinedConsumer {
     pub(super) fn member(&self) -> u64 {
         self.member.load(Ordering::Relaxed)
     }
@@ -88,7 +88,7 @@ impl Consumer {
     }
 }
 
-impl Participant for Consumer {
+impl Participant for JoinedConsumer {
     fn drain(self: Arc<Self>, stage: Stage) -> Draining {
         Box::pin(async move {
             match stage {
@@ -103,7 +103,7 @@ impl Participant for Consumer {
 
 /// Held while a caller waits for records.
 #[derive(Debug)]
-pub(super) struct DemandGuard(Arc<Consumer>);
+pub(super) struct DemandGuard(Arc<JoinedConsumer>);
 
 impl Drop for DemandGuard {
     fn drop(&mut self) {

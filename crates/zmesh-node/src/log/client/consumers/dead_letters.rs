@@ -6,7 +6,7 @@ use super::error::GroupError;
 use super::group::Group;
 use crate::codec::{Malformed, Row};
 use crate::error::Effect;
-use crate::log::bookmark::Origin;
+use crate::log::bookmark::TopicOrigin;
 use crate::log::consumers::table::{ConsumerCommand, DropDead, ListDead, RequeueDead};
 use crate::log::consumers::{BATCH_MAX, DeadLetter, Outcome};
 use crate::log::{self, Error, ReadLimits, Stored};
@@ -178,7 +178,11 @@ impl Group {
         self.topic().query_groups(ListDead { group, from, max }).await
     }
 
-    async fn read_dead(&self, of: Origin, letter: DeadLetter) -> Result<DeadRecord, GroupError> {
+    async fn read_dead(
+        &self,
+        of: TopicOrigin,
+        letter: DeadLetter,
+    ) -> Result<DeadRecord, GroupError> {
         let DeadLetter { offset, tries } = letter;
         let limits = ReadLimits { records: 1, ..ReadLimits::default() };
         let found = match self.topic().read_of(Some(of), offset, limits).await {

@@ -17,9 +17,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::claim::{Claim, Claimed};
 use super::error::GroupError;
-use super::group::{Group, Report};
+use super::group::{DeliveryReport, Group};
 use crate::error::Effect;
-use crate::log::bookmark::Origin;
+use crate::log::bookmark::TopicOrigin;
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
 use crate::log::{Record, Stored};
@@ -41,9 +41,9 @@ pub struct Delivery {
     /// The delivery attempt, starting at 1.
     pub tries: u32,
     headers: Headers,
-    ticket: Ticket,
+    ticket: DeliveryTicket,
     pub(super) group: Arc<Group>,
-    pub(super) origin: Origin,
+    pub(super) origin: TopicOrigin,
 }
 
 // Released programs may hold a delivery across `catch_unwind`. No user code runs under the locks
@@ -53,12 +53,12 @@ impl RefUnwindSafe for Delivery {}
 
 /// The right to settle a delivery.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct DeliveryTicket {
     settlement: Settlement,
     /// `None` once the delivery is settled.
     settler: Option<Settler>,
     /// What is sent if the ticket is dropped.
-    on_drop: Report,
+    on_drop: DeliveryReport,
     /// The id of the receiving consumer. A consumer gets a new id when it rejoins.
     member: u64,
     /// The record is guaranteed to be assigned to the consumer until this time.
@@ -78,7 +78,7 @@ pub(crate) type Settler = mpsc::UnboundedSender<SettleRequest>;
 pub(crate) struct SettleRequest {
     settlement: Settlement,
     member: u64,
-    report: Report,
+    report: DeliveryReport,
     reply: Option<oneshot::Sender<Result<(), GroupError>>>,
     _counted: Option<Counted>,
 }
@@ -109,9 +109,9 @@ impl Delivery {
         stored: Stored,
         headers: Headers,
         tries: u32,
-        ticket: Ticket,
+        ticket: DeliveryTicket,
         group: Arc<Group>,
-        origin: Origin,
+        origin: TopicOrigin,
     ) -> Self {
         let Stored { offset, timestamp, record } = stored;
         Self { record, offset, timestamp, tries, headers, ticket, group, origin }
@@ -140,7 +140,7 @@ impl Delivery {
 
     /// Queues the acknowledgement.
     pub(super) fn start_ack(self) -> Confirmation {
-        self.ticket.settle(Report::Verdict(Verdict::Ack))
+        self.ticket.settle(DeliveryReport::Verdict(Verdict::Ack))
     }
 
     /// Reports a failure and requests redelivery after the delay `after`, which may be zero. If the
@@ -156,7 +156,7 @@ impl Delivery {
     /// As [`ack`](Self::ack).
     pub async fn nack(self, after: Duration) -> Result<(), GroupError> {
         let after = if after == Duration::MAX { TIMEOUT_MAX } else { after };
-        self.ticket.settle(Report::Verdict(Verdict::Again { after })).await
+        self.ticket.settle(DeliveryReport::Verdict(Verdict::Again { after })).await
     }
 
     /// Reports a failure and requests redelivery after the consumer group's
@@ -171,7 +171,7 @@ impl Delivery {
     ///
     /// As [`ack`](Self::ack).
     pub async fn retry(self) -> Result<(), GroupError> {
-        self.ticket.settle(Report::Retry).await
+        self.ticket.settle(DeliveryReport::Retry).await
     }
 
     /// Reports a permanent failure: the record becomes a dead letter without further attempts.
@@ -184,7 +184,7 @@ impl Delivery {
     ///
     /// As [`ack`](Self::ack).
     pub async fn bury(self) -> Result<(), GroupError> {
-        self.ticket.settle(Report::Verdict(Verdict::Bury)).await
+        self.ticket.settle(DeliveryReport::Verdict(Verdict::Bury)).await
     }
 
     /// Restarts the ack timeout, for processing that takes longer.
@@ -219,7 +219,7 @@ impl Delivery {
     /// has not passed it to its application.
     #[doc(hidden)]
     pub fn release(mut self) {
-        self.ticket.on_drop = Report::Verdict(Verdict::Release);
+        self.ticket.on_drop = DeliveryReport::Verdict(Verdict::Release);
     }
 
     /// The id of the receiving consumer.
@@ -241,12 +241,12 @@ impl Delivery {
     /// Marks the delivery as received by the application, so that dropping it counts as a failure.
     pub(crate) fn seen(mut self, counted: Counted) -> Self {
         self.ticket.counted = Some(counted);
-        self.ticket.on_drop = Report::Retry;
+        self.ticket.on_drop = DeliveryReport::Retry;
         self
     }
 }
 
-impl Ticket {
+impl DeliveryTicket {
     /// Creates a ticket for a record that the application has not yet received. Dropping it does
     /// not count as an attempt.
     pub(crate) fn new(
@@ -258,7 +258,7 @@ impl Ticket {
         Self {
             settlement,
             settler: Some(settler),
-            on_drop: Report::Verdict(Verdict::Release),
+            on_drop: DeliveryReport::Verdict(Verdict::Release),
             member,
             expires,
             counted: None,
@@ -268,7 +268,7 @@ impl Ticket {
 
     /// Acknowledges a record that the topic no longer contains.
     pub(crate) fn gone(mut self) {
-        self.on_drop = Report::Verdict(Verdict::Ack);
+        self.on_drop = DeliveryReport::Verdict(Verdict::Ack);
     }
 
     /// Whether a store transaction has acknowledged the record. No other verdict applies then.
@@ -277,7 +277,7 @@ impl Ticket {
     }
 
     /// Queues the final report.
-    fn settle(mut self, report: Report) -> Confirmation {
+    fn settle(mut self, report: DeliveryReport) -> Confirmation {
         if self.is_processed() {
             return Confirmation::Known(None);
         }
@@ -289,13 +289,13 @@ impl Ticket {
         if self.is_processed() {
             return Confirmation::Known(None);
         }
-        self.submit(self.settler.as_ref(), Report::Verdict(Verdict::Extend), None)
+        self.submit(self.settler.as_ref(), DeliveryReport::Verdict(Verdict::Extend), None)
     }
 
     fn submit(
         &self,
         settler: Option<&Settler>,
-        report: Report,
+        report: DeliveryReport,
         _counted: Option<Counted>,
     ) -> Confirmation {
         let Some(settler) = settler else { return Confirmation::Known(Some(GroupError::Left)) };
@@ -310,11 +310,14 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for DeliveryTicket {
     fn drop(&mut self) {
         if let Some(settler) = self.settler.take() {
-            let report =
-                if self.is_processed() { Report::Verdict(Verdict::Ack) } else { self.on_drop };
+            let report = if self.is_processed() {
+                DeliveryReport::Verdict(Verdict::Ack)
+            } else {
+                self.on_drop
+            };
             let (settlement, member) = (self.settlement, self.member);
             // If the queue is closed, the record is freed when the consumer leaves or times out.
             let _counted = self.counted.take();
@@ -342,7 +345,7 @@ pub(crate) async fn send_settlements(
     }
 }
 
-async fn settle(group: &Group, member: u64, report: Report, batch: Vec<SettleRequest>) {
+async fn settle(group: &Group, member: u64, report: DeliveryReport, batch: Vec<SettleRequest>) {
     let deliveries: Vec<_> = batch.iter().map(|request| request.settlement).collect();
     let outcomes = group.report(member, report, deliveries).await;
     for (number, request) in batch.into_iter().enumerate() {

@@ -12,13 +12,13 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 
-use super::consumer::{Consumer, join};
-use super::delivery::{Delivery, Settler, Ticket, send_settlements};
+use super::consumer::{JoinedConsumer, join};
+use super::delivery::{Delivery, DeliveryTicket, Settler, send_settlements};
 use super::error::GroupError;
 use super::group::{Group, decode};
-use super::recent::{DecodedPage, LIFETIME, Recent};
+use super::recent::{DecodedPage, LIFETIME, RecentPages};
 use crate::id::NodeId;
-use crate::log::bookmark::Origin;
+use crate::log::bookmark::TopicOrigin;
 use crate::log::consumers::table::{FetchRecords, KeepMember, LeaveGroup};
 use crate::log::consumers::{Delivered, GroupOptions, Refusal, Settlement};
 use crate::log::{self, Error, ReadLimits, Stored};
@@ -41,7 +41,7 @@ const GAP_MAX: u64 = 256;
 /// Starts the heartbeats and settlements of a consumer that has joined. The returned future fetches
 /// records into `out` until the consumer is closed or fails, and then leaves.
 pub(super) fn start(
-    consumer: Arc<Consumer>,
+    consumer: Arc<JoinedConsumer>,
     group: Group,
     name: String,
     options: GroupOptions,
@@ -54,12 +54,12 @@ pub(super) fn start(
     let alive = node.spawn(node.internal(alive)).abort_handle();
     let settled = node.spawn(node.internal(send_settlements(group.clone(), requests)));
     let group = Arc::new(group);
-    Task { group, name, options, prefetch, consumer, settler, settled, alive, out }.run()
+    FetchTask { group, name, options, prefetch, consumer, settler, settled, alive, out }.run()
 }
 
 /// Sends heartbeats, and notifies the fetch task if the consumer group no longer knows the
 /// consumer. Continues after a failed heartbeat.
-async fn keep_alive(group: Group, consumer: Arc<Consumer>, options: GroupOptions) {
+async fn keep_alive(group: Group, consumer: Arc<JoinedConsumer>, options: GroupOptions) {
     loop {
         tokio::time::sleep(options.session_timeout / HEARTBEATS_PER_TIMEOUT).await;
         let (group_name, member) = (group.name().to_owned(), consumer.member());
@@ -75,7 +75,7 @@ async fn keep_alive(group: Group, consumer: Arc<Consumer>, options: GroupOptions
 
 /// The result of fetching.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Found {
+enum FetchResult {
     Nothing,
     /// Records, until a fetch was empty.
     All,
@@ -89,28 +89,28 @@ struct Assigned {
     node: NodeId,
     index: u64,
     /// In offset order. Dropping a ticket releases its record.
-    records: VecDeque<(Delivered, Ticket)>,
+    records: VecDeque<(Delivered, DeliveryTicket)>,
 }
 
 /// The task that fetches records until it is stopped, and then leaves the consumer group.
-struct Task {
+struct FetchTask {
     group: Arc<Group>,
     name: String,
     options: GroupOptions,
     prefetch: u32,
-    consumer: Arc<Consumer>,
+    consumer: Arc<JoinedConsumer>,
     settler: Settler,
     settled: JoinHandle<Option<()>>,
     alive: AbortHandle,
     out: mpsc::Sender<Result<Delivery, GroupError>>,
 }
 
-impl Task {
+impl FetchTask {
     async fn run(self) -> Result<(), GroupError> {
         let (mut pause, mut is_likely) = (PAUSE_MIN, false);
         // The log index of the last fetch.
         let mut index = 0;
-        let mut recent = Recent::default();
+        let mut recent = RecentPages::default();
         let ended = loop {
             // A stop request interrupts only the wait, never a fetch, so fetched records are not
             // lost.
@@ -135,8 +135,8 @@ impl Task {
                 Ok(found) => found,
                 Err(error) => break Err(error),
             };
-            is_likely = found == Found::Part;
-            if found != Found::Nothing || was_guess {
+            is_likely = found == FetchResult::Part;
+            if found != FetchResult::Nothing || was_guess {
                 pause = PAUSE_MIN;
                 continue;
             }
@@ -189,24 +189,24 @@ impl Task {
         &self,
         max: u32,
         index: &mut u64,
-        recent: &mut Recent,
-    ) -> Result<Found, GroupError> {
+        recent: &mut RecentPages,
+    ) -> Result<FetchResult, GroupError> {
         let member = self.consumer.member();
         let mut assigned = self.assign(member, max, index).await?;
         if assigned.records.is_empty() {
-            return Ok(Found::Nothing);
+            return Ok(FetchResult::Nothing);
         }
         while !assigned.records.is_empty() {
             let unread = u32::try_from(assigned.records.len()).unwrap_or(u32::MAX);
             let max = self.unmet_demand().saturating_sub(unread);
             let read = self.read(member, assigned, recent);
             if max == 0 || self.out.is_closed() {
-                return read.await.map(|()| Found::Part);
+                return read.await.map(|()| FetchResult::Part);
             }
             let (read, next) = tokio::join!(read, self.assign(member, max, index));
             assigned = read.and(next)?;
         }
-        Ok(Found::All)
+        Ok(FetchResult::All)
     }
 
     /// Has up to `max` records assigned.
@@ -220,7 +220,12 @@ impl Task {
         let (node, fetched) = (answer.0.clone(), decode::<FetchRecords>(answer)?);
         let ticket = |delivered: &Delivered| {
             let Delivered { offset, delivery, .. } = *delivered;
-            Ticket::new(Settlement { offset, delivery }, member, expires, self.settler.clone())
+            DeliveryTicket::new(
+                Settlement { offset, delivery },
+                member,
+                expires,
+                self.settler.clone(),
+            )
         };
         let mut fetched: Vec<_> = fetched.iter().map(|of| (*of, ticket(of))).collect();
         fetched.sort_by_key(|(delivered, _)| delivered.offset);
@@ -232,7 +237,7 @@ impl Task {
         &self,
         member: u64,
         assigned: Assigned,
-        recent: &mut Recent,
+        recent: &mut RecentPages,
     ) -> Result<(), GroupError> {
         let Assigned { node, index, records: mut fetched } = assigned;
         let (mut gap, mut gone, mut compacted) = (GAP_MIN, Vec::new(), 0..0);
@@ -300,8 +305,8 @@ impl Task {
     /// Buffers the first of the assigned records.
     async fn deliver(
         &self,
-        fetched: &mut VecDeque<(Delivered, Ticket)>,
-        origin: Origin,
+        fetched: &mut VecDeque<(Delivered, DeliveryTicket)>,
+        origin: TopicOrigin,
         stored: Stored,
         headers: Headers,
     ) {
@@ -322,12 +327,12 @@ impl Task {
     /// Handles the result of a fetch. Retryable errors do not stop the consumer.
     async fn handle_fetch_result(
         &self,
-        fetched: Result<Found, GroupError>,
-    ) -> Result<Found, GroupError> {
+        fetched: Result<FetchResult, GroupError>,
+    ) -> Result<FetchResult, GroupError> {
         let error = match fetched {
             Ok(found) => return Ok(found),
             Err(error) if is_unknown(&error) => match self.rejoin().await {
-                Ok(()) => return Ok(Found::Nothing),
+                Ok(()) => return Ok(FetchResult::Nothing),
                 Err(error) => error,
             },
             Err(error) => error,
@@ -339,7 +344,7 @@ impl Task {
         if self.consumer.wanted.load(Ordering::Relaxed) > 0 {
             self.buffer(Err(error)).await;
         }
-        Ok(Found::Nothing)
+        Ok(FetchResult::Nothing)
     }
 
     /// Recovers when a replica does not know the consumer: the replica may be lagging, or the
@@ -397,10 +402,10 @@ impl Task {
 }
 
 /// Frees the cached pages once they have expired.
-async fn free_when_idle(recent: &mut Recent) -> Infallible {
+async fn free_when_idle(recent: &mut RecentPages) -> Infallible {
     if !recent.is_empty() {
         tokio::time::sleep(LIFETIME).await;
-        *recent = Recent::default();
+        *recent = RecentPages::default();
     }
     std::future::pending().await
 }

@@ -32,7 +32,7 @@ pub struct Group {
 
 /// What a consumer reports about a delivery.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Report {
+pub(crate) enum DeliveryReport {
     /// A failure, after which the consumer group's backoff applies.
     Retry,
     Verdict(Verdict),
@@ -181,16 +181,16 @@ impl Group {
     pub(super) async fn report(
         &self,
         member: u64,
-        report: Report,
+        report: DeliveryReport,
         deliveries: Vec<Settlement>,
     ) -> Result<Vec<Outcome>, GroupError> {
         let group = self.name.clone();
         let verdict = match report {
-            Report::Retry if self.has_policies().await? => {
+            DeliveryReport::Retry if self.has_policies().await? => {
                 return self.command(RetryRecords { group, member, deliveries }).await;
             }
-            Report::Retry => Verdict::Again { after: Duration::ZERO },
-            Report::Verdict(verdict) => verdict,
+            DeliveryReport::Retry => Verdict::Again { after: Duration::ZERO },
+            DeliveryReport::Verdict(verdict) => verdict,
         };
         self.command(SettleRecords { group, member, verdict, deliveries }).await
     }

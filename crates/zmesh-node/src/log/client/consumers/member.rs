@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use zmesh_base::watch;
 
-use super::consumer::{Consumer, DemandGuard, join};
+use super::consumer::{DemandGuard, JoinedConsumer, join};
 use super::delivery::Delivery;
 use super::error::GroupError;
 use super::fetching;
@@ -55,7 +55,7 @@ pub struct MemberBuilder {
 /// ```
 #[derive(Debug)]
 pub struct Member {
-    consumer: Arc<Consumer>,
+    consumer: Arc<JoinedConsumer>,
     /// Set while the stream waits for a record.
     waits: Option<DemandGuard>,
     /// An error that [`fetch`](Self::fetch) found behind its records, for the next call.
@@ -110,7 +110,7 @@ impl MemberBuilder {
         let (member, options) = join(&group, &name).await?;
         let (out, buffer) = mpsc::channel(BATCH_MAX);
         let (leaves, left) = watch::channel(None);
-        let consumer = Arc::new(Consumer {
+        let consumer = Arc::new(JoinedConsumer {
             node: node.clone(),
             buffer: Mutex::new(buffer),
             wanted: AtomicU32::new(0),

@@ -12,7 +12,7 @@ use super::claim::{Claim, Claimed};
 use super::consumer::join;
 use super::delivery::Delivery;
 use super::error::GroupError;
-use super::group::{Group, Report, decode};
+use super::group::{DeliveryReport, Group, decode};
 use crate::log::consumers::table::FetchRecords;
 use crate::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
 use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
@@ -90,16 +90,16 @@ impl Group {
     /// Settles a delivery with the given verdict.
     #[doc(hidden)]
     pub async fn settle(&self, receipt: Receipt, verdict: Verdict) -> Result<(), GroupError> {
-        self.report_one(receipt, Report::Verdict(verdict)).await
+        self.report_one(receipt, DeliveryReport::Verdict(verdict)).await
     }
 
     /// Reports a failed delivery, which is redelivered after the backoff.
     #[doc(hidden)]
     pub async fn retry(&self, receipt: Receipt) -> Result<(), GroupError> {
-        self.report_one(receipt, Report::Retry).await
+        self.report_one(receipt, DeliveryReport::Retry).await
     }
 
-    async fn report_one(&self, receipt: Receipt, report: Report) -> Result<(), GroupError> {
+    async fn report_one(&self, receipt: Receipt, report: DeliveryReport) -> Result<(), GroupError> {
         let Receipt { member, delivery, record: Bookmark { origin, offset } } = receipt;
         let group = self.topic().pinned_to(Some(origin)).await?.group(self.name());
         match group.report(member, report, vec![Settlement { offset, delivery }]).await?[..] {
@@ -117,7 +117,7 @@ impl Group {
         if deliveries.is_empty() {
             return Ok(Vec::new());
         }
-        self.report(member, Report::Verdict(verdict), deliveries).await
+        self.report(member, DeliveryReport::Verdict(verdict), deliveries).await
     }
 
     /// Returns the id of the consumer called `name` in an existing consumer group. Joins only if

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::log::Stored;
 use crate::log::batch::Batch;
-use crate::log::bookmark::Origin;
+use crate::log::bookmark::TopicOrigin;
 use crate::log::record::{InvalidRecord, WithHeaders};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
@@ -27,7 +27,7 @@ const BYTES_MAX: usize = 4 << 20;
 /// The decoded response to one read. Each record can be taken once.
 #[derive(Debug)]
 pub(super) struct DecodedPage {
-    origin: Origin,
+    origin: TopicOrigin,
     batches: Vec<DecodedBatch>,
     /// The memory that the page retains. Its records share one buffer.
     bytes: usize,
@@ -43,14 +43,14 @@ struct DecodedBatch {
 
 /// A cache of pages, oldest first, each with its expiry.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
+pub(super) struct RecentPages {
     /// The consumer id that read the pages. After a rejoin, the topic may be another one.
     member: u64,
     pages: VecDeque<(Time, DecodedPage)>,
 }
 
 impl DecodedPage {
-    pub(super) fn new(origin: Origin, batches: &[Batch]) -> Result<Self, InvalidRecord> {
+    pub(super) fn new(origin: TopicOrigin, batches: &[Batch]) -> Result<Self, InvalidRecord> {
         let mut page = Self { origin, batches: Vec::new(), bytes: 0, untaken: 0 };
         for batch in batches {
             let records = Vec::from_iter(batch.decode_with_headers()?.into_iter().map(Some));
@@ -87,7 +87,7 @@ impl DecodedBatch {
     }
 }
 
-impl Recent {
+impl RecentPages {
     /// Drops the pages that have expired, or that another consumer id has read.
     pub(super) fn refresh(&mut self, member: u64, now: Time) {
         let is_same = std::mem::replace(&mut self.member, member) == member;
@@ -108,7 +108,7 @@ impl Recent {
         }
     }
 
-    pub(super) fn take(&mut self, offset: u64) -> Option<(Origin, (Stored, Headers))> {
+    pub(super) fn take(&mut self, offset: u64) -> Option<(TopicOrigin, (Stored, Headers))> {
         self.pages.iter_mut().rev().find_map(|(_, page)| Some((page.origin, page.take(offset)?)))
     }
 
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
     use crate::log::{Record, record};
 
-    const ORIGIN: Origin = Origin { cluster: uuid::Uuid::nil(), id: 1 };
+    const ORIGIN: TopicOrigin = TopicOrigin { cluster: uuid::Uuid::nil(), id: 1 };
 
     /// A page with batches of two records each, which start at `bases`.
     fn page(bases: &[u64], value_bytes: usize) -> DecodedPage {
@@ -151,7 +151,7 @@ mod tests {
         for (member, age, is_cached) in
             [(1, LIFETIME / 2, true), (1, LIFETIME, false), (2, Duration::ZERO, false)]
         {
-            let mut recent = Recent::default();
+            let mut recent = RecentPages::default();
             recent.refresh(1, Time::ZERO);
             recent.insert(page(&[0], 1), Time::ZERO);
             recent.refresh(member, Time::ZERO + age);
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn oldest_pages_are_evicted_beyond_the_limits() {
         for (value_bytes, cached) in [(1, PAGES_MAX), (BYTES_MAX / 5, 2), (BYTES_MAX / 2, 0)] {
-            let (mut recent, bases) = (Recent::default(), Vec::from_iter((0..80).step_by(2)));
+            let (mut recent, bases) = (RecentPages::default(), Vec::from_iter((0..80).step_by(2)));
             bases.iter().for_each(|base| recent.insert(page(&[*base], value_bytes), Time::ZERO));
             let found =
                 Vec::from_iter(bases.iter().copied().filter(|it| recent.take(*it).is_some()));

@@ -18,8 +18,8 @@ use crate::error::Effect;
 use crate::log::consumers::BATCH_MAX;
 use crate::node::lifecycle::{Draining, Participant, Stage};
 use job::{Job, JobError};
-use pool::{Mode, Pool};
-use queue::Limits;
+use pool::{PoolMode, WorkerPool};
+use queue::JobLimits;
 
 /// A consumer that runs a handler for each record, created by [`Group::worker`].
 ///
@@ -46,7 +46,7 @@ use queue::Limits;
 /// ```
 #[derive(Debug)]
 #[must_use = "dropping the worker drains it"]
-pub struct Worker(Arc<Control>);
+pub struct Worker(Arc<WorkerControl>);
 
 /// Options for a [`Worker`], created by [`Group::worker`].
 #[derive(Clone, Debug)]
@@ -54,13 +54,13 @@ pub struct Worker(Arc<Control>);
 pub struct WorkerBuilder {
     group: Group,
     name: String,
-    limits: Limits,
+    limits: JobLimits,
 }
 
 /// What the handle and a drain of the node share.
 #[derive(Debug)]
-struct Control {
-    mode: watch::Sender<Mode>,
+struct WorkerControl {
+    mode: watch::Sender<PoolMode>,
     /// The result, once the consumer has left. The channel closes if the runtime ends first.
     ended: watch::Receiver<Option<Result<(), GroupError>>>,
 }
@@ -68,7 +68,7 @@ struct Control {
 impl Group {
     /// Prepares a [`Worker`] that joins under `name`, as a [`member`](Self::member) does.
     pub fn worker(&self, name: impl Into<String>) -> WorkerBuilder {
-        let limits = Limits { concurrency: 1, prefetch: BATCH_MAX, jobs: u64::MAX };
+        let limits = JobLimits { concurrency: 1, prefetch: BATCH_MAX, jobs: u64::MAX };
         WorkerBuilder { group: self.clone(), name: name.into(), limits }
     }
 }
@@ -120,11 +120,15 @@ impl WorkerBuilder {
         if concurrency > limit as usize {
             tracing::warn!(concurrency, limit, "the consumer group limits the concurrency");
         }
-        let ((mode, modes), (ends, ended)) = (watch::channel(Mode::Run), watch::channel(None));
-        let control = Arc::new(Control { mode, ended });
+        let ((mode, modes), (ends, ended)) = (watch::channel(PoolMode::Run), watch::channel(None));
+        let control = Arc::new(WorkerControl { mode, ended });
         node.take_part(&control);
-        let pool =
-            Pool::new(group, options, self.limits, Arc::new(move |job| Box::pin(handler(job))));
+        let pool = WorkerPool::new(
+            group,
+            options,
+            self.limits,
+            Arc::new(move |job| Box::pin(handler(job))),
+        );
         let (own_node, participant) = (node.clone(), Arc::clone(&control));
         node.spawn(async move {
             // A drain of the node also waits for a worker whose handle was dropped.
@@ -168,7 +172,7 @@ impl Worker {
     ///
     /// Once the future has been polled, dropping it does not cancel the drain.
     pub async fn drain(&self) -> Result<(), GroupError> {
-        self.0.enter(Mode::Drain);
+        self.0.enter(PoolMode::Drain);
         self.wait().await
     }
 
@@ -182,19 +186,19 @@ impl Worker {
     ///
     /// As [`drain`](Self::drain).
     pub async fn abort(&self) -> Result<(), GroupError> {
-        self.0.enter(Mode::Abort);
+        self.0.enter(PoolMode::Abort);
         self.wait().await
     }
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        self.0.enter(Mode::Drain);
+        self.0.enter(PoolMode::Drain);
     }
 }
 
-impl Control {
-    fn enter(&self, next: Mode) {
+impl WorkerControl {
+    fn enter(&self, next: PoolMode) {
         self.mode.send_modify(|mode| *mode = next.max(*mode));
     }
 
@@ -205,12 +209,12 @@ impl Control {
     }
 }
 
-impl Participant for Control {
+impl Participant for WorkerControl {
     fn drain(self: Arc<Self>, stage: Stage) -> Draining {
         Box::pin(async move {
             // Counting deliveries is not enough: a handler may continue after it has settled.
             if stage == Stage::Work {
-                self.enter(Mode::Drain);
+                self.enter(PoolMode::Drain);
                 let _reported_by_the_handle = self.wait().await;
             }
         })

@@ -132,14 +132,14 @@ fn inconsistent_snapshot_is_rejected() {
     for cut in 0..bytes.len() {
         assert!(Groups::decode(&bytes[..cut]).is_err(), "cut at {cut}");
     }
-    let corrupted = |corrupt: fn(&mut State)| {
+    let corrupted = |corrupt: fn(&mut GroupState)| {
         let mut groups = groups.clone();
         corrupt(Arc::make_mut(groups.groups.get_mut("g").unwrap()));
         Groups::decode(&groups.encode())
     };
     assert!(corrupted(|_| {}).is_ok());
     for (number, corrupt) in [
-        (|group| group.available.extend([(1, group.available[&2])])) as fn(&mut State),
+        (|group| group.available.extend([(1, group.available[&2])])) as fn(&mut GroupState),
         |group| group.next = 1,
         |group| group.members.clear(),
         |group| group.deliveries = 1,

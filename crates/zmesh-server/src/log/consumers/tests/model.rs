@@ -27,7 +27,7 @@ enum Step {
 
 /// The state of a record in the model.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum State {
+enum GroupState {
     Fresh,
     With { member: u64, delivery: u64, tries: u32, since: u64 },
     Waiting { tries: u32, delivery: u64, not_before: u64 },
@@ -43,7 +43,7 @@ struct World {
     /// error that has passed.
     exact_from: u64,
     alarms: BTreeMap<u64, (u64, GroupCommand)>,
-    records: Vec<State>,
+    records: Vec<GroupState>,
     /// The time of last activity, by consumer id.
     members: BTreeMap<u64, u64>,
     delivered: Vec<(u64, Delivered)>,
@@ -119,7 +119,7 @@ impl World {
         self.alarms.insert(alarm.id, (self.now + after, alarm.command));
     }
 
-    fn group(&self) -> &group::State {
+    fn group(&self) -> &group::GroupState {
         &self.topic.groups.groups["g"]
     }
 
@@ -132,7 +132,8 @@ impl World {
         match step {
             Step::Append(count) => {
                 self.topic.bounds.next += count;
-                self.records.resize(usize::try_from(self.topic.bounds.next).unwrap(), State::Fresh);
+                self.records
+                    .resize(usize::try_from(self.topic.bounds.next).unwrap(), GroupState::Fresh);
             }
             Step::Join(name) => self.join(name),
             Step::Leave(which) => {
@@ -163,7 +164,7 @@ impl World {
         self.alarms.clear();
         self.members.values_mut().for_each(|heard| *heard = self.now);
         for state in &mut self.records {
-            if let State::With { since, .. } = state {
+            if let GroupState::With { since, .. } = state {
                 *since = self.now;
             }
         }
@@ -205,17 +206,20 @@ impl World {
         assert!(records.len() <= max as usize);
         self.members.insert(member, self.now);
         let state = |record: &Delivered| self.records[usize::try_from(record.offset).unwrap()];
-        let is_new = |record: &Delivered| state(record) == State::Fresh;
+        let is_new = |record: &Delivered| state(record) == GroupState::Fresh;
         assert!(records.is_sorted_by_key(|record| (is_new(record), record.offset)));
         for record in records {
             let state = &mut self.records[usize::try_from(record.offset).unwrap()];
             let tries = match *state {
-                State::Fresh => 0,
-                State::Waiting { tries, not_before, .. } => {
+                GroupState::Fresh => 0,
+                GroupState::Waiting { tries, not_before, .. } => {
                     assert!(not_before <= self.now, "{record:?} was delivered too early");
                     tries
                 }
-                State::With { .. } | State::Dead { .. } | State::Done | State::Skipped => {
+                GroupState::With { .. }
+                | GroupState::Dead { .. }
+                | GroupState::Done
+                | GroupState::Skipped => {
                     panic!("{record:?} was delivered, but is {state:?}")
                 }
             };
@@ -223,7 +227,7 @@ impl World {
             assert!(record.tries <= tight().tries_max, "tried too often");
             let Delivered { delivery, tries, .. } = record;
             assert!(self.delivered.last().is_none_or(|(_, last)| last.delivery < delivery));
-            *state = State::With { member, delivery, tries, since: self.now };
+            *state = GroupState::With { member, delivery, tries, since: self.now };
             self.delivered.push((member, record));
         }
     }
@@ -245,13 +249,13 @@ impl World {
         let now = self.now;
         let state = &mut self.records[usize::try_from(offset).unwrap()];
         let next = match (*state, verdict) {
-            (State::With { delivery: its, member, tries, .. }, _) if its == delivery => {
+            (GroupState::With { delivery: its, member, tries, .. }, _) if its == delivery => {
                 Some(match verdict {
-                    Verdict::Ack => State::Done,
-                    Verdict::Bury => State::Dead { delivery },
-                    Verdict::Extend => State::With { member, delivery, tries, since: now },
+                    Verdict::Ack => GroupState::Done,
+                    Verdict::Bury => GroupState::Dead { delivery },
+                    Verdict::Extend => GroupState::With { member, delivery, tries, since: now },
                     Verdict::Release => {
-                        State::Waiting { tries: tries - 1, delivery, not_before: now }
+                        GroupState::Waiting { tries: tries - 1, delivery, not_before: now }
                     }
                     Verdict::Again { after } => {
                         let after = u64::try_from(after.as_millis()).unwrap();
@@ -260,9 +264,9 @@ impl World {
                 })
             }
             (
-                State::Waiting { delivery: its, .. } | State::Dead { delivery: its },
+                GroupState::Waiting { delivery: its, .. } | GroupState::Dead { delivery: its },
                 Verdict::Ack,
-            ) if its == delivery => Some(State::Done),
+            ) if its == delivery => Some(GroupState::Done),
             _ => None,
         };
         let outcome = if next.is_some() { Outcome::Done } else { Outcome::Stale };
@@ -278,10 +282,10 @@ impl World {
             GroupCommand::Drop { group: g(), offsets }
         });
         let now = self.now;
-        let mut nothing = State::Done;
+        let mut nothing = GroupState::Done;
         let state = usize::try_from(offset).unwrap();
         let state = self.records.get_mut(state).unwrap_or(&mut nothing);
-        let State::Dead { delivery } = *state else {
+        let GroupState::Dead { delivery } = *state else {
             assert_eq!(response, GroupResponse::Settled(vec![Outcome::Stale]));
             return;
         };
@@ -291,9 +295,9 @@ impl World {
         }
         assert_eq!(response, GroupResponse::Settled(vec![Outcome::Done]));
         *state = if requeue {
-            State::Waiting { tries: 0, delivery, not_before: now }
+            GroupState::Waiting { tries: 0, delivery, not_before: now }
         } else {
-            State::Done
+            GroupState::Done
         };
     }
 
@@ -307,8 +311,8 @@ impl World {
         // A no-op command, to process the timer changes.
         self.apply(GroupCommand::Leave { group: g(), member: 0 });
         for state in &mut self.records[..usize::try_from(first).unwrap()] {
-            if *state != State::Done {
-                *state = State::Skipped;
+            if *state != GroupState::Done {
+                *state = GroupState::Skipped;
             }
         }
     }
@@ -356,7 +360,7 @@ impl World {
         let (group, after_backoff) =
             (Arc::clone(&self.topic.groups.groups["g"]), self.after_backoff());
         for (offset, state) in self.records.iter_mut().enumerate() {
-            let State::With { delivery, tries, since, .. } = *state else { continue };
+            let GroupState::With { delivery, tries, since, .. } = *state else { continue };
             if !group.in_flight.contains_key(&(offset as u64)) {
                 assert!(self.now - since >= ACK_MS, "expired after {} ms", self.now - since);
                 *state = failed(tries, delivery, after_backoff(tries, delivery));
@@ -367,7 +371,7 @@ impl World {
     fn gone(&mut self, member: u64, not_before: impl Fn(u32, u64) -> u64) {
         self.members.remove(&member);
         for state in &mut self.records {
-            if let State::With { member: its, delivery, tries, .. } = *state
+            if let GroupState::With { member: its, delivery, tries, .. } = *state
                 && its == member
             {
                 *state = failed(tries, delivery, not_before(tries, delivery));
@@ -386,25 +390,30 @@ impl World {
             let waits = waits || group.delayed.contains_key(&offset);
             let found = (with, waits, group.dead.contains_key(&offset), offset >= group.next);
             let expected = match *state {
-                State::Fresh => (None, false, false, true),
-                State::With { member, .. } => (Some(member), false, false, false),
-                State::Waiting { .. } => (None, true, false, false),
-                State::Dead { .. } => (None, false, true, false),
-                State::Done | State::Skipped => (None, false, false, false),
+                GroupState::Fresh => (None, false, false, true),
+                GroupState::With { member, .. } => (Some(member), false, false, false),
+                GroupState::Waiting { .. } => (None, true, false, false),
+                GroupState::Dead { .. } => (None, false, true, false),
+                GroupState::Done | GroupState::Skipped => (None, false, false, false),
             };
             assert_eq!(found, expected, "record {offset} is {state:?}");
             let is_late = match *state {
-                State::With { since, .. } => group.clock.is_some() && self.now > since + ACK_MS,
-                State::Waiting { not_before, .. } => {
+                GroupState::With { since, .. } => {
+                    group.clock.is_some() && self.now > since + ACK_MS
+                }
+                GroupState::Waiting { not_before, .. } => {
                     self.now > not_before.max(self.exact_from)
                         && group.delayed.contains_key(&offset)
                 }
-                State::Fresh | State::Dead { .. } | State::Done | State::Skipped => false,
+                GroupState::Fresh
+                | GroupState::Dead { .. }
+                | GroupState::Done
+                | GroupState::Skipped => false,
             };
             assert!(!is_late, "record {offset} is still {state:?} at {}", self.now);
         }
         assert!(group.pending() <= 6, "pending limit exceeded");
-        let done = self.records.iter().filter(|state| **state == State::Done).count() as u64;
+        let done = self.records.iter().filter(|state| **state == GroupState::Done).count() as u64;
         assert_eq!(group.counts.acked + group.counts.dropped, done);
         let alarms: Vec<_> = self.topic.groups.alarms().map(|alarm| alarm.id).collect();
         assert_eq!(self.alarms.keys().copied().collect::<Vec<_>>(), alarms);
@@ -414,11 +423,11 @@ impl World {
     }
 }
 
-fn failed(tries: u32, delivery: u64, not_before: u64) -> State {
+fn failed(tries: u32, delivery: u64, not_before: u64) -> GroupState {
     if tries >= tight().tries_max {
-        State::Dead { delivery }
+        GroupState::Dead { delivery }
     } else {
-        State::Waiting { tries, delivery, not_before }
+        GroupState::Waiting { tries, delivery, not_before }
     }
 }
 

@@ -5,27 +5,27 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::Point;
+use super::IndexPoint;
 
 /// Points per chunk, the unit of copy-on-write.
 const CHUNK: usize = 256;
 
 /// A chunked queue of points.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct PointQueue {
     /// Every chunk but the last holds [`CHUNK`] points.
-    chunks: VecDeque<Arc<Vec<Point>>>,
+    chunks: VecDeque<Arc<Vec<IndexPoint>>>,
     /// The number of points popped from the first chunk.
     popped: usize,
     len: usize,
 }
 
-impl Queue {
+impl PointQueue {
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn push(&mut self, point: Point) {
+    pub(super) fn push(&mut self, point: IndexPoint) {
         match self.chunks.back_mut() {
             Some(chunk) if chunk.len() < CHUNK => Arc::make_mut(chunk).push(point),
             Some(_) | None => self.chunks.push_back(Arc::new(vec![point])),
@@ -33,7 +33,7 @@ impl Queue {
         self.len += 1;
     }
 
-    pub(super) fn pop_front(&mut self) -> Option<Point> {
+    pub(super) fn pop_front(&mut self) -> Option<IndexPoint> {
         let front = *self.at(0)?;
         (self.popped, self.len) = (self.popped + 1, self.len - 1);
         if self.len == 0 {
@@ -45,29 +45,29 @@ impl Queue {
         Some(front)
     }
 
-    pub(super) fn last_mut(&mut self) -> Option<&mut Point> {
+    pub(super) fn last_mut(&mut self) -> Option<&mut IndexPoint> {
         Arc::make_mut(self.chunks.back_mut()?).last_mut()
     }
 
-    pub(super) fn last(&self) -> Option<&Point> {
+    pub(super) fn last(&self) -> Option<&IndexPoint> {
         self.chunks.back()?.last()
     }
 
-    pub(super) fn at(&self, position: usize) -> Option<&Point> {
+    pub(super) fn at(&self, position: usize) -> Option<&IndexPoint> {
         let position = position + self.popped;
         self.chunks.get(position / CHUNK)?.get(position % CHUNK)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Point> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &IndexPoint> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.popped)
     }
 }
 
-impl PartialEq for Queue {
+impl PartialEq for PointQueue {
     /// Ignores chunk boundaries.
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
 }
 
-impl Eq for Queue {}
+impl Eq for PointQueue {}

@@ -10,9 +10,9 @@ use bytes::{Bytes, BytesMut};
 use crate::codec::Row;
 use crate::log::Refusal;
 use crate::log::machine::LogMachine;
-use crate::log::machine::part::Part;
-use crate::log::machine::topic::Topic;
-use crate::log::schedule::payloads::Payloads;
+use crate::log::machine::part::RelocationPart;
+use crate::log::machine::topic::TopicState;
+use crate::log::schedule::payloads::ScheduledPayloads;
 use crate::log::schedule::release;
 use crate::log::table::ReleaseScheduled;
 use crate::replica::AppliedLog;
@@ -30,7 +30,9 @@ impl LogMachine {
     }
 
     /// The topics that wait for a release. A mirror waits for its source or its promotion instead.
-    pub(in crate::log::machine) fn due_topics(&self) -> impl Iterator<Item = (&Bytes, &Topic)> {
+    pub(in crate::log::machine) fn due_topics(
+        &self,
+    ) -> impl Iterator<Item = (&Bytes, &TopicState)> {
         let topics = self.schedules.due.iter().filter_map(|it| Some((it, &**self.topics.get(it)?)));
         topics.filter(|(_, topic)| !topic.is_mirror())
     }
@@ -44,7 +46,7 @@ impl LogMachine {
         let mut topics: Vec<_> = self.due_topics().take(RELEASE_RECORDS).collect();
         let shares = topics.len().max(1);
         topics.rotate_left(turn as usize % shares);
-        let mut payloads = Payloads::new(past, self.time.ahead);
+        let mut payloads = ScheduledPayloads::new(past, self.time.ahead);
         let (mut out, mut failure) = (BytesMut::new(), None);
         out.extend_from_slice(ReleaseScheduled::OPCODE);
         for (name, topic) in topics {
@@ -68,10 +70,10 @@ impl LogMachine {
 
     /// Applies a release.
     pub(in crate::log::machine) fn release(&mut self, index: u64, parts: Bytes) {
-        for part in Part::all(parts) {
+        for part in RelocationPart::all(parts) {
             let Some(ids) = self.due_ids(&part) else { continue };
             let place = self.place(index);
-            let append = |topic: &mut Topic| {
+            let append = |topic: &mut TopicState| {
                 topic.copy(place, &release::batches(part.batches.clone(), topic.end()));
             };
             self.with(&part.topic, append).ok();
@@ -80,7 +82,7 @@ impl LogMachine {
     }
 
     /// The ids in a part of a release, provided that all are pending, due, unaltered and in order.
-    fn due_ids(&self, part: &Part) -> Option<Vec<u64>> {
+    fn due_ids(&self, part: &RelocationPart) -> Option<Vec<u64>> {
         let topic =
             self.topics.get(&part.topic).filter(|it| it.id == part.id && !it.is_mirror())?;
         let (mut ids, mut last) = (Vec::new(), None);
@@ -99,10 +101,10 @@ impl LogMachine {
     pub(in crate::log::machine) fn relocate_scheduled(
         &mut self,
         index: u64,
-        part: &Part,
+        part: &RelocationPart,
         following: usize,
     ) {
-        let is_of_topic = |topic: &Topic| topic.id == part.id && topic.schedule.count() > 0;
+        let is_of_topic = |topic: &TopicState| topic.id == part.id && topic.schedule.count() > 0;
         if !self.topics.get(&part.topic).is_some_and(|topic| is_of_topic(topic)) {
             return;
         }

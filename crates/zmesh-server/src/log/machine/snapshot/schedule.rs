@@ -15,11 +15,11 @@ use std::io::{self, Write};
 
 use bytes::{BufMut, BytesMut};
 
-use super::{Input, require};
+use super::{SnapshotInput, require};
 use crate::log::SCHEDULED_MAX;
 use crate::log::machine::LogMachine;
-use crate::log::machine::topic::Topic;
-use crate::log::schedule::pending::{Pending, Sweep};
+use crate::log::machine::topic::TopicState;
+use crate::log::schedule::pending::{ScheduleEntry, ScheduleSweep};
 use crate::replica::InvalidSnapshot;
 
 /// Ids and times are below this, so that they cannot overflow.
@@ -32,17 +32,17 @@ pub(super) fn put_ids(out: &mut BytesMut, machine: &LogMachine) {
 }
 
 pub(super) fn read_ids(
-    input: &mut Input<'_>,
+    input: &mut SnapshotInput<'_>,
     machine: &mut LogMachine,
 ) -> Result<(), InvalidSnapshot> {
     machine.schedules.next_id = input.u64()?;
     require((1..NUMBER_MAX).contains(&machine.schedules.next_id), "invalid next scheduled id")
 }
 
-pub(super) fn put_schedule(out: &mut BytesMut, topic: &Topic) {
+pub(super) fn put_schedule(out: &mut BytesMut, topic: &TopicState) {
     let schedule = &topic.schedule;
     if schedule.next_id > 0 {
-        let Sweep { from, until, floor } = schedule.sweep;
+        let ScheduleSweep { from, until, floor } = schedule.sweep;
         for number in [schedule.next_id, from, until, floor, schedule.cancelled] {
             out.put_u64_le(number);
         }
@@ -51,12 +51,12 @@ pub(super) fn put_schedule(out: &mut BytesMut, topic: &Topic) {
 }
 
 pub(super) fn read_schedule(
-    input: &mut Input<'_>,
-    topic: &mut Topic,
+    input: &mut SnapshotInput<'_>,
+    topic: &mut TopicState,
 ) -> Result<(), InvalidSnapshot> {
     let schedule = &mut topic.schedule;
     schedule.next_id = input.u64()?;
-    schedule.sweep = Sweep { from: input.u64()?, until: input.u64()?, floor: input.u64()? };
+    schedule.sweep = ScheduleSweep { from: input.u64()?, until: input.u64()?, floor: input.u64()? };
     schedule.cancelled = input.u64()?;
     let is_due = input.u8()?;
     schedule.is_due = is_due == 1;
@@ -65,7 +65,7 @@ pub(super) fn read_schedule(
     require(has_ids && is_due <= 1, "invalid schedule")
 }
 
-pub(super) fn write_pending(topic: &Topic, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write_pending(topic: &TopicState, out: &mut dyn Write) -> io::Result<()> {
     if topic.schedule.next_id == 0 {
         return Ok(());
     }
@@ -84,8 +84,8 @@ pub(super) fn write_pending(topic: &Topic, out: &mut dyn Write) -> io::Result<()
 }
 
 pub(super) fn read_pending(
-    input: &mut Input<'_>,
-    topic: &mut Topic,
+    input: &mut SnapshotInput<'_>,
+    topic: &mut TopicState,
 ) -> Result<(), InvalidSnapshot> {
     let schedule = &mut topic.schedule;
     if schedule.next_id == 0 {
@@ -98,7 +98,7 @@ pub(super) fn read_pending(
     for _ in 0..count {
         let (id, due, index) = (input.u64()?, input.u64()?, input.u64()?);
         let (from_end, bytes, checksum) = (input.u32()?, input.u32()?, input.u32()?);
-        let Sweep { from, until, floor } = schedule.sweep;
+        let ScheduleSweep { from, until, floor } = schedule.sweep;
         let follows = match id {
             _ if (from..until).contains(&id) => index >= floor,
             _ if last_id < until && until <= id => index >= topic.id,
@@ -106,7 +106,7 @@ pub(super) fn read_pending(
         };
         require(follows && last_id < id, "scheduled records are not in order")?;
         require(id < schedule.next_id && due < NUMBER_MAX, "invalid scheduled record")?;
-        schedule.push(id, Pending { due, index, from_end, bytes, checksum });
+        schedule.push(id, ScheduleEntry { due, index, from_end, bytes, checksum });
         (last_id, last_index) = (id, index);
     }
     Ok(())

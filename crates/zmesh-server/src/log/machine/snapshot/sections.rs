@@ -16,11 +16,11 @@ use std::io::{self, Read, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Input, require, schedule};
+use super::{SnapshotInput, require, schedule};
 use crate::log::machine::LogMachine;
-use crate::log::machine::relayed::Relayed;
-use crate::log::machine::timers::Timer;
-use crate::log::machine::topic::{Copied, Topic};
+use crate::log::machine::relayed::RelayState;
+use crate::log::machine::timers::LogTimer;
+use crate::log::machine::topic::{Copied, TopicState};
 use crate::log::name::put_name;
 use crate::replica::{InvalidSnapshot, Logged};
 
@@ -30,11 +30,11 @@ pub(super) struct Section<T> {
     /// Writes the body, or nothing if there is no such state.
     put: fn(&mut BytesMut, &T),
     /// Reads and validates the whole body, after the rest of `T` and the sections with lower tags.
-    read: fn(&mut Input<'_>, &mut T) -> Result<(), InvalidSnapshot>,
+    read: fn(&mut SnapshotInput<'_>, &mut T) -> Result<(), InvalidSnapshot>,
 }
 
 /// The sections that follow each topic, sorted by tag.
-pub(super) const OF_TOPIC: &[Section<Topic>] = &[
+pub(super) const OF_TOPIC: &[Section<TopicState>] = &[
     // Mirrors.
     Section { tag: 1, put: put_mirror, read: read_mirror },
     // Scheduled records.
@@ -78,7 +78,7 @@ pub(super) fn write<T>(sections: &[Section<T>], state: &T, out: &mut dyn Write) 
 
 pub(super) fn read<T>(
     sections: &[Section<T>],
-    input: &mut Input<'_>,
+    input: &mut SnapshotInput<'_>,
     state: &mut T,
 ) -> Result<(), InvalidSnapshot> {
     let mut sections = sections.iter();
@@ -89,12 +89,12 @@ pub(super) fn read<T>(
         };
         let bytes = input.u64()?;
         let mut body = Read::take(&mut *input.0, bytes);
-        (section.read)(&mut Input(&mut body), state)?;
+        (section.read)(&mut SnapshotInput(&mut body), state)?;
         require(bytes > 0 && body.limit() == 0, "a section has the wrong length")?;
     }
 }
 
-fn put_pages(out: &mut BytesMut, topic: &Topic) {
+fn put_pages(out: &mut BytesMut, topic: &TopicState) {
     let count @ 1.. = topic.points.pages().count() else { return };
     out.put_u64_le(count as u64);
     for (position, page) in topic.points.pages() {
@@ -103,7 +103,10 @@ fn put_pages(out: &mut BytesMut, topic: &Topic) {
     }
 }
 
-fn read_pages(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSnapshot> {
+fn read_pages(
+    input: &mut SnapshotInput<'_>,
+    topic: &mut TopicState,
+) -> Result<(), InvalidSnapshot> {
     let count = input.u64()?;
     for _ in 0..count {
         let (position, entry) = (usize::try_from(input.u64()?).unwrap_or(usize::MAX), input.u64()?);
@@ -112,7 +115,7 @@ fn read_pages(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSna
     require(count > 0, "empty index section")
 }
 
-fn put_mirror(out: &mut BytesMut, topic: &Topic) {
+fn put_mirror(out: &mut BytesMut, topic: &TopicState) {
     if topic.skip.is_none() && topic.copied == Copied::default() {
         return;
     }
@@ -124,7 +127,10 @@ fn put_mirror(out: &mut BytesMut, topic: &Topic) {
     groups.iter().for_each(|group| put_name(out, group.as_bytes()));
 }
 
-fn read_mirror(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSnapshot> {
+fn read_mirror(
+    input: &mut SnapshotInput<'_>,
+    topic: &mut TopicState,
+) -> Result<(), InvalidSnapshot> {
     topic.skip = Some(input.u64()?).filter(|skip| *skip > 0);
     let may_skip = topic.first < topic.next && topic.open.is_none();
     require(topic.skip.is_none_or(|skip| may_skip && skip > topic.next), "invalid skip")?;
@@ -138,10 +144,13 @@ fn read_mirror(input: &mut Input<'_>, topic: &mut Topic) -> Result<(), InvalidSn
     require(exist, "a copied cursor or consumer group does not exist")
 }
 
-fn read_relayed(input: &mut Input<'_>, machine: &mut LogMachine) -> Result<(), InvalidSnapshot> {
+fn read_relayed(
+    input: &mut SnapshotInput<'_>,
+    machine: &mut LogMachine,
+) -> Result<(), InvalidSnapshot> {
     let mut section = Vec::new();
     input.0.read_to_end(&mut section)?;
-    let relayed = Relayed::read(&section.into());
+    let relayed = RelayState::read(&section.into());
     machine.relayed = relayed.map_err(|_| InvalidSnapshot::new("invalid outbox section"))?;
     Ok(())
 }
@@ -150,16 +159,19 @@ fn put_clock(out: &mut BytesMut, machine: &LogMachine) {
     if machine.has_clock() {
         out.put_u64_le(machine.time.time);
         out.put_u64_le(machine.time.ahead);
-        out.put_u64_le(machine.timers.get(&Timer::Age).unwrap_or(0));
+        out.put_u64_le(machine.timers.get(&LogTimer::Age).unwrap_or(0));
     }
 }
 
-fn read_clock(input: &mut Input<'_>, machine: &mut LogMachine) -> Result<(), InvalidSnapshot> {
+fn read_clock(
+    input: &mut SnapshotInput<'_>,
+    machine: &mut LogMachine,
+) -> Result<(), InvalidSnapshot> {
     let (time, ahead) = (input.u64()?, input.u64()?);
     let age_step = Some(input.u64()?).filter(|due| *due > 0);
     require((1..u64::MAX / 2).contains(&time) && ahead <= time, "invalid log time")?;
     require(age_step.is_some() == machine.step().is_some(), "invalid age timer")?;
     machine.time = Logged { time, ahead };
-    machine.timers.set(Timer::Age, age_step);
+    machine.timers.set(LogTimer::Age, age_step);
     Ok(())
 }

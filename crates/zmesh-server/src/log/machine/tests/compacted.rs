@@ -8,7 +8,7 @@ use super::*;
 use crate::log::Compaction;
 use crate::log::compaction::Compact;
 use crate::log::index::key_offsets::Latest;
-use crate::log::machine::part::Part;
+use crate::log::machine::part::RelocationPart;
 use crate::log::upkeep::cleaner::{Cleaner, RoundError, Step};
 
 type Hash = BuildHasherDefault<DefaultHasher>;
@@ -292,7 +292,7 @@ fn apply_event(world: &mut World, written: &mut BTreeMap<String, Written>, event
             for query in [Query::Spare { slack: 0 }, sweep] {
                 if let Answer::Spare(parts) = world.ask(&query) {
                     let mut behind = parts.clone();
-                    drop(Part::take(&mut behind));
+                    drop(RelocationPart::take(&mut behind));
                     let one = parts.slice(..parts.len() - behind.len());
                     world.apply(&Command::Carry(if is_whole { parts } else { one }));
                 }

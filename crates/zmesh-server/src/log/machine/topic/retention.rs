@@ -3,9 +3,9 @@
 //! Pure. Only whole points are dropped, so a topic retains slightly more than required. A page is
 //! normally paged in before it is the oldest point; otherwise it too is dropped only as a whole.
 
-use super::Topic;
+use super::TopicState;
 
-impl Topic {
+impl TopicState {
     /// Drops records beyond the size and count limits.
     pub(crate) fn trim_to_size(&mut self) {
         if let Some(bytes) = self.options.bytes {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::lease::Lease;
+use super::lease::JobLease;
 use crate::log::client::consumers::delivery::Delivery;
 use crate::log::client::consumers::error::GroupError;
 
@@ -24,13 +24,13 @@ pub type JobError = Box<dyn std::error::Error + Send + Sync>;
 pub struct Job {
     /// The delivery and its way back to the worker; `None` once it is taken.
     lent: Option<(Delivery, oneshot::Sender<Delivery>)>,
-    lease: Arc<Lease>,
+    lease: Arc<JobLease>,
 }
 
 impl Job {
     pub(super) fn new(
         delivery: Delivery,
-        lease: Arc<Lease>,
+        lease: Arc<JobLease>,
     ) -> (Self, oneshot::Receiver<Delivery>) {
         let (back, returned) = oneshot::channel();
         (Self { lent: Some((delivery, back)), lease }, returned)

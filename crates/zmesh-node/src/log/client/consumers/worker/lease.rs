@@ -9,13 +9,13 @@ use crate::time::{Clock, Time};
 
 /// Set by the worker, and observed by the handler.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct JobLease {
     expires: Mutex<Time>,
     changed: Notify,
     clock: Clock,
 }
 
-impl Lease {
+impl JobLease {
     pub(super) fn new(expires: Time, clock: Clock) -> Self {
         Self { expires: Mutex::new(expires), changed: Notify::new(), clock }
     }

@@ -18,7 +18,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 use zmesh_base::watch;
 
-use super::queue::{Handler, Limits, Queue, Running, work};
+use super::queue::{JobHandler, JobLimits, JobQueue, RunningJob, work};
 use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::client::consumers::error::GroupError;
 use crate::log::client::consumers::group::Group;
@@ -28,26 +28,26 @@ use crate::node::Node;
 use crate::node::lifecycle::Phase;
 use crate::time::Clock;
 
-/// Extensions per [lease](Pool::lease).
+/// Extensions per [lease](WorkerPool::lease).
 const EXTENSIONS: u32 = 4;
 
 /// What a worker has been asked to do. It only advances.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Mode {
+pub(super) enum PoolMode {
     Run,
     Drain,
     Abort,
 }
 
 /// The handlers of a worker, and the deliveries before and after them.
-pub(super) struct Pool {
+pub(super) struct WorkerPool {
     node: Node,
     clock: Clock,
     group: Group,
-    handler: Handler,
+    handler: JobHandler,
     /// How long a confirmed extension keeps a record assigned to this consumer, at least.
     lease: Duration,
-    queue: Arc<Mutex<Queue>>,
+    queue: Arc<Mutex<JobQueue>>,
     /// The tasks that run handlers.
     tasks: JoinSet<()>,
     /// The unconfirmed acknowledgements, oldest first, with their offsets.
@@ -55,12 +55,12 @@ pub(super) struct Pool {
     extensions: JoinSet<Option<()>>,
 }
 
-impl Pool {
+impl WorkerPool {
     pub(super) fn new(
         group: Group,
         options: GroupOptions,
-        limits: Limits,
-        handler: Handler,
+        limits: JobLimits,
+        handler: JobHandler,
     ) -> Self {
         let node = group.topic().log().node.clone();
         // The other half is being acknowledged while a batch is fetched.
@@ -72,7 +72,11 @@ impl Pool {
             group,
             handler,
             lease,
-            queue: Arc::new(Mutex::new(Queue::new(clock, Limits { prefetch, ..limits }, lease))),
+            queue: Arc::new(Mutex::new(JobQueue::new(
+                clock,
+                JobLimits { prefetch, ..limits },
+                lease,
+            ))),
             tasks: JoinSet::new(),
             acks: VecDeque::new(),
             extensions: JoinSet::new(),
@@ -83,7 +87,7 @@ impl Pool {
     pub(super) async fn run(
         mut self,
         member: &mut Member,
-        mut mode: watch::Receiver<Mode>,
+        mut mode: watch::Receiver<PoolMode>,
     ) -> Result<(), GroupError> {
         let mut extend = tokio::time::interval(self.lease / EXTENSIONS);
         extend.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -108,7 +112,7 @@ impl Pool {
                 biased;
                 Ok(()) = mode.changed() => {
                     self.queue.lock().close();
-                    if *mode.borrow() == Mode::Abort {
+                    if *mode.borrow() == PoolMode::Abort {
                         self.tasks.abort_all();
                     }
                 }
@@ -174,7 +178,7 @@ impl Pool {
             return;
         }
         // After a rejoin, the deliveries belong to several consumer ids.
-        let mut all: Vec<Running> = self.queue.lock().running().cloned().collect();
+        let mut all: Vec<RunningJob> = self.queue.lock().running().cloned().collect();
         all.sort_by_key(|running| (running.member, running.settlement.offset));
         let members = all.chunk_by(|one, other| one.member == other.member);
         for batch in members.flat_map(|of_member| of_member.chunks(BATCH_MAX)) {
@@ -209,7 +213,7 @@ async fn confirm(acks: &mut VecDeque<(u64, Confirmation)>) {
 }
 
 /// Extends the deliveries of one consumer id, and notifies their jobs of the outcome.
-async fn extend(group: Group, batch: Vec<Running>, lease: Duration) {
+async fn extend(group: Group, batch: Vec<RunningJob>, lease: Duration) {
     let sent = group.topic().clock().now();
     let settlements = batch.iter().map(|it| it.settlement).collect();
     let outcomes = match group.settle_all(batch[0].member, Verdict::Extend, settlements).await {

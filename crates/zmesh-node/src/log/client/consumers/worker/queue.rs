@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::task;
 
 use super::job::{Job, JobError};
-use super::lease::Lease;
+use super::lease::JobLease;
 use super::prefetch::{Prefetch, WAIT_MAX};
 use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::consumers::Settlement;
@@ -21,11 +21,11 @@ use crate::time::{Clock, Time};
 /// A task starts no job after this time. Its end makes the worker fetch more records.
 const TURN: Duration = Duration::from_millis(1);
 
-pub(super) type Handler = Arc<dyn Fn(Job) -> Handling + Send + Sync>;
+pub(super) type JobHandler = Arc<dyn Fn(Job) -> Handling + Send + Sync>;
 type Handling = Pin<Box<dyn Future<Output = Result<(), JobError>> + Send>>;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(super) struct JobLimits {
     pub(super) concurrency: usize,
     pub(super) prefetch: usize,
     /// The number of jobs that may still be started.
@@ -33,30 +33,30 @@ pub(super) struct Limits {
 }
 
 /// The state that a worker shares with its tasks.
-pub(super) struct Queue {
+pub(super) struct JobQueue {
     clock: Clock,
-    limits: Limits,
+    limits: JobLimits,
     /// How long a record stays assigned to this consumer without an extension, at most.
     lease: Duration,
     prefetch: Prefetch,
     /// The deliveries that wait for a handler, with the time at which each is released.
     waiting: VecDeque<(Time, Delivery)>,
-    running: BTreeMap<task::Id, Running>,
+    running: BTreeMap<task::Id, RunningJob>,
     /// The acknowledgements that were sent, with their offsets.
     pub(super) acks: Vec<(u64, Confirmation)>,
 }
 
 /// The delivery of a running handler.
 #[derive(Clone)]
-pub(super) struct Running {
+pub(super) struct RunningJob {
     pub(super) member: u64,
     pub(super) settlement: Settlement,
-    pub(super) lease: Arc<Lease>,
+    pub(super) lease: Arc<JobLease>,
     started: Time,
 }
 
-impl Queue {
-    pub(super) fn new(clock: Clock, limits: Limits, lease: Duration) -> Self {
+impl JobQueue {
+    pub(super) fn new(clock: Clock, limits: JobLimits, lease: Duration) -> Self {
         Self {
             clock,
             limits,
@@ -82,13 +82,13 @@ impl Queue {
         self.limits.jobs == 0
     }
 
-    pub(super) fn running(&self) -> impl Iterator<Item = &Running> {
+    pub(super) fn running(&self) -> impl Iterator<Item = &RunningJob> {
         self.running.values()
     }
 
     /// The number of records to fetch.
     pub(super) fn demand(&self) -> usize {
-        let Limits { concurrency, prefetch, jobs } = self.limits;
+        let JobLimits { concurrency, prefetch, jobs } = self.limits;
         let ahead = self.prefetch.records(concurrency).min(prefetch);
         let wanted = (concurrency - self.running.len()).saturating_add(ahead);
         wanted.min(usize::try_from(jobs).unwrap_or(usize::MAX)).saturating_sub(self.waiting.len())
@@ -121,20 +121,20 @@ impl Queue {
     }
 
     /// Assigns the next delivery to this task.
-    fn start(&mut self, task: task::Id, now: Time) -> Option<(Delivery, Arc<Lease>)> {
+    fn start(&mut self, task: task::Id, now: Time) -> Option<(Delivery, Arc<JobLease>)> {
         self.release_overdue(now)?;
         let (_, delivery) = self.waiting.pop_front()?;
         self.limits.jobs -= 1;
-        let lease = Arc::new(Lease::new(delivery.expires().min(now + self.lease), self.clock));
+        let lease = Arc::new(JobLease::new(delivery.expires().min(now + self.lease), self.clock));
         let (member, settlement) = (delivery.member(), delivery.settlement());
-        let running = Running { member, settlement, lease: Arc::clone(&lease), started: now };
+        let running = RunningJob { member, settlement, lease: Arc::clone(&lease), started: now };
         self.running.insert(task, running);
         Some((delivery, lease))
     }
 }
 
 /// The task that runs jobs until its turn is over or none is waiting.
-pub(super) async fn work(queue: Arc<Mutex<Queue>>, handler: Handler, clock: Clock) {
+pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, handler: JobHandler, clock: Clock) {
     let (task, began) = (task::id(), clock.now());
     let mut ack = None;
     loop {
