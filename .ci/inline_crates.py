@@ -1,7 +1,8 @@
 """Merges the rustdoc JSON of the zmesh crates into one document, as if they were one crate.
 
 cargo-semver-checks does not follow re-exports into other crates, and it ignores hidden items.
-Almost all of the API is re-exported, and hidden items are released too.
+Almost all of the API is re-exported, and hidden items are released too. What is only reachable
+through a module named `__private` is no API, and is left out.
 
 Usage: inline_crates.py ROOT.json [OTHER.json ...] > merged.json
 """
@@ -33,6 +34,11 @@ def definition(summary: Json) -> tuple[str, ...]:
     return (summary["kind"], *summary["path"])
 
 
+def is_private(item: Json) -> bool:
+    """Whether the item is a `__private` module, or a re-export of one."""
+    return item is not None and item["inner"].get("use", item)["name"] == "__private"
+
+
 def merge(crates: list[Json]) -> Json:
     """Merges the documents into the first one."""
     defined = {
@@ -62,6 +68,8 @@ def merge(crates: list[Json]) -> Json:
     for item in merged["index"].values():
         item["links"] = {}
         item["attrs"] = [attr for attr in item["attrs"] if "doc(hidden)" not in json.dumps(attr)]
+        if module := item["inner"].get("module"):
+            module["items"] = [it for it in module["items"] if not is_private(merged["index"].get(it))]
     return merged
 
 
