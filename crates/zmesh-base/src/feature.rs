@@ -70,6 +70,8 @@ features! {
     Outbox = 4,
     /// Lua scripts, and other commands that the leader prepares.
     Scripts = 4,
+    /// Numbered Redis databases, further commands, and replies that match those of Redis in detail.
+    ExtendedRedis = 4,
 
     /// Replacing and promoting mirrors.
     MirrorPromotion = 4,

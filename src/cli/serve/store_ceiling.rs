@@ -12,8 +12,9 @@ use zmesh::config::Size;
 use zmesh::consensus::Role;
 use zmesh::kv::{Kv, Usage};
 use zmesh::replica::{Progress, Replica, Status};
+use zmesh_base::feature::Feature;
 use zmesh_node::kv::command::ceiling::Ceiling;
-use zmesh_node::kv::command::extension::{ExtendedCommand, ExtendedQuery, LEVEL};
+use zmesh_node::kv::command::extension::{ExtendedCommand, ExtendedQuery};
 
 use crate::cli::failure::{Exit, Failure};
 use crate::cli::kv::fitting_limits;
@@ -72,7 +73,7 @@ pub(super) async fn maintain(node: &Node, store: Option<(&Replica, Ceiling)>) ->
     loop {
         let is_leader = leadership.borrow_and_update().role == Some(Role::Leader);
         if is_leader && let Some(ceiling) = change(node, store, own).await {
-            if store.agreed_level() >= LEVEL {
+            if Feature::StoreCeiling.is_enabled_at(store.agreed_level()) {
                 propose(store, ceiling).await;
             } else if quick_checks == 0 && !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(

@@ -313,8 +313,8 @@ impl Holder {
             document: is_snapshot.then_some(document),
         };
         let kept_from = is_snapshot.then_some(self.snapshot_version).filter(|first| *first != 0);
-        let last = (present, &self.incarnation[..]);
-        let transaction = record::write(&self.name, last, (version, &record), kept_from);
+        let transaction =
+            record::write(&self.name, present, &self.incarnation, version, &record, kept_from);
         Ok(Some(Draft { version, transaction, on: present, record }))
     }
 

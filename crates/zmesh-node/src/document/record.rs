@@ -86,8 +86,10 @@ fn changes_after(name: &str, version: u64) -> KeyRange {
 /// `kept_from` are deleted.
 pub(super) fn write(
     name: &str,
-    (last, life): (u64, &str),
-    (version, record): (u64, &Record),
+    last: u64,
+    life: &str,
+    version: u64,
+    record: &Record,
     kept_from: Option<u64>,
 ) -> Transaction {
     let key = head_key(name);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::feature::Feature;
 use zmesh_protocol::access::Identity;
 
 use super::command::edit::Expiry;
-use super::command::extension::LEVEL;
 use super::command::{
     Command, Entry, Events, Failure, KeyRange, Lease, Limits, Query, Response, Settled, State,
 };
@@ -548,13 +548,18 @@ impl Kv {
     /// [`Failure::Outdated`] if a member holds the level back.
     #[doc(hidden)]
     pub async fn require_level(&self) -> Result<(), Error> {
-        if self.client.is_connected_at(LEVEL) {
+        self.require(Feature::LogicalKeys).await
+    }
+
+    /// Waits briefly for the members to agree on a feature.
+    async fn require(&self, feature: Feature) -> Result<(), Error> {
+        if self.client.is_connected_at(feature.level()) {
             return Ok(());
         }
         // The level is unknown until a replica has answered.
         self.state().await?;
         let agreement = async {
-            while self.client.agreed_level() < LEVEL {
+            while !feature.is_enabled_at(self.client.agreed_level()) {
                 tokio::time::sleep(AGREEMENT_POLL).await;
             }
         };

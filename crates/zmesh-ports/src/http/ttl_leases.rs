@@ -10,8 +10,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use zmesh_base::feature::Feature;
 
-use crate::kv::command::extension::LEVEL;
 use crate::kv::{Error, Failure, Kv, Revision};
 
 /// The maximum number of remembered leases. A forgotten lease remains until it expires.
@@ -31,7 +31,7 @@ impl TtlLeases {
     /// members to agree on their feature level, which a new cluster needs a moment for.
     pub(super) async fn are_needed(&self, kv: &Kv) -> Result<bool, Error> {
         if self.was_outdated.load(Ordering::Relaxed) {
-            return Ok(kv.client().agreed_level() < LEVEL);
+            return Ok(!Feature::LogicalKeys.is_enabled_at(kv.client().agreed_level()));
         }
         match kv.require_level().await {
             Err(Error::Failed(Failure::Outdated)) => {

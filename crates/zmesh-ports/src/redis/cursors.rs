@@ -27,9 +27,9 @@ impl Cursors {
 
     /// The key at which a scan resumes, or `None` if the store interprets the cursor itself. A scan
     /// that began before an upgrade continues by key.
-    pub(super) fn key_of(&self, cursor: &[u8], has_level_4: bool) -> Option<Bytes> {
+    pub(super) fn key_of(&self, cursor: &[u8], is_extended: bool) -> Option<Bytes> {
         match parsed(cursor)? {
-            0_u64 => (!has_level_4).then(Bytes::new),
+            0_u64 => (!is_extended).then(Bytes::new),
             cursor => self.0.lock().iter().find(|it| it.0 == cursor).map(|it| it.1.clone()),
         }
     }

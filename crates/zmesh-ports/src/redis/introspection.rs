@@ -70,7 +70,7 @@ async fn settings(
     } else {
         Usage::default()
     };
-    let notified = if is_named(NOTIFY) && port.store.has_level_4() {
+    let notified = if is_named(NOTIFY) && port.store.is_extended() {
         port.store.ask(vec!["_notify.get".into()]).await?
     } else {
         Bytes::new()

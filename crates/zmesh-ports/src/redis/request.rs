@@ -85,7 +85,7 @@ impl Request {
             Args::new(words).check_arity(arity)?;
             match name {
                 "scan" => {
-                    if let Some(key) = store.cursors.key_of(&words[1], store.has_level_4()) {
+                    if let Some(key) = store.cursors.key_of(&words[1], store.is_extended()) {
                         (words[0], words[1]) = ("_scan".into(), key);
                     }
                 }

@@ -38,9 +38,9 @@ pub(super) async fn run(
     cluster: Option<Uuid>,
 ) -> Answer<Outcome> {
     // The futures are boxed, because they are large and rarely needed.
-    if !port.store.has_level_4()
+    if !port.store.is_extended()
         && batch.commands.iter().any(|words| is_about_scripts(words))
-        && !Box::pin(learns_level_4(&port.store)).await?
+        && !Box::pin(learns_extension(&port.store)).await?
         && let Some(outcome) = Box::pin(run_at_port(port, batch)).await?
     {
         return Ok(outcome);
@@ -80,8 +80,8 @@ fn is_about_scripts(words: &[Bytes]) -> bool {
 }
 
 /// Whether the store has level 4. A client learns the level with its first response.
-async fn learns_level_4(store: &Store) -> Answer<bool> {
-    transact(store, Vec::new(), Vec::new(), false).await.map(|_| store.has_level_4())
+async fn learns_extension(store: &Store) -> Answer<bool> {
+    transact(store, Vec::new(), Vec::new(), false).await.map(|_| store.is_extended())
 }
 
 /// Runs a pipeline up to its first command about scripts, or that command if nothing precedes it.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use uuid::Uuid;
+use zmesh_base::feature::Feature;
 
 use super::cursors::Cursors;
 use super::plain_reads;
@@ -15,7 +16,6 @@ use super::requeue::scalars;
 use crate::access::Identity;
 use crate::kv;
 use crate::kv::Kv;
-use crate::kv::command::extension::LEVEL;
 use crate::kv::redis::batch::{Batch, End, Outcome, SCRIPTED};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
@@ -35,8 +35,8 @@ pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
     pub(super) cursors: Arc<Cursors>,
-    /// Whether the members are known to have agreed on feature level 4.
-    has_level_4: Arc<AtomicBool>,
+    /// Whether the members are known to have agreed on [`Feature::ExtendedRedis`].
+    is_extended: Arc<AtomicBool>,
     /// How many keys the reads of this port have found, and missed.
     pub(super) lookups: Arc<[AtomicU64; 2]>,
 }
@@ -49,9 +49,9 @@ impl Store {
 
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
-        let (rng, (cursors, has_level_4, lookups)) =
+        let (rng, (cursors, is_extended, lookups)) =
             (fastrand::Rng::with_seed(seed), Default::default());
-        Self { kv, rng: Mutex::new(rng), cursors, has_level_4, lookups }
+        Self { kv, rng: Mutex::new(rng), cursors, is_extended, lookups }
     }
 
     pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
@@ -59,7 +59,7 @@ impl Store {
             kv: self.kv.on_behalf_of(identity.clone()),
             rng: Mutex::new(self.rng.lock().fork()),
             cursors: Arc::clone(&self.cursors),
-            has_level_4: Arc::clone(&self.has_level_4),
+            is_extended: Arc::clone(&self.is_extended),
             lookups: Arc::clone(&self.lookups),
         }
     }
@@ -68,12 +68,12 @@ impl Store {
         self.rng.lock().u64(..)
     }
 
-    pub(super) fn has_level_4(&self) -> bool {
-        let was_known = self.has_level_4.load(Ordering::Relaxed);
-        if !was_known && self.kv.client().agreed_level() >= LEVEL {
-            self.has_level_4.store(true, Ordering::Relaxed);
+    pub(super) fn is_extended(&self) -> bool {
+        let was_known = self.is_extended.load(Ordering::Relaxed);
+        if !was_known && Feature::ExtendedRedis.is_enabled_at(self.kv.client().agreed_level()) {
+            self.is_extended.store(true, Ordering::Relaxed);
         }
-        self.has_level_4.load(Ordering::Relaxed)
+        self.is_extended.load(Ordering::Relaxed)
     }
 
     /// Runs a batch. A transaction runs in full; otherwise at least the first command runs. If
@@ -109,13 +109,13 @@ impl Store {
         let patient = flushes(batch).then(|| client.clone().with_timeout(FLUSH_TIMEOUT));
         let (client, mut pauses) = (patient.as_ref().unwrap_or(client), AGREEMENT_PAUSES.iter());
         let selected = batch.database;
-        if self.has_level_4() || needs_level_4(batch) {
+        if self.is_extended() || needs_extension(batch) {
             batch.database.get_or_insert(0);
         }
         let (only_reads, mut has_started) = (!is_write, false);
         loop {
             let now = client.node().wall().unix_ms();
-            let is_plain = !is_write && plain_reads::are_all(batch) && self.has_level_4();
+            let is_plain = !is_write && plain_reads::are_all(batch) && self.is_extended();
             (batch.now, batch.seed) =
                 if is_plain { plain_reads::time_and_seed(now) } else { (now, self.seed()) };
             let answer = if is_write {
@@ -132,8 +132,8 @@ impl Store {
             let Ok(mut outcome) = Outcome::decode(applied.response) else {
                 let older = "ERR a member is of an earlier release, or has never started: see `zmesh status` (nothing was done)";
                 // The cluster may have been replaced by one of an earlier release.
-                self.has_level_4.store(false, Ordering::Relaxed);
-                batch.database = selected.or_else(|| needs_level_4(batch).then_some(0));
+                self.is_extended.store(false, Ordering::Relaxed);
+                batch.database = selected.or_else(|| needs_extension(batch).then_some(0));
                 sleep(*pauses.next().ok_or(older)?).await;
                 continue;
             };
@@ -170,7 +170,7 @@ impl Store {
     pub async fn sweep(&self) {
         loop {
             sleep(SWEEP_INTERVAL).await;
-            while self.kv.client().agreed_level() < LEVEL
+            while !Feature::LogTime.is_enabled_at(self.kv.client().agreed_level())
                 && self.ask(vec!["_sweep".into()]).await.is_ok_and(|swept| swept == "1")
             {
             }
@@ -187,8 +187,8 @@ fn encode(batch: &Batch) -> Bytes {
     }
 }
 
-fn needs_level_4(batch: &Batch) -> bool {
-    batch.commands.iter().any(|words| commands::needs_level_4(words))
+fn needs_extension(batch: &Batch) -> bool {
+    batch.commands.iter().any(|words| commands::is_extended(words))
 }
 
 fn flushes(batch: &Batch) -> bool {

@@ -14,6 +14,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::time::Duration;
 
+use zmesh_base::feature::Feature;
 use zmesh_node::access::Access;
 
 use super::elements::{Builder, line_of};
@@ -21,7 +22,6 @@ use super::leased::Leased;
 use super::line::Line;
 use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
-use crate::kv::command::extension::LEVEL;
 use crate::kv::mirror::is_note;
 use crate::kv::whole::{Key, Pin, Value, View};
 use crate::kv::{self, KeyRange, Kind, Kv};
@@ -257,7 +257,7 @@ impl Export {
         }
         let total = self.kv.state().await?.keys;
         // The members' own release must be able to restore the dump, and it knows only rows.
-        let as_rows = self.kv.client().agreed_level() < LEVEL;
+        let as_rows = !Feature::LogicalKeys.is_enabled_at(self.kv.client().agreed_level());
         let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
         let policy = match &self.access {
             Some(access) => Some(access.read().await?).filter(|policy| policy.revision > 0),

@@ -4,8 +4,8 @@
 //! [`view`] reads rows as logical keys, and [`keyspace`] changes those on a [`draft`]. On top are
 //! [`queries`], native [`transaction`]s, the [`redis`] commands, and the ticks of [`upkeep`].
 //!
-//! The rules of feature level 4 apply from the first stamp in the log, which starts the store's
-//! clock. Entries before it must have exactly the effect that they have in earlier releases.
+//! Most [`features`] apply from the first stamp in the log, which starts the store's clock. Entries
+//! before it must have exactly the effect that they have in earlier releases: see [`legacy`].
 //!
 //! Pure and deterministic: equal commands produce equal states, and equal states produce equal
 //! snapshots.
@@ -15,6 +15,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::command::edit::{Edit, Step};
 use super::command::extension::{ExtendedCommand, Pinned};
@@ -23,7 +24,7 @@ use super::command::policy::{PolicyCommand, PolicyTable};
 use super::command::{
     Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response, Settled,
 };
-use super::layout::{Row, header_row, is_inner};
+use super::layout::{Row, header_row};
 
 #[cfg(feature = "lua")]
 use crate::replica::Preparer;
@@ -37,6 +38,7 @@ mod batches;
 mod capacity;
 mod draft;
 mod events;
+mod features;
 mod feed_index;
 mod feeds;
 mod fence;
@@ -46,6 +48,7 @@ mod inspector;
 mod key;
 mod keyspace;
 mod leases;
+mod legacy;
 mod loading;
 mod merge;
 mod meter;
@@ -78,6 +81,7 @@ pub use scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::Gauge;
 use draft::{Access, Changes, Draft, Drafted};
+use features::Features;
 use index::Index;
 use keyspace::Keyspace;
 use leases::{Leases, Timing};
@@ -174,8 +178,8 @@ impl KvMachine {
         self.store.get(key).map(|version| (version.revision, version.value()))
     }
 
-    fn has_clock(&self) -> bool {
-        self.time.now > 0
+    fn features(&self) -> Features {
+        Features::at(self.time)
     }
 
     fn change(
@@ -196,7 +200,7 @@ impl KvMachine {
             Command::Grant { ttl } => {
                 let timing = Timing { now, timers: &mut self.index.timers, effects };
                 let owner = self.restriction.as_ref().map_or(0, |it| it.owner);
-                let granted = self.leases.grant(revision, (owner, ttl), timing).map_err(failed)?;
+                let granted = self.leases.grant(revision, owner, ttl, timing).map_err(failed)?;
                 return Ok(Response::Leases { revision: self.revision(), leases: vec![granted] });
             }
             Command::Keep { lease } => {
@@ -275,7 +279,7 @@ impl KvMachine {
 
     /// Whether some keys may be changed only by a mirror.
     fn has_marks(&self, effects: &Effects) -> bool {
-        self.index.has_mirrors && effects.level() >= mirrors::LEVEL
+        self.index.has_mirrors && self.features().allows(Feature::Mirrors, effects)
     }
 
     fn transact(
@@ -296,9 +300,11 @@ impl KvMachine {
     ) -> Result<Settled, Response> {
         self.check_attachments(edit)?;
         let moment = Moment::new(self.time, None);
-        let is_logical = self.has_clock() && !edit.names_reserved_row();
+        let features =
+            if edit.names_reserved_row() { Features::default() } else { self.features() };
+        let is_logical = features.has(Feature::LogicalKeys);
         let before = if is_logical { self.view(&moment) } else { View::rows(&self.store) };
-        let draft = Draft::new(&self.store, &self.index, is_logical, Access::Native);
+        let draft = Draft::new(&self.store, &self.index, features, Access::Native);
         let transactor =
             Transactor::new(Keyspace::new(draft, &moment), before, &self.leases, revision);
         let (drafted, mut settled) =
@@ -325,7 +331,7 @@ impl KvMachine {
     ) -> Result<(), Response> {
         let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
         let attached = self.leases.end(lease, timing).map_err(failed)?;
-        if !self.has_clock() {
+        if !self.features().has(Feature::LogicalKeys) {
             self.commit_rows(
                 revision,
                 attached.into_iter().map(|key| (key, None)).collect(),
@@ -342,28 +348,11 @@ impl KvMachine {
     }
 
     fn keyspace<'a>(&'a self, moment: &'a Moment, access: Access) -> Keyspace<'a> {
-        Keyspace::new(Draft::new(&self.store, &self.index, moment.has_clock(), access), moment)
-    }
-
-    /// Commits changes that were made to rows rather than keys. Overwriting or deleting a string
-    /// also removes its expiry.
-    fn commit_rows(&mut self, revision: u64, mut changes: Changes, effects: &Effects) {
-        if self.index.inner_rows > 0 && effects.level() >= redis::LEVEL {
-            let has_expiry = |key: &Bytes, header: &Bytes| {
-                let row = self.store.get(header);
-                row.is_some_and(|it| is_inner(header, it.value())) && self.store.get(key).is_some()
-            };
-            let headers = changes.keys().map(|key| (key, header_row(key)));
-            let headers = headers.filter(|(key, header)| has_expiry(key, header)).map(|it| it.1);
-            for header in Vec::from_iter(headers) {
-                changes.entry(header).or_insert(None);
-            }
-        }
-        self.commit(revision, changes, false);
+        Keyspace::new(Draft::new(&self.store, &self.index, self.features(), access), moment)
     }
 
     fn commit_draft(&mut self, revision: u64, drafted: Drafted) {
-        self.commit(revision, drafted.changes, self.has_clock());
+        self.commit(revision, drafted.changes, self.features().has(Feature::LogicalKeys));
         if let Some(purge) = drafted.purge {
             self.purge(revision, purge);
         }
@@ -381,7 +370,7 @@ impl KvMachine {
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
         leaves_traces: bool,
     ) {
-        if self.index.feeds.is_empty() || !self.has_clock() {
+        if self.index.feeds.is_empty() || !self.features().has(Feature::Outbox) {
             return self.commit_unfed(revision, changes, leaves_traces);
         }
         let mut changes = Changes::from_iter(changes);
@@ -443,23 +432,28 @@ impl Machine for KvMachine {
         let revision = effects.number(index);
         self.revision_offset.observe(index, revision);
         let refused = |reason: InvalidCommand| Response::Refused(reason).encode();
-        let restricted = Restriction::detach(command).filter(|_| self.has_clock());
+        let restricted =
+            Restriction::detach(command).filter(|_| self.features().has(Feature::Permissions));
         let (restriction, inner) = restricted.unzip();
         let command = inner.as_ref().unwrap_or(command);
         if let Some(restriction) = &restriction {
             self.meter.track(&self.store, &restriction.quotas);
         }
         self.restriction = restriction;
-        let response = if command.first() == Some(&BATCH) && effects.level() >= redis::LEVEL {
+        let response = if command.first() == Some(&BATCH)
+            && self.features().allows(Feature::RedisBatches, effects)
+        {
             self.apply_batch(revision, command, Scripting::default(), effects)
-        } else if matches!(command.first(), Some(&(PREPARED | SCRIPTED))) && self.has_clock() {
+        } else if matches!(command.first(), Some(&(PREPARED | SCRIPTED)))
+            && self.features().has(Feature::Scripts)
+        {
             self.apply_scripted(revision, command, effects)
-        } else if ExtendedCommand::is_one(command) && self.has_clock() {
+        } else if ExtendedCommand::is_one(command) && self.features().has(Feature::LogicalKeys) {
             ExtendedCommand::decode(command)
                 .map_or_else(refused, |it| self.change_extended(revision, it, effects))
-        } else if PolicyCommand::is_one(command) && self.has_clock() {
+        } else if PolicyCommand::is_one(command) && self.features().has(Feature::AccessPolicy) {
             self.change_policy(command)
-        } else if OutboxCommand::is_one(command) && self.has_clock() {
+        } else if OutboxCommand::is_one(command) && self.features().has(Feature::Outbox) {
             OutboxCommand::decode(command)
                 .map_or_else(refused, |it| self.change_outbox(revision, it, effects))
         } else {

@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
+use zmesh_base::feature::Feature;
 
 use super::compare::{Comparison, Pair, next_mirrored};
 use super::revisions::{Leases, clear_range};
 use super::{MirrorError, What};
 use crate::kv::command::edit::{Expiry, Step};
-use crate::kv::command::extension::LEVEL;
 use crate::kv::whole::{Value, View, Writer, collection_cost, string_cost, string_steps};
 use crate::kv::{Error, KeyRange, Kv, Operation};
 
@@ -159,7 +159,9 @@ impl Replacement {
         if self.expires_at.is_some() {
             return Ok(());
         }
-        if self.keys.is_none() || target.client().agreed_level() < LEVEL {
+        if self.keys.is_none()
+            || !Feature::LogicalKeys.is_enabled_at(target.client().agreed_level())
+        {
             return self.discard(target).await;
         }
         let (mut writer, mut range) = (Writer::new(target, None), Some(self.kept()));

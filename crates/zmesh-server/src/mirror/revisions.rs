@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use crate::kv::command::edit::Step;
-use crate::kv::command::extension::LEVEL;
 use crate::kv::command::{DATABASES, RESERVED};
 use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
 use crate::kv::whole::{Key, KeyRows, Value, View, concurrently};
@@ -174,7 +174,7 @@ async fn expire(target: Kv, note: Entry, ttl: Duration) -> Result<bool, Error> {
         let Entry { key, value, revision, .. } = page.entries[at].clone();
         let txn = target.txn().when(Condition::revision(key.clone(), revision));
         let txn = txn.then(Operation::clear(note.key.clone()));
-        let txn = if target.client().agreed_level() < LEVEL {
+        let txn = if !Feature::LogicalKeys.is_enabled_at(target.client().agreed_level()) {
             // Keys cannot expire by themselves yet.
             let lease = Some(target.grant(ttl).await?.id);
             txn.then(Operation::Set { key, value, lease, wants_previous: false })

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 use zmesh::kv::KvMachine;
-use zmesh::replica::{Effects, Machine, NoAppliedLog};
+use zmesh::replica::{Effects, FEATURE_LEVEL, Machine, NoAppliedLog, Stamp};
 
 use super::*;
 use crate::document::patch::read;
@@ -22,7 +22,9 @@ impl Store {
     fn apply(&mut self, transaction: Transaction) -> crate::kv::Settled {
         self.index += 1;
         let command = Command::Transaction(transaction).encode().unwrap();
-        let response = self.machine.apply(self.index, &command, &mut Effects::default());
+        let effects = &mut Effects::at_level(FEATURE_LEVEL);
+        self.machine.advance(Stamp { time: 1, step: None }, effects);
+        let response = self.machine.apply(self.index, &command, effects);
         let Response::Transaction(settled) = Response::decode(&response).unwrap() else {
             panic!("refused")
         };

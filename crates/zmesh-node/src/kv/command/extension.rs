@@ -28,10 +28,6 @@ use super::entries::EntriesQuery;
 use super::{EventQuery, InvalidCommand, InvalidResponse, Limits, Response, State};
 use crate::codec::{Malformed, Reader};
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) at which the store has a replicated
-/// clock and accepts these commands.
-pub const LEVEL: u32 = 4;
-
 const EDIT: u8 = 12;
 const PIN: u8 = 13;
 const UNPIN: u8 = 14;

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use zmesh_base::feature::Feature;
+
 use crate::dump::group::Group;
-use crate::kv::command::extension::LEVEL;
 use crate::kv::whole::{View, concurrently};
 use crate::kv::{self, Kv};
 use crate::log::position::client::positions;
@@ -35,7 +36,7 @@ impl Groups {
         topics: Vec<(String, TopicView)>,
     ) -> Result<Self, kv::Error> {
         kv.state().await?;
-        if kv.client().agreed_level() < LEVEL {
+        if !Feature::Outbox.is_enabled_at(kv.client().agreed_level()) {
             return Ok(Self::default());
         }
         let read = |(name, view): (String, TopicView)| {

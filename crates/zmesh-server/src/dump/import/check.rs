@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::error::ImportError;
 use super::topic::Restored;
@@ -12,7 +13,6 @@ use crate::dump::piece::Piece;
 use crate::dump::rows::WholeKeys;
 use crate::dump::{DumpError, Reader};
 use crate::kv::command::LogTime;
-use crate::kv::command::extension::LEVEL;
 use crate::kv::mirror::{MARKS, is_of_system};
 use crate::kv::whole::{
     KeyRows, STAGE_BYTES_MAX, Value, View, collection_cost, element_cost, string_cost,
@@ -87,7 +87,9 @@ pub(super) async fn check<R: BufRead>(
         kv.require_level().await?;
     }
     let (free, mut bytes) = (state.limits.bytes_max.saturating_sub(state.bytes), needs.bytes);
-    if state.keys > 0 && (bytes > free || kv.client().agreed_level() < LEVEL) {
+    if state.keys > 0
+        && (bytes > free || !Feature::LogicalKeys.is_enabled_at(kv.client().agreed_level()))
+    {
         let replaced = replaced(kv, WholeKeys::new(open()?)).await?;
         if replaced.largest > 0 {
             // Below this level, a string does not replace a collection.

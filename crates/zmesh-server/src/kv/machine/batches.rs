@@ -1,8 +1,8 @@
 //! Runs an encoded batch of Redis commands on a draft of the store.
 //!
-//! From feature level 4, the reads after the last write of a pipeline are not replicated work. Only
-//! the replica that answers the port runs them, as a query right after the commit. For all other
-//! replicas and for a retry, the batch ends before them, so the port sends them again.
+//! With [`Feature::ExtendedRedis`], the reads after the last write of a pipeline are not replicated
+//! work. Only the replica that answers the port runs them, as a query right after the commit. For
+//! all other replicas and for a retry, the batch ends before them, so the port sends them again.
 //!
 //! An earlier read runs on every replica. After a failover it could not be repeated, because it
 //! would see the writes behind it. And the size of its reply decides whether those writes run.
@@ -10,6 +10,7 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::draft::{Access, Draft, Drafted};
 use super::keyspace::Keyspace;
@@ -40,10 +41,11 @@ impl KvMachine {
             self.commit_draft(revision, Drafted::default());
             return Response::Refused(Malformed.into()).encode();
         };
-        let count = if moment.has_clock() { replicated(&batch) } else { batch.commands.len() };
+        let defers_reads = self.features().has(Feature::ExtendedRedis);
+        let count = if defers_reads { replicated(&batch) } else { batch.commands.len() };
         let reads = batch.commands.split_off(count);
         let (drafted, outcome) =
-            self.run_batch((&mut batch, self.restriction.as_ref()), &moment, true, &mut scripting);
+            self.run_batch(&mut batch, self.restriction.as_ref(), &moment, true, &mut scripting);
         let response = outcome.encode();
         if scripting.is_stale {
             effects.reject_as_stale();
@@ -75,24 +77,25 @@ impl KvMachine {
         let Some(mut batch) = decode(bytes, moment) else {
             return Response::Refused(Malformed.into()).encode();
         };
-        let batch = (&mut batch, restriction);
-        self.run_batch(batch, moment, false, &mut Scripting::default()).1.encode()
+        self.run_batch(&mut batch, restriction, moment, false, &mut Scripting::default()).1.encode()
     }
 
     /// Runs a batch, and returns the changes and the outcome. A quota may shorten the batch.
     pub(super) fn run_batch(
         &self,
-        (batch, restriction): (&mut Batch, Option<&Restriction>),
+        batch: &mut Batch,
+        restriction: Option<&Restriction>,
         moment: &Moment,
         may_write: bool,
         scripting: &mut Scripting,
     ) -> (Drafted, Outcome) {
         let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
+        let features = moment.features();
+        let moment = if features.has(Feature::LogTime) { moment } else { &of_port };
         loop {
-            let mut draft = Draft::new(&self.store, &self.index, moment.has_clock(), Access::Redis);
+            let mut draft = Draft::new(&self.store, &self.index, features, Access::Redis);
             draft.restriction = restriction;
-            let mut keyspace =
-                Keyspace::new(draft, if moment.has_clock() { moment } else { &of_port });
+            let mut keyspace = Keyspace::new(draft, moment);
             if matches!(scripting.mode, Mode::Replay) {
                 // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
                 keyspace.now = keyspace.now.min(batch.now);
@@ -109,8 +112,9 @@ impl KvMachine {
 
     /// Extends the outcome of a pipeline's writes by that of the reads that follow them.
     fn with_reads(&self, mut outcome: Outcome, mut reads: Batch, moment: &Moment) -> Outcome {
-        let reads = (&mut reads, self.restriction.as_ref());
-        let (_, read) = self.run_batch(reads, moment, false, &mut Scripting::default());
+        let restriction = self.restriction.as_ref();
+        let (_, read) =
+            self.run_batch(&mut reads, restriction, moment, false, &mut Scripting::default());
         outcome.replies.extend(read.replies);
         outcome.numbered.extend(read.numbered);
         outcome.lookups = [0, 1].map(|at| outcome.lookups[at].saturating_add(read.lookups[at]));
@@ -119,7 +123,8 @@ impl KvMachine {
 }
 
 fn decode(bytes: &Bytes, moment: &Moment) -> Option<Batch> {
-    Batch::decode(bytes.clone()).ok().filter(|it| it.database.is_none() || moment.has_clock())
+    let has_databases = moment.features().has(Feature::ExtendedRedis);
+    Batch::decode(bytes.clone()).ok().filter(|it| it.database.is_none() || has_databases)
 }
 
 /// How many commands every replica runs. That includes the first, because a port sends a read as a

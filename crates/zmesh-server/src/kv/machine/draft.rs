@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
+use super::features::Features;
 use super::index::{Index, is_garbage};
 use super::key::Key;
 use super::merge::{directed, merged};
@@ -42,7 +44,7 @@ const WORK_MAX: usize = 64 << 20;
 const WORK_ENOUGH: usize = WORK_MAX / 8;
 /// The work costs of advancing to the next row, looking up a row, and changing a row.
 pub(super) const STEP: usize = 64;
-const LOOKUP: usize = 2 * STEP;
+pub(super) const LOOKUP: usize = 2 * STEP;
 const CHANGE: usize = 8 * STEP;
 
 /// New values by row; `None` deletes the row.
@@ -52,8 +54,7 @@ pub(super) type Changes = BTreeMap<Bytes, Option<NewValue>>;
 pub(super) struct Draft<'a> {
     pub(super) store: &'a Store,
     pub(super) index: &'a Index,
-    /// Whether the rules of feature level 4 apply.
-    pub(super) has_clock: bool,
+    features: Features,
     pub(super) access: Access,
     /// Limits the keys that Redis commands find by themselves, and the calls of scripts.
     pub(super) restriction: Option<&'a Restriction>,
@@ -115,6 +116,15 @@ pub(super) enum Purge {
     Unprotected(Option<u8>),
 }
 
+/// A mark, and the work up to it.
+#[cfg(feature = "lua")]
+#[derive(Clone, Copy)]
+pub(super) struct Savepoint {
+    mark: usize,
+    work: usize,
+    free_work: usize,
+}
+
 /// A changed row with the entry that it had in `changes` before.
 struct Undo {
     row: Bytes,
@@ -123,11 +133,16 @@ struct Undo {
 }
 
 impl<'a> Draft<'a> {
-    pub(super) fn new(store: &'a Store, index: &'a Index, has_clock: bool, access: Access) -> Self {
+    pub(super) fn new(
+        store: &'a Store,
+        index: &'a Index,
+        features: Features,
+        access: Access,
+    ) -> Self {
         Self {
             store,
             index,
-            has_clock,
+            features,
             access,
             restriction: None,
             database: 0,
@@ -138,13 +153,17 @@ impl<'a> Draft<'a> {
             work: Cell::new(0),
             free_work: Cell::new(0),
             limit: OnceCell::new(),
-            has_trims: has_clock && index.trims > 0,
+            has_trims: features.has(Feature::LogicalKeys) && index.trims > 0,
             ended: BTreeSet::new(),
             evicted: Vec::new(),
             notices: Vec::new(),
             mirrored: BTreeSet::new(),
             purge: None,
         }
+    }
+
+    pub(super) fn supports(&self, feature: Feature) -> bool {
+        self.features.has(feature)
     }
 
     /// Counts work, and returns whether the command may continue.
@@ -166,15 +185,15 @@ impl<'a> Draft<'a> {
         self.work.get().saturating_add(self.free_work.get()) > WORK_MAX
     }
 
-    /// A mark, and the work up to it.
     #[cfg(feature = "lua")]
-    pub(super) fn savepoint(&self) -> [usize; 3] {
-        [self.mark(), self.work.get(), self.free_work.get()]
+    pub(super) fn savepoint(&self) -> Savepoint {
+        Savepoint { mark: self.mark(), work: self.work.get(), free_work: self.free_work.get() }
     }
 
     /// Rolls back, and also forgets the work and the limit that was reached since.
     #[cfg(feature = "lua")]
-    pub(super) fn restore(&mut self, [mark, work, free_work]: [usize; 3]) {
+    pub(super) fn restore(&mut self, savepoint: Savepoint) {
+        let Savepoint { mark, work, free_work } = savepoint;
         self.roll_back(mark);
         (self.work, self.free_work, self.limit) = (work.into(), free_work.into(), OnceCell::new());
     }
@@ -196,16 +215,6 @@ impl<'a> Draft<'a> {
         self.store.fits_quota(self.written, 0)
     }
 
-    /// Whether the changes fit the quota, by the rule of feature level 3.
-    pub(super) fn fits_quota(&self) -> bool {
-        if self.fits_easily() || !self.spend(self.changes.len() * LOOKUP) {
-            return true;
-        }
-        let added = self.changes.iter().map(|(row, new)| size(row, new.as_ref()));
-        let removed = self.changes.keys().filter_map(|row| Some(self.store.get(row)?.charge()));
-        self.store.fits_quota(added.sum(), removed.sum())
-    }
-
     /// By how many bytes all changes grow the store.
     pub(super) fn growth(&mut self) -> i128 {
         let (mark, growth) = self.measured;
@@ -216,7 +225,8 @@ impl<'a> Draft<'a> {
     /// By how many bytes the changes since `mark` grow the store, with the records of feeds. Rows
     /// that mark garbage and the records of deletions do not count, so that a deletion always fits.
     pub(super) fn growth_since(&self, mark: usize) -> i128 {
-        let pays_feeds = self.has_clock && matches!(self.access, Access::Native | Access::Redis);
+        let pays_feeds =
+            self.supports(Feature::Outbox) && matches!(self.access, Access::Native | Access::Redis);
         let mut seen = BTreeSet::new();
         let first =
             self.undo[mark..].iter().filter(|it| !is_garbage(&it.row) && seen.insert(&it.row));
@@ -305,16 +315,18 @@ impl<'a> Draft<'a> {
 
     /// Changes the value of a row. With a clock, the row keeps its lease.
     pub(super) fn put(&mut self, row: Bytes, value: Bytes) {
-        let lease = if self.has_clock && !is_internal(&row) { self.lease(&row) } else { 0 };
+        let keeps_lease = self.supports(Feature::LogicalKeys) && !is_internal(&row);
+        let lease = if keeps_lease { self.lease(&row) } else { 0 };
         self.put_leased(row, value, lease);
     }
 
     /// Sets the value and the lease of a row.
     pub(super) fn put_leased(&mut self, row: Bytes, value: Bytes, lease: u64) {
         let row = self.scoped(row);
+        let is_logical = self.supports(Feature::LogicalKeys);
         let (name, bytes_max) = match row.strip_prefix(HEADERS) {
-            Some(key) if self.has_clock => (key, KEY_BYTES_MAX),
-            None if self.has_clock && is_internal(&row) => (&row[..], ROW_BYTES_MAX),
+            Some(key) if is_logical => (key, KEY_BYTES_MAX),
+            None if is_logical && is_internal(&row) => (&row[..], ROW_BYTES_MAX),
             Some(_) | None => (&row[..], KEY_BYTES_MAX),
         };
         // Feature level 3 accepted a collection without a name. An existing one stays writable.
@@ -350,7 +362,7 @@ impl<'a> Draft<'a> {
     /// Whether a row belongs to a mirrored key.
     fn is_row_mirrored(&self, row: &[u8]) -> bool {
         match Row::of(row) {
-            _ if !self.has_clock => self.is_mirrored(row),
+            _ if !self.supports(Feature::LogicalKeys) => self.is_mirrored(row),
             Row::String { key } | Row::Header { key } => self.is_mirrored(key),
             Row::Element { id, .. } | Row::Trim { id, .. } => self.mirrored.contains(&id),
             Row::Other => false,
@@ -424,6 +436,6 @@ pub(super) struct Drafted {
     pub(super) was_rejected: bool,
 }
 
-fn size(row: &[u8], new: Option<&NewValue>) -> u64 {
+pub(super) fn size(row: &[u8], new: Option<&NewValue>) -> u64 {
     new.map_or(0, |new| charge(row, new.value.len()))
 }

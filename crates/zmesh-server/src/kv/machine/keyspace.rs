@@ -8,6 +8,7 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::draft::{Access, Draft, Limit};
 use super::moment::Moment;
@@ -156,7 +157,7 @@ impl<'a> Keyspace<'a> {
 
     /// Deletes a key that has expired or is evicted.
     pub(super) fn discard(&mut self, object: &Object) {
-        if !self.draft.has_clock {
+        if !self.draft.supports(Feature::LogTime) {
             // Each port has its own clock then. The deletion is a write, so that a port with a
             // slower clock cannot see the key again.
             return self.remove(object);
@@ -173,11 +174,12 @@ impl<'a> Keyspace<'a> {
         if !object.is_collection() {
             self.draft.remove(object.key.clone());
         }
+        let is_logical = self.draft.supports(Feature::LogicalKeys);
         // A staged collection has the header of a string, with an id.
-        let has_elements = object.is_collection() || (self.draft.has_clock && object.id != 0);
+        let has_elements = object.is_collection() || (is_logical && object.id != 0);
         let is_large = object.length > REMOVED_MAX / 2 || self.draft.has_done_enough();
         if has_elements
-            && ((self.draft.has_clock && is_large)
+            && ((is_logical && is_large)
                 || self.remove_all(object.element(&[]), REMOVED_MAX) == REMOVED_MAX)
         {
             self.draft.put([GARBAGE, &object.id.to_be_bytes()].concat().into(), Bytes::new());
@@ -187,7 +189,7 @@ impl<'a> Keyspace<'a> {
     pub(super) fn remove_header(&mut self, object: &Object) {
         self.draft.remove(header_row(&object.key));
         self.expiry_row(object).map(|row| self.draft.remove(row));
-        if self.draft.has_clock && object.is_collection() {
+        if self.draft.supports(Feature::LogicalKeys) && object.is_collection() {
             // Earlier releases could leave a string beneath a collection.
             self.draft.remove(object.key.clone());
         }
@@ -219,12 +221,6 @@ impl<'a> Keyspace<'a> {
     pub(super) fn first_rows(&self, range: &KeyRange, max: usize) -> Vec<Bytes> {
         let rows = self.draft.range(range, false).take(max);
         rows.map(|(row, _)| Bytes::copy_from_slice(row)).collect()
-    }
-
-    /// A key's row in the expiry index, which only a store without a clock has.
-    fn expiry_row(&self, object: &Object) -> Option<Bytes> {
-        let expiry = object.expiry.filter(|_| !self.draft.has_clock)?;
-        Some([EXPIRIES, &expiry.to_be_bytes(), &object.key].concat().into())
     }
 }
 

@@ -3,8 +3,7 @@
 //! A lease has a deadline in log time, and a tick after that deadline ends it. Every
 //! [step](crate::replica::Stamp::step) of the clock restarts all leases, so none ends early.
 //!
-//! Until the store has a clock, the leader runs an [`Alarm`] for each lease. Its command names the
-//! last renewal known to the alarm, and has no effect if the lease was renewed since.
+//! Until the store has a clock, the leader times them with [alarms](super::legacy).
 //!
 //! Pure. Invariant: a key is attached to a lease here if and only if its current version names that
 //! lease.
@@ -15,12 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::command::edit::Expiry;
-use super::super::command::{Command, Failure, Lease};
+use super::super::command::{Failure, Lease};
 use super::key::Key;
 use super::timers::{Timer, Timers};
 use super::version::Version;
 use crate::cow::Map;
-use crate::replica::{Alarm, Effects};
+use crate::replica::Effects;
 
 /// The minimum TTL. Shorter requests are raised to it.
 pub const LEASE_TTL_MIN: Duration = Duration::from_millis(100);
@@ -84,7 +83,8 @@ impl Leases {
     pub(super) fn grant(
         &mut self,
         index: u64,
-        (owner, ttl): (u64, Duration),
+        owner: u64,
+        ttl: Duration,
         mut timing: Timing<'_>,
     ) -> Result<Lease, Failure> {
         if self.open.len() >= LEASES_MAX {
@@ -119,11 +119,6 @@ impl Leases {
             timing.start(lease, &mut terms);
             self.open.insert(lease, terms);
         }
-    }
-
-    /// Whether the lease exists and has not been renewed since `kept`.
-    pub(super) fn is_expired(&self, lease: u64, kept: u64) -> bool {
-        self.open.get(&lease).is_some_and(|terms| terms.kept == kept)
     }
 
     /// Removes a lease and returns its attached keys.
@@ -178,25 +173,12 @@ impl Leases {
             .map(|(id, terms)| self.describe(*id, *terms))
     }
 
-    pub(super) fn alarms(&self) -> Vec<Alarm> {
-        let untimed = self.open.iter().filter(|(_, terms)| terms.deadline == 0);
-        untimed.map(|(id, terms)| terms.alarm(*id)).collect()
-    }
-
     fn describe(&self, id: u64, terms: Terms) -> Lease {
         Lease { id, ttl: terms.ttl, keys: self.keys(id) as u64 }
     }
 
     fn keys(&self, lease: u64) -> usize {
         self.attached.get(&lease).map_or(0, BTreeSet::len)
-    }
-}
-
-impl Terms {
-    fn alarm(self, lease: u64) -> Alarm {
-        let command = Command::Expire { lease, kept: self.kept }.encode();
-        let command = command.expect("an expiry command is always valid");
-        Alarm { id: lease, after: self.ttl, command }
     }
 }
 

@@ -13,9 +13,6 @@ use super::super::command::{Failure, KeyRange};
 use super::store::Store;
 use crate::kv::mirror::{MARKS, is_of_system};
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) that supports mirrors.
-pub(super) const LEVEL: u32 = 3;
-
 /// Whether a key is a mirror mark.
 pub(super) fn is_mark(key: &[u8]) -> bool {
     key.starts_with(MARKS)
@@ -114,6 +111,7 @@ mod tests {
     /// Older releases accept these writes, so no member rejects them until all are upgraded.
     #[test]
     fn writes_are_refused_when_all_members_refuse_them() {
+        const LEVEL: u32 = zmesh_base::feature::Feature::Mirrors.level();
         let mut machine = KvMachine::new();
         let mut apply = |index, command: Command, level| {
             let command = command.encode().unwrap();

@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 
+use super::features::Features;
 use crate::kv::command::LogTime;
 
 /// A reading of the clock, which notes whether a result depends on time that is not in the log.
@@ -22,9 +23,8 @@ impl Moment {
         Self { time, logged: logged.now, is_ahead_of_log: Cell::new(false) }
     }
 
-    /// Whether the store has a clock. That also turns on the other rules of feature level 4.
-    pub(super) fn has_clock(&self) -> bool {
-        self.time.now > 0
+    pub(super) fn features(&self) -> Features {
+        Features::at(self.time)
     }
 
     pub(super) fn is_past(&self, expiry: Option<u64>) -> bool {

@@ -117,7 +117,7 @@ impl KvMachine {
         effects: &Effects,
     ) -> Bytes {
         let (stamp, moment) = (Stamp::new(revision, self.time), Moment::new(self.time, None));
-        let mut draft = Draft::new(&self.store, &self.index, true, Access::Upkeep);
+        let mut draft = Draft::new(&self.store, &self.index, self.features(), Access::Upkeep);
         let removed = match command {
             OutboxCommand::Transact { source, checked, edit, outputs } => {
                 let outputs = Outputs { source, branches: &outputs };
@@ -161,7 +161,7 @@ impl KvMachine {
                 Ok(draft.dequeue(&Lane::records(topic), sequence(revision, u64::MAX)))
             }
             OutboxCommand::Restore { source, origin, sequence, parcel } => {
-                restore(&mut draft, stamp, source, (origin, sequence), parcel);
+                restore(&mut draft, stamp, source, origin, sequence, parcel);
                 Ok(0)
             }
         };
@@ -248,13 +248,20 @@ impl KvMachine {
     }
 }
 
-/// Adds a parcel of a dump, unless an earlier restore has added it. `at` is the store that it comes
-/// from, and its sequence number there.
-fn restore(draft: &mut Draft<'_>, stamp: Stamp, source: u64, at: (u64, u128), parcel: Parcel) {
-    let row = Bytes::from([RESTORED, &at.0.to_be_bytes(), &parcel.topic[..]].concat());
+/// Adds a parcel of a dump, unless an earlier restore has added it. `origin` is the store that it
+/// comes from, and `sequence` its number there.
+fn restore(
+    draft: &mut Draft<'_>,
+    stamp: Stamp,
+    source: u64,
+    origin: u64,
+    sequence: u128,
+    parcel: Parcel,
+) {
+    let row = Bytes::from([RESTORED, &origin.to_be_bytes(), &parcel.topic[..]].concat());
     let last = draft.get(&row).and_then(|value| value.try_into().ok()).map(u128::from_le_bytes);
-    if last.is_none_or(|last| at.1 > last) {
-        draft.put(row, Bytes::copy_from_slice(&at.1.to_le_bytes()));
+    if last.is_none_or(|last| sequence > last) {
+        draft.put(row, Bytes::copy_from_slice(&sequence.to_le_bytes()));
         draft.adopt_source(source);
         draft.enqueue(stamp, 0, Item::Records(parcel));
     }

@@ -5,6 +5,7 @@
 mod entries;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::command::entries::EntriesQuery;
 use super::super::command::extension::ExtendedQuery;
@@ -118,8 +119,11 @@ impl KvMachine {
         usage.expired = self.gauge.expired;
         usage.leases = self.leases.open.len() as u64;
         (usage.evicted, usage.is_full) = (self.gauge.evicted, self.gauge.is_full);
-        usage.reserve_bytes =
-            if moment.has_clock() { capacity::reserve(self.store.limits) } else { 0 };
+        usage.reserve_bytes = if moment.features().has(Feature::LogicalKeys) {
+            capacity::reserve(self.store.limits)
+        } else {
+            0
+        };
         usage.ceiling = self.store.ceiling;
         usage.configured_limits = self.store.ceiling.map(|_| self.store.configured);
         usage.eviction = self.index.eviction();

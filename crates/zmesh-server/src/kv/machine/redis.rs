@@ -20,6 +20,7 @@ pub mod scripts;
 mod watch;
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::Feature;
 
 use super::capacity::Priority;
 use super::draft::{self, Access, Drafted, Limit, Purge};
@@ -31,8 +32,6 @@ use db::Db;
 use reply::{Error, OK, Reply};
 use scripts::Scripting;
 
-/// The first [feature level](crate::replica::FEATURE_LEVEL) that supports Redis batches.
-pub(crate) const LEVEL: u32 = 3;
 /// The reply size after which the rest of a pipeline is deferred to another batch.
 pub(super) const REPLIES_BYTES: usize = 128 << 10;
 /// Maximum reply bytes per batch: one maximum-size value plus overhead.
@@ -81,18 +80,19 @@ fn pipeline(
     replies: &mut Replies,
     scripting: &mut Scripting,
 ) -> End {
+    let is_extended = db.draft.supports(Feature::ExtendedRedis);
     for words in commands {
         let (mark, published) = (db.draft.mark(), scripting.published.len());
         let reply = call(db, words, Some(scripting));
         if !may_write && db.draft.has_written_since(mark) {
             db.draft.roll_back(mark);
             // A waiting `XREADGROUP` would only record that its consumer was seen.
-            if !(db.draft.has_clock && matches!(db.end, End::Blocked(_))) {
+            if !(is_extended && matches!(db.end, End::Blocked(_))) {
                 return End::Writes;
             }
         }
         if db.end == End::Again && reply.is_ok() {
-            return match (db.draft.has_clock, may_write) {
+            return match (is_extended, may_write) {
                 (false, _) => End::Again,
                 (true, false) => End::Writes,
                 (true, true) => {
@@ -133,7 +133,7 @@ fn transaction(
     let all = db.check(0).and_then(|()| {
         commands.iter().filter(|_| !has_changed).try_for_each(|words| {
             replies.push(&call(db, words, Some(scripting))?)?;
-            match (db.end == End::Again, db.draft.has_clock) {
+            match (db.end == End::Again, db.draft.supports(Feature::ExtendedRedis)) {
                 (false, _) => Ok(()),
                 (true, false) => Err(Limit::Work.error()),
                 (true, true) => Err(FLUSH_TOO_LARGE),
@@ -157,10 +157,10 @@ fn call(
     let mark = db.draft.mark();
     (db.end, db.priority) = (End::Done, Priority::Ordinary);
     let reply = commands::find(words).and_then(|command| {
-        if db.draft.has_clock {
+        if db.draft.supports(Feature::ExtendedRedis) {
             db.priority = command.priority;
             db.draft.access = if command.shrinks { Access::Shrinking } else { Access::Redis };
-        } else if command.needs_level_4 {
+        } else if command.is_extended {
             return Err(commands::unknown(words));
         }
         db.draft.spend(words.len() * draft::STEP);

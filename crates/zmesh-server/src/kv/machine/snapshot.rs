@@ -50,10 +50,11 @@ const WITH_OWNERS: u8 = 0x40;
 /// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(machine: &KvMachine) -> Image {
     let (store, leases) = (machine.store.clone(), machine.leases.open.clone());
-    let settings = (machine.time, machine.index.eviction());
+    let (time, eviction) = (machine.time, machine.index.eviction());
     let table = Some(Arc::clone(&machine.policy)).filter(|table| table.definition.revision > 0);
+    let flags = if table.is_some() { WITH_POLICY } else { 0 };
     Box::new(move |out| {
-        write(&store, &leases, settings, if table.is_some() { WITH_POLICY } else { 0 }, out)?;
+        write(&store, &leases, time, eviction, flags, out)?;
         table.as_ref().map_or(Ok(()), |table| policy::write(table, out))
     })
 }
@@ -61,7 +62,8 @@ pub(super) fn image(machine: &KvMachine) -> Image {
 fn write(
     store: &Store,
     leases: &Map<u64, Terms>,
-    (time, eviction): (LogTime, Eviction),
+    time: LogTime,
+    eviction: Eviction,
     flags: u8,
     out: &mut dyn Write,
 ) -> io::Result<()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use zmesh_base::feature::{LEVEL_MAX, LEVEL_MIN};
 
 use super::*;
 use crate::kv::Error;
@@ -41,9 +42,23 @@ impl AppliedLog for NoAppliedLog {
     }
 }
 
+/// An empty store at the current feature level.
+fn store() -> KvMachine {
+    timed::Timed::new().machine
+}
+
+/// An empty store at the current feature level, or at the first.
+fn store_unless(is_legacy: bool) -> KvMachine {
+    if is_legacy { KvMachine::new() } else { store() }
+}
+
+fn effects(machine: &KvMachine) -> Effects {
+    Effects::at_level(if machine.features().has(Feature::LogTime) { LEVEL_MAX } else { LEVEL_MIN })
+}
+
 fn apply(machine: &mut KvMachine, index: u64, command: &Command) -> Response {
-    let bytes = command.encode().unwrap();
-    Response::decode(&machine.apply(index, &bytes, &mut Effects::default())).unwrap()
+    let (bytes, mut effects) = (command.encode().unwrap(), effects(machine));
+    Response::decode(&machine.apply(index, &bytes, &mut effects)).unwrap()
 }
 
 fn ask(machine: &KvMachine, query: &Query) -> Response {
@@ -122,7 +137,6 @@ fn restored(machine: &KvMachine) -> KvMachine {
 }
 
 /// A state machine and a model that receive the same commands.
-#[derive(Default)]
 struct Pair {
     machine: KvMachine,
     model: Model,
@@ -130,6 +144,10 @@ struct Pair {
 }
 
 impl Pair {
+    fn new(is_legacy: bool) -> Self {
+        Self { machine: store_unless(is_legacy), model: Model::default(), granted: Vec::new() }
+    }
+
     fn step(&mut self, index: u64, step: Step) {
         let lease = |number: usize| self.granted.get(number).copied().unwrap_or(1);
         let command = match step {
@@ -245,8 +263,9 @@ proptest! {
         range in range(),
         limit in 1_u32..4,
         is_reverse in any::<bool>(),
+        is_legacy in any::<bool>(),
     ) {
-        let mut pair = Pair::default();
+        let mut pair = Pair::new(is_legacy);
         let mut indexes = 2..;
         for (index, step) in indexes.by_ref().zip(before) {
             pair.step(index, step);
@@ -269,9 +288,10 @@ proptest! {
         range in range(),
         after in 0_u64..20,
         history in 1_u64..30,
+        is_legacy in any::<bool>(),
     ) {
         let limits = Limits { history_changes_max: history, ..Limits::default() };
-        let (mut pair, mut since) = (Pair::default(), 1);
+        let (mut pair, mut since) = (Pair::new(is_legacy), 1);
         apply(&mut pair.machine, 1, &Command::Limits(limits));
         let from = Position::after(after);
         let events = EventQuery { range, from, limit: 9, bytes_max: 99, wants_previous: false };
@@ -297,7 +317,7 @@ proptest! {
     /// Queries are untrusted input.
     #[test]
     fn any_query_has_an_answer(kind in 0_u8..10, rest in prop::collection::vec(any::<u8>(), 0..60)) {
-        let mut machine = KvMachine::new();
+        let mut machine = store();
         set(&mut machine, 2, "a", "1");
         set(&mut machine, 3, "b", "2");
         let query = Bytes::from([&[kind], &rest[..]].concat());
@@ -307,8 +327,12 @@ proptest! {
 
     /// Snapshots come from disk or from a peer and may be corrupt.
     #[test]
-    fn damaged_snapshot_never_panics(place in any::<prop::sample::Index>(), bit in 0_u8..8) {
-        let mut pair = Pair::default();
+    fn damaged_snapshot_never_panics(
+        place in any::<prop::sample::Index>(),
+        bit in 0_u8..8,
+        is_legacy in any::<bool>(),
+    ) {
+        let mut pair = Pair::new(is_legacy);
         for (index, value) in (2..6).zip(["1", "2", "3", "4"]) {
             let (key, value) = (Bytes::from_static(b"k"), Bytes::from(value));
             pair.step(index, Step::Do(Command::Set { key, value }));
@@ -318,7 +342,7 @@ proptest! {
         let mut bytes = image_bytes(pair.machine.snapshot());
         let place = place.index(bytes.len());
         bytes[place] ^= 1_u8 << bit;
-        let mut machine = KvMachine::new();
+        let mut machine = store();
         if machine.restore(&mut &bytes[..]).is_ok() {
             prop_assert!(image_bytes(machine.snapshot()) == bytes, "another state was read");
         }
@@ -328,11 +352,11 @@ proptest! {
 /// A malformed command stays in the log and is replayed on every start.
 #[test]
 fn damaged_command_is_refused_and_changes_nothing() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     set(&mut machine, 2, "a", "1");
     let before = machine.clone();
     let damaged = Bytes::from_static(b"\x63");
-    let response = Response::decode(&machine.apply(3, &damaged, &mut Effects::default())).unwrap();
+    let response = Response::decode(&machine.apply(3, &damaged, &mut effects(&before))).unwrap();
     assert!(matches!(response, Response::Refused(_)), "{response:?}");
     assert_eq!(machine, before);
 }
@@ -340,7 +364,7 @@ fn damaged_command_is_refused_and_changes_nothing() {
 /// A truncated snapshot must not restore as a smaller store.
 #[test]
 fn damaged_snapshot_is_refused_and_the_state_stays() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     set(&mut machine, 2, "a", "1");
     set(&mut machine, 3, "b", "2");
     set(&mut machine, 4, "b", "3");
@@ -362,31 +386,32 @@ fn transact(machine: &mut KvMachine, index: u64, operation: Operation) -> Respon
 /// A full store must still accept writes that free space.
 #[test]
 fn full_store_rejects_growth_and_accepts_shrinking() {
-    let mut machine = KvMachine::new();
-    let limits = Limits { bytes_max: 250, ..Limits::default() };
-    apply(&mut machine, 2, &Command::Limits(limits));
-    set(&mut machine, 3, "a", "12345678901234567890");
-    set(&mut machine, 4, "b", "1");
-    let quota = Response::Failed { operation: 0, failure: Failure::Quota { bytes_max: 250 } };
-    let key = |key: &'static str| Bytes::from_static(key.as_bytes());
-    let large = Command::Set { key: key("c"), value: key("") };
-    assert_eq!(apply(&mut machine, 5, &large), quota);
-    assert_eq!(transact(&mut machine, 6, Operation::Add { key: key("c"), delta: 1 }), quota);
-    assert_eq!(machine.len(), 2, "a rejected write was applied");
-    set(&mut machine, 7, "a", "123");
-    assert_eq!(
-        apply(&mut machine, 8, &Command::Clear { key: key("a") }),
-        Response::Done { revision: 8 }
-    );
-    set(&mut machine, 9, "c", "1");
-    assert_eq!(state(&machine).bytes, 2 * 102);
+    for mut machine in [false, true].map(store_unless) {
+        let limits = Limits { bytes_max: 250, ..Limits::default() };
+        apply(&mut machine, 2, &Command::Limits(limits));
+        set(&mut machine, 3, "a", "12345678901234567890");
+        set(&mut machine, 4, "b", "1");
+        let quota = Response::Failed { operation: 0, failure: Failure::Quota { bytes_max: 250 } };
+        let key = |key: &'static str| Bytes::from_static(key.as_bytes());
+        let large = Command::Set { key: key("c"), value: key("") };
+        assert_eq!(apply(&mut machine, 5, &large), quota);
+        assert_eq!(transact(&mut machine, 6, Operation::Add { key: key("c"), delta: 1 }), quota);
+        assert_eq!(machine.len(), 2, "a rejected write was applied");
+        set(&mut machine, 7, "a", "123");
+        assert_eq!(
+            apply(&mut machine, 8, &Command::Clear { key: key("a") }),
+            Response::Done { revision: 8 }
+        );
+        set(&mut machine, 9, "c", "1");
+        assert_eq!(state(&machine).bytes, 2 * 102);
+    }
 }
 
 /// The history is bounded by count and size, but always keeps the newest change so that watches
 /// work.
 #[test]
 fn history_is_bounded_and_keeps_the_newest() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     let limits = Limits { history_changes_max: 3, ..Limits::default() };
     apply(&mut machine, 2, &Command::Limits(limits));
     for index in 3..10 {
@@ -404,7 +429,7 @@ fn history_is_bounded_and_keeps_the_newest() {
 /// A watch on a rarely changed key must not fall behind compaction.
 #[test]
 fn idle_watch_gets_progress_before_compaction() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     let limits = Limits { history_changes_max: 8, ..Limits::default() };
     apply(&mut machine, 2, &Command::Limits(limits));
     let mut from = Position::after(2);
@@ -428,7 +453,7 @@ fn idle_watch_gets_progress_before_compaction() {
 /// A lagging replica answers once it has caught up, or reports that it is behind on timeout.
 #[test]
 fn query_for_a_later_revision_waits() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     set(&mut machine, 2, "a", "1");
     let get = Box::new(Query::Get { key: Bytes::from_static(b"a") });
     let query = Query::AtLeast { revision: 3, query: get };
@@ -445,7 +470,7 @@ fn query_for_a_later_revision_waits() {
 /// A counter must fail rather than wrap around.
 #[test]
 fn counter_rejects_overflow_and_non_numbers() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     let key = Bytes::from_static(b"n");
     let mut add = |index, delta| {
         let done = transact(&mut machine, index, Operation::Add { key: key.clone(), delta });
@@ -462,9 +487,8 @@ fn counter_rejects_overflow_and_non_numbers() {
 
 /// The leader's timer proposes the expiry, but an intervening renewal overrides it.
 #[test]
-fn renewed_lease_does_not_expire() {
-    let mut machine = KvMachine::new();
-    let mut effects = Effects::default();
+fn renewed_lease_does_not_expire_without_a_clock() {
+    let (mut machine, mut effects) = (KvMachine::new(), Effects::at_level(LEVEL_MIN));
     let grant = Command::Grant { ttl: Duration::from_secs(3) }.encode().unwrap();
     machine.apply(2, &grant, &mut effects);
     let [alarm] = &machine.alarms()[..] else { panic!("expected one timer") };
@@ -489,7 +513,7 @@ fn renewed_lease_does_not_expire() {
 /// A former lock holder is rejected, whichever branch its transaction would take.
 #[test]
 fn transaction_with_a_stale_token_is_refused_altogether() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     set(&mut machine, 2, "lock", "alpha");
     apply(&mut machine, 3, &Command::Clear { key: Bytes::from_static(b"lock") });
     set(&mut machine, 4, "lock", "beta");
@@ -517,7 +541,7 @@ fn transaction_with_a_stale_token_is_refused_altogether() {
 /// A single log entry must not block the replica for long.
 #[test]
 fn clearing_a_range_is_limited_and_reports_more() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     for index in 0..5_000 {
         set(&mut machine, index + 2, &format!("{index:05}"), "");
     }
@@ -533,7 +557,7 @@ fn clearing_a_range_is_limited_and_reports_more() {
 /// A list operation sees the earlier writes of its transaction.
 #[test]
 fn list_in_a_transaction_sees_the_steps_before_it() {
-    let mut machine = KvMachine::new();
+    let mut machine = store();
     for (index, key) in (2..).zip(["a", "c", "e"]) {
         set(&mut machine, index, key, "old");
     }

@@ -6,6 +6,7 @@
 //! Pure. Invariant: a failed transaction has changed nothing.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::command::edit::{Edit, Expiry, Step};
 use super::super::command::{
@@ -92,7 +93,7 @@ impl<'a> Transactor<'a> {
     }
 
     fn is_logical(&self) -> bool {
-        self.keys.draft.has_clock
+        self.keys.draft.supports(Feature::LogicalKeys)
     }
 
     fn step(&mut self, number: usize, step: &Step) -> Result<StepResult, Failure> {

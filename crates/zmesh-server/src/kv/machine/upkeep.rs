@@ -6,6 +6,7 @@
 //! Pure. Invariant: a tick that has work always changes something, so ticks come to an end.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::KvMachine;
 use super::draft::Access;
@@ -13,9 +14,7 @@ use super::leases::Timing;
 use super::moment::Moment;
 use super::notifications::EXPIRED;
 use super::timers::Timer;
-use super::view::Found;
-use crate::kv::command::{KEY_BYTES_MAX, KeyRange};
-use crate::kv::layout::{HEADERS, header_row};
+use crate::kv::layout::header_row;
 use crate::replica::{Effects, Stamp};
 
 /// The number of timers that a tick runs. Their keys are scattered, so each costs many cache misses.
@@ -29,12 +28,9 @@ const TICK_GARBAGE: usize = 128;
 /// The number of rows after which a tick starts on no further timer. A lease is always ended whole.
 const TICK_ROWS: usize = 512;
 
-/// The prefix of the strings that the upgrade to feature level 4 renames.
-const SHADOWED: &[u8] = b"_shadowed/";
-
 impl KvMachine {
     pub(super) fn advance_clock(&mut self, stamp: Stamp, effects: &mut Effects) {
-        self.is_first_stamp = !self.has_clock();
+        self.is_first_stamp = !self.features().has(Feature::LogTime);
         let is_step = stamp.step.is_some() || self.is_first_stamp;
         self.time.now = self.time.now.max(stamp.time);
         self.pins.expire(self.time.now, &self.store);
@@ -84,34 +80,11 @@ impl KvMachine {
     }
 
     pub(super) fn next_work(&self, after: u64) -> Option<u64> {
-        let needs_first_tick = !self.has_clock() && self.index.headers > 0;
+        let needs_first_tick = !self.features().has(Feature::LogTime) && self.index.headers > 0;
         if after == 0 && (self.index.garbage > 0 || needs_first_tick) {
             Some(1)
         } else {
             self.index.timers.next(after)
         }
-    }
-
-    /// Feature level 3 let a name have both a string and a collection. The collection keeps the
-    /// name, and the string moves under [`SHADOWED`].
-    fn separate_shadowed(&mut self, revision: u64) {
-        let moment = Moment::new(self.time, None);
-        let mut keys = self.keyspace(&moment, Access::Upkeep);
-        for collection in self.store.range(&KeyRange::prefix(HEADERS)).filter_map(Found::collection)
-        {
-            let Some(string) = self.store.get(collection.key) else { continue };
-            let name = [SHADOWED, collection.key].concat();
-            let name = Bytes::copy_from_slice(&name[..name.len().min(KEY_BYTES_MAX)]);
-            let (key, to) = (collection.key.escape_ascii(), name.escape_ascii());
-            if keys.find(&name).is_some() {
-                tracing::warn!(%key, %to, "a collection hides a string, whose new name is in use");
-                continue;
-            }
-            tracing::warn!(%key, %to, "a string had the name of a collection, and was renamed");
-            keys.set_leased(&name, Bytes::copy_from_slice(string.value()), string.lease);
-            keys.draft.remove(Bytes::copy_from_slice(collection.key));
-        }
-        let drafted = keys.draft.finish();
-        self.commit_draft(revision, drafted);
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::Feature;
 
 use super::super::notifications::{Flags, GENERIC, NEW, Notification};
 use super::super::store::NewValue;
@@ -40,7 +41,7 @@ impl KeyChange {
 
 impl Draft<'_> {
     pub(in crate::kv::machine) fn is_notifying(&self) -> bool {
-        self.has_clock && self.index.notified.is_on()
+        self.supports(Feature::ExtendedRedis) && self.index.notified.is_on()
     }
 
     /// Reports an event of a key, if its class is on.

@@ -70,7 +70,8 @@ impl<'a> Draft<'a> {
     /// outer ends in turns, so the range with fewer runs decides the work.
     pub(in crate::kv::machine) fn count_both(
         &self,
-        [low, high]: [&KeyRange; 2],
+        low: &KeyRange,
+        high: &KeyRange,
         total: usize,
     ) -> [usize; 2] {
         let (mut lows, mut highs) = (self.runs(low, false), self.runs(high, true));

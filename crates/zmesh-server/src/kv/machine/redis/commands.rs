@@ -12,6 +12,7 @@ mod groups;
 mod hashes;
 mod hyperloglog;
 mod keys;
+pub(super) mod legacy;
 mod lists;
 mod locks;
 mod members;
@@ -92,10 +93,10 @@ pub fn find(words: &[Bytes]) -> Answer<&'static Command> {
     Args::new(words).check_arity(command.arity).map(|()| command)
 }
 
-/// Whether released members lack a command, or the database that it names.
-pub fn needs_level_4(words: &[Bytes]) -> bool {
+/// Whether feature level 3 lacks a command, or the database that it names.
+pub fn is_extended(words: &[Bytes]) -> bool {
     let Some(command) = words.first().and_then(|name| named(name)) else { return false };
-    command.needs_level_4 || command.name == "copy" && keys::copies_to_other_database(words)
+    command.is_extended || command.name == "copy" && keys::copies_to_other_database(words)
 }
 
 pub fn unknown(words: &[Bytes]) -> Error {

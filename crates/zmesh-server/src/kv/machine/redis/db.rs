@@ -5,6 +5,7 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 use zmesh_protocol::access::Ranges;
 
 use super::super::capacity::Priority;
@@ -19,8 +20,7 @@ use super::reply::{Answer, Error, require};
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED};
 use crate::kv::layout::{
-    EXPIRIES, HEADERS, Header, LIST_HEAD, Row, around, header_row, is_inner, mixed, split_key,
-    stored_key,
+    HEADERS, Header, LIST_HEAD, Row, around, header_row, is_inner, mixed, split_key, stored_key,
 };
 use crate::kv::mirror::is_of_system;
 use crate::restriction::within;
@@ -28,8 +28,6 @@ use crate::restriction::within;
 /// Maximum size of a blocking command. It is limited because the outcome includes the command and
 /// its keys.
 const BLOCKED_BYTES_MAX: usize = 1 << 20;
-/// Maximum keys, and maximum elements of deleted collections, that one sweep deletes.
-const SWEPT_MAX: usize = 2_048;
 
 pub(super) const WRONG_TYPE: Error =
     Error::new("WRONGTYPE Operation against a key holding the wrong kind of value");
@@ -73,7 +71,7 @@ impl<'a> Db<'a> {
 
     /// Fails if a limit was reached, or the changes since `mark` do not fit.
     pub(super) fn check(&mut self, mark: usize) -> Answer<()> {
-        let fits = if self.draft.has_clock {
+        let fits = if self.draft.supports(Feature::LogicalKeys) {
             // Eviction uses stored names.
             self.draft.limit().is_some()
                 || self.within(0, |db| db.keyspace.make_fit(mark, db.priority))
@@ -144,11 +142,11 @@ impl<'a> Db<'a> {
 
     /// Whether so many consecutive elements are deleted by a trim, rather than one by one.
     pub(super) fn trims(&self, count: usize) -> bool {
-        self.draft.has_clock && count > REMOVED_MAX
+        self.draft.supports(Feature::LogicalKeys) && count > REMOVED_MAX
     }
 
     /// Deletes `count` consecutive elements from the part `first` through the part `last`.
-    pub(super) fn trim(&mut self, object: &mut Object, [first, last]: [&[u8]; 2], count: usize) {
+    pub(super) fn trim(&mut self, object: &mut Object, first: &[u8], last: &[u8], count: usize) {
         self.draft.trim(object.id, first, &[last, &[0]].concat());
         object.shrink(count);
     }
@@ -199,7 +197,12 @@ impl<'a> Db<'a> {
         let headers = |range| self.elements(header_row(&prefix), range, false);
         let headers = headers(&before).chain(headers(&after)).map(move |(key, header)| {
             let header = Header::decode(header).ok().filter(|it| !self.moment.is_past(it.expiry));
-            (key, header.filter(|_| !(self.draft.has_clock && is_hidden(key))).map(|it| it.kind))
+            (
+                key,
+                header
+                    .filter(|_| !(self.draft.supports(Feature::LogicalKeys) && is_hidden(key)))
+                    .map(|it| it.kind),
+            )
         });
         let strings = self.elements(prefix.clone(), range, false);
         let strings = strings.take_while(|(key, _)| *key < RESERVED);
@@ -230,7 +233,7 @@ impl<'a> Db<'a> {
             0 => (store.live.len(), index.inner_rows + index.foreign_keys + self.system_keys()),
             database => (index.databases[usize::from(database)].keys, 0),
         };
-        if draft.has_clock {
+        if draft.supports(Feature::LogTime) {
             let is_unchanged = |key| changes.is_empty() || !draft.is_changed(&header_row(key));
             let expired = index.expired(self.moment).filter(|key| is_selected(key));
             hidden += expired.filter(|key| !is_of_system(key) && is_unchanged(*key)).count();
@@ -243,35 +246,13 @@ impl<'a> Db<'a> {
         let draft = &self.draft;
         let strings = ["_lock/", "_mirror"].map(|it| draft.range(&KeyRange::prefix(it), false));
         let mut count = strings.into_iter().flatten().filter(|(key, _)| is_reserved(key)).count();
-        if draft.has_clock {
+        if draft.supports(Feature::LogicalKeys) {
             count += draft
                 .range(&KeyRange::prefix(header_row(b"_mirror")), false)
                 .filter(|(row, it)| !is_inner(row, it) && is_reserved(&row[HEADERS.len()..]))
                 .count();
         }
         count
-    }
-
-    /// Deletes a bounded number of expired keys and elements of deleted collections, and returns
-    /// whether there were any. With a clock, ticks do that instead.
-    pub(super) fn sweep(&mut self) -> bool {
-        if self.draft.has_clock {
-            return false;
-        }
-        let mark = self.draft.mark();
-        let due = KeyRange::between(EXPIRIES, [EXPIRIES, &self.now.to_be_bytes()].concat());
-        for entry in self.first_rows(&due, SWEPT_MAX) {
-            if self.draft.has_done_enough() {
-                return true;
-            }
-            let key = entry.slice(entry.len().min(EXPIRIES.len() + size_of::<u64>())..);
-            if !is_reserved(&key) && !self.draft.is_mirrored(&key) {
-                self.header(&key);
-            }
-            self.draft.remove(entry);
-        }
-        self.reclaim_collection(SWEPT_MAX);
-        self.draft.mark() > mark
     }
 }
 

@@ -2,19 +2,31 @@
 //! feature levels and corrupt input.
 
 use proptest::prelude::*;
+use zmesh_base::feature::LEVEL_MAX;
 
 use super::*;
 use crate::kv::{Command, KeyRange, KvMachine, Limits};
 use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
 
-#[derive(Default)]
 struct World {
     machine: KvMachine,
     index: u64,
     now: u64,
+    level: u32,
 }
 
 impl World {
+    fn new() -> Self {
+        let mut world = Self { now: 1, ..Self::legacy() };
+        world.tick();
+        world
+    }
+
+    /// A store that has Redis commands, but no clock.
+    fn legacy() -> Self {
+        Self { machine: KvMachine::new(), index: 0, now: 0, level: Feature::RedisBatches.level() }
+    }
+
     /// Builds a batch from commands separated by `;`.
     fn batch(&self, text: &str) -> Batch {
         let words = |line: &str| line.split_whitespace().map(|it| it.to_owned().into()).collect();
@@ -28,14 +40,15 @@ impl World {
 
     fn apply(&mut self, command: &Bytes) -> Bytes {
         self.index += 1;
-        self.machine.apply(self.index, command, &mut Effects::at_level(LEVEL))
+        self.machine.apply(self.index, command, &mut Effects::at_level(self.level))
     }
 
     /// Starts or advances the store's clock, and runs the timers.
     fn tick(&mut self) {
-        self.index += 1;
-        self.machine.advance(Stamp { time: self.now, step: None }, &mut Effects::default());
-        self.machine.tick(self.index, &mut Effects::default());
+        (self.index, self.level) = (self.index + 1, LEVEL_MAX);
+        self.machine
+            .advance(Stamp { time: self.now, step: None }, &mut Effects::at_level(self.level));
+        self.machine.tick(self.index, &mut Effects::at_level(self.level));
     }
 
     fn outcome(&mut self, batch: &Batch) -> Outcome {
@@ -58,7 +71,7 @@ fn numbers(count: usize) -> String {
 
 #[test]
 fn expired_key_does_not_come_back_for_a_slower_clock() {
-    let mut world = World::default();
+    let mut world = World::legacy();
     assert_eq!(world.run("set k v px 100; pttl k"), "+OK :100");
     assert_eq!((world.query("get k"), world.query("_sweep")), (End::Done, End::Done));
     world.now = 101;
@@ -87,8 +100,7 @@ fn every_command_is_found_in_any_case() {
 
 #[test]
 fn alphabetic_sort_keeps_the_order_of_equal_weights() {
-    let mut world = World { now: 1, ..World::default() };
-    world.tick();
+    let mut world = World::new();
     world.run("rpush l 3 1 2");
     for order in ["asc", "desc"] {
         assert_eq!(world.run(&format!("sort l by w_* alpha {order}")), "*3 $1 3 $1 1 $1 2");
@@ -97,7 +109,7 @@ fn alphabetic_sort_keeps_the_order_of_equal_weights() {
 
 #[test]
 fn large_collection_expires_immediately_and_is_swept_later() {
-    let mut world = World::default();
+    let mut world = World::legacy();
     world.run(&format!("sadd s {}; pexpire s 5", numbers(5_000)));
     world.now = 6;
     assert_eq!(world.run("_sweep; dbsize; sadd s 1; scard s"), ":1 :0 :1 :1");
@@ -108,7 +120,7 @@ fn large_collection_expires_immediately_and_is_swept_later() {
 
 #[test]
 fn flush_runs_in_steps_and_keeps_locks() {
-    let mut world = World::default();
+    let mut world = World::legacy();
     world.apply(&Command::Set { key: "_lock/a/1".into(), value: "ada".into() }.encode().unwrap());
     assert_eq!(world.run(&format!("mset {}; dbsize", numbers(10_000))), "+OK :5000");
     assert_eq!([world.run("flushall"), world.run("flushall")], ["", "+OK"]);
@@ -119,7 +131,7 @@ fn flush_runs_in_steps_and_keeps_locks() {
 fn limit_undoes_its_command_or_its_transaction() {
     let machine = KvMachine::with_limits(Limits { bytes_max: 1_000, ..Limits::default() });
     let (mut world, much) =
-        (World { machine, ..World::default() }, format!("rpush l {}", numbers(9)));
+        (World { machine, ..World::legacy() }, format!("rpush l {}", numbers(9)));
     let both = world.batch(&format!("sadd s a; {much}"));
     let outcome = world.outcome(&Batch { watched: Some(Vec::new()), ..both.clone() });
     assert!(matches!(outcome.end, End::Failed(_)) && world.machine.is_empty());
@@ -131,8 +143,9 @@ fn limit_undoes_its_command_or_its_transaction() {
 
 #[test]
 fn batches_are_refused_until_all_members_support_them() {
-    let (batch, mut machine) = (World::default().batch("set k v").encode(), KvMachine::new());
-    let response = machine.apply(1, &batch, &mut Effects::at_level(LEVEL - 1));
+    let (batch, mut machine) = (World::legacy().batch("set k v").encode(), KvMachine::new());
+    let response =
+        machine.apply(1, &batch, &mut Effects::at_level(Feature::RedisBatches.level() - 1));
     assert!(Outcome::decode(response).is_err() && machine.is_empty());
 }
 
@@ -142,7 +155,7 @@ const EVERY_TYPE: &str = "set k 1 px 9; hset h a 1; rpush l a 1 a; sadd s a 1; z
 /// All releases must write the same keys. Changing the layout requires a new feature level.
 #[test]
 fn key_layout_is_stable() {
-    let mut world = World::default();
+    let mut world = World::legacy();
     world.run(EVERY_TYPE);
     let all = world.machine.store.range(&KeyRange::all()).flat_map(|it| [it.key(), it.value()]);
     assert_eq!(all.fold(0, crc32c::crc32c_append), 3_161_839_286);
@@ -151,16 +164,14 @@ fn key_layout_is_stable() {
 /// The numbers are Valkey's. Every platform must compute the same ones.
 #[test]
 fn hyperloglog_counts_as_redis_does() {
-    let mut world = World { now: 1, ..World::default() };
-    world.tick();
+    let mut world = World::new();
     world.run(&format!("pfadd few {}; pfadd many {}", numbers(1_000), numbers(50_000)));
     assert_eq!(world.run("pfcount few; pfcount many; pfcount few many"), ":1001 :50354 :50354");
 }
 
 #[test]
 fn restored_key_has_the_same_payload_and_expires() {
-    let mut world = World { now: 1, ..World::default() };
-    world.tick();
+    let mut world = World::new();
     world.run(EVERY_TYPE);
     let dump = |world: &mut World, key| world.outcome(&world.batch(&format!("dump {key}"))).replies;
     for key in ["k", "h", "l", "s", "z", "x"] {
@@ -194,7 +205,7 @@ proptest! {
     /// A panic would crash every replica, and again on every restart.
     #[test]
     fn any_commands_on_any_keys_leave_a_sound_store(seed: u64, is_damaged: bool, has_clock: bool) {
-        let (mut world, mut rng) = (World::default(), fastrand::Rng::with_seed(seed));
+        let (mut world, mut rng) = (World::legacy(), fastrand::Rng::with_seed(seed));
         for _ in 0..10 {
             world.now += 3;
             if has_clock {

@@ -9,9 +9,11 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
+use super::commands::legacy;
 use super::db::Db;
-use crate::kv::layout::{header_row, mixed, split_key};
+use crate::kv::layout::{header_row, split_key};
 
 /// What a key is, in the two lowest bits of its version.
 const MISSING: u64 = 0;
@@ -21,18 +23,15 @@ const WITH_HEADER: u64 = 2;
 impl Db<'_> {
     /// The version of a key of the selected database.
     pub(super) fn version(&mut self, key: &Bytes) -> u64 {
-        let store = self.draft.store;
-        if self.draft.has_clock {
-            return store.revision << 2 | self.form(key);
+        if !self.draft.supports(Feature::ExtendedRedis) {
+            return legacy::version(self, key);
         }
-        // At feature level 3, a version depends only on the key's current rows.
-        let revision = |row: &[u8]| store.get(row).map_or(0, |version| version.revision);
-        self.find(key).map_or(0, |_| revision(key) ^ mixed(revision(&header_row(key))))
+        self.draft.store.revision << 2 | self.form(key)
     }
 
     /// Whether the key with this stored name has changed.
     pub(super) fn has_changed(&mut self, key: &Bytes, version: u64) -> bool {
-        if !self.draft.has_clock {
+        if !self.draft.supports(Feature::ExtendedRedis) {
             return self.version(key) != version;
         }
         let (store, since, form) = (self.draft.store, version >> 2, version & 3);

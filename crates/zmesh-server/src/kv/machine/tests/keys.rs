@@ -115,7 +115,7 @@ fn upgrade_renames_a_string_beneath_a_collection() {
     world.command(&Command::Set { key: "k".into(), value: "v".into() });
     assert_eq!(world.machine.next_timer(0), Some(1), "the first stamp must be a tick");
     world.stamp(1, Some(0));
-    world.machine.tick(world.index + 1, &mut Effects::default());
+    world.machine.tick(world.index + 1, &mut Effects::at_level(LEVEL_MAX));
     world.index += 1;
     assert_eq!(world.list_at(0), "_shadowed/k=v, k=(hash of length 1)");
     assert_eq!(world.redis("hdel k f; get k"), ":1 $-1");

@@ -1,5 +1,7 @@
 //! What the store remembers of processed records, across snapshots and deletions.
 
+use zmesh_base::feature::LEVEL_MAX;
+
 use crate::kv::KvMachine;
 use crate::kv::command::edit::Edit;
 use crate::kv::command::outbox::{GroupId, Job, OutboxCommand, OutboxResponse, Output};
@@ -10,7 +12,7 @@ fn group(id: u64) -> GroupId {
 }
 
 fn apply(machine: &mut KvMachine, command: &OutboxCommand) -> OutboxResponse {
-    let effects = &mut Effects::at_level(4);
+    let effects = &mut Effects::at_level(LEVEL_MAX);
     machine.advance(Stamp { time: 1_000, step: None }, effects);
     let response = machine.apply(machine.revision() + 1, &command.encode().unwrap(), effects);
     OutboxResponse::decode(&response).unwrap()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::feature::LEVEL_MAX;
 use zmesh_protocol::access::{Ranges, Span};
 
 use crate::kv::redis::batch::Batch;
@@ -40,10 +41,10 @@ fn random_batch(rng: &mut fastrand::Rng) -> Bytes {
 #[test]
 fn quotas_and_owners_of_leases_do_not_depend_on_a_replicas_past() {
     let (mut machine, mut rng) = (KvMachine::new(), fastrand::Rng::with_seed(1));
-    machine.advance(Stamp { time: 1_000, step: None }, &mut Effects::at_level(4));
+    machine.advance(Stamp { time: 1_000, step: None }, &mut Effects::at_level(LEVEL_MAX));
     let mut restriction = Restriction { owner: 7, ..Restriction::default() };
     let grant = Command::Grant { ttl: Duration::from_secs(9) }.encode().unwrap();
-    machine.apply(1, &restriction.attach(&grant), &mut Effects::at_level(4));
+    machine.apply(1, &restriction.attach(&grant), &mut Effects::at_level(LEVEL_MAX));
     let mut refused = 0;
     for index in 2..300 {
         restriction.quotas = vec![quota("a/", 2_000)];
@@ -52,8 +53,8 @@ fn quotas_and_owners_of_leases_do_not_depend_on_a_replicas_past() {
         let mut restored = KvMachine::new();
         restored.restore(&mut &image_bytes(machine.snapshot())[..]).unwrap();
         assert_eq!(restored, machine);
-        let response = machine.apply(index, &command, &mut Effects::at_level(4));
-        assert_eq!(restored.apply(index, &command, &mut Effects::at_level(4)), response);
+        let response = machine.apply(index, &command, &mut Effects::at_level(LEVEL_MAX));
+        assert_eq!(restored.apply(index, &command, &mut Effects::at_level(LEVEL_MAX)), response);
         refused += usize::from(response.windows(4).any(|it| it == b"-OOM"));
     }
     assert!((5..250).contains(&refused), "{refused}");

@@ -18,7 +18,7 @@ impl World {
 
     fn submit(&mut self, submission: &Submission) -> Bytes {
         self.index += 1;
-        let mut effects = Effects::at_level(2);
+        let mut effects = Effects::at_level(Feature::RaisedNumbers.level());
         let outcome = self.sessions.apply(self.index, &submission.encode(), &mut effects);
         match Outcome::decode(&outcome) {
             Some(Outcome::Done { response, .. }) => response,

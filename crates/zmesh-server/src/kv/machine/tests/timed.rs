@@ -1,11 +1,12 @@
 //! A store with a clock, driven as a leader drives it.
 
 use bytes::Bytes;
+use zmesh_base::feature::LEVEL_MAX;
 
 use super::super::KvMachine;
 use super::super::redis::batch::{Batch, End, Outcome};
 use crate::kv::command::edit::{Edit, Step};
-use crate::kv::command::extension::{ExtendedCommand, ExtendedQuery, LEVEL};
+use crate::kv::command::extension::{ExtendedCommand, ExtendedQuery};
 use crate::kv::command::{
     Annotated, Command, Event, EventQuery, KeyRange, Position, Query, Response, Selection, Usage,
 };
@@ -32,7 +33,7 @@ impl Timed {
     }
 
     pub(super) fn stamp(&mut self, time: u64, step: Option<u64>) {
-        self.machine.advance(Stamp { time, step }, &mut Effects::at_level(LEVEL));
+        self.machine.advance(Stamp { time, step }, &mut Effects::at_level(LEVEL_MAX));
     }
 
     /// Lets time pass, without a tick.
@@ -46,7 +47,7 @@ impl Timed {
         if is_due {
             self.index += 1;
             self.pass(0);
-            self.machine.tick(self.index, &mut Effects::at_level(LEVEL));
+            self.machine.tick(self.index, &mut Effects::at_level(LEVEL_MAX));
         }
         is_due
     }
@@ -60,7 +61,7 @@ impl Timed {
 
     pub(super) fn apply(&mut self, command: &Bytes) -> Bytes {
         self.index += 1;
-        self.machine.apply(self.index, command, &mut Effects::at_level(LEVEL))
+        self.machine.apply(self.index, command, &mut Effects::at_level(LEVEL_MAX))
     }
 
     pub(super) fn command(&mut self, command: &Command) -> Response {

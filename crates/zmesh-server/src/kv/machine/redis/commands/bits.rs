@@ -4,6 +4,8 @@
 
 use std::ops::Range;
 
+use zmesh_base::feature::Feature;
+
 use super::super::args::{Args, parsed};
 use super::super::db::Db;
 use super::super::reply::{Answer, Error, Reply, require};
@@ -50,7 +52,7 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let mut value = db.string(key)?.unwrap_or_default().to_vec();
     let old = bit(&value, at);
     let is_unchanged = at / 8 < value.len() && old == (new == "1");
-    if !(is_unchanged && db.draft.has_clock) {
+    if !(is_unchanged && db.draft.supports(Feature::ExtendedRedis)) {
         put_bit(&mut value, at, new == "1");
         db.draft.put(key.clone(), value.into());
     }
@@ -93,7 +95,7 @@ fn count(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, wanted) = (args.word()?, args.integer()?);
     require(matches!(wanted, 0 | 1), "ERR The bit argument must be 1 or 0.")?;
-    if db.draft.has_clock && args.len() > 2 {
+    if db.draft.supports(Feature::ExtendedRedis) && args.len() > 2 {
         // Redis checks the unit before the range.
         let mut unit = args.clone();
         unit.words(2)?;

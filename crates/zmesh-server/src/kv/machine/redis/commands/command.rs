@@ -20,17 +20,17 @@ pub struct Command {
     /// Whether the command deletes data, and so has no work budget.
     pub(in crate::kv::machine) shrinks: bool,
     pub(in crate::kv::machine) priority: Priority,
-    /// Whether the command is unknown below feature level 4.
-    pub needs_level_4: bool,
+    /// Whether the command is unknown without [`ExtendedRedis`](zmesh_base::feature::Feature).
+    pub is_extended: bool,
     /// Whether the command may run a script.
     pub(in crate::kv::machine) is_script: bool,
     pub(crate) run: Run,
 }
 
 impl Command {
-    /// Marks a command that released members do not have.
-    pub(super) const fn since_level_4(self) -> Self {
-        Self { needs_level_4: true, ..self }
+    /// Marks a command that feature level 3 does not have.
+    pub(super) const fn extended(self) -> Self {
+        Self { is_extended: true, ..self }
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) const fn read(name: &'static str, arity: i8, run: Run) -> Command {
         is_write: false,
         shrinks: false,
         priority: Priority::Ordinary,
-        needs_level_4: false,
+        is_extended: false,
         is_script: false,
         run,
     }
@@ -53,7 +53,7 @@ pub(super) const fn write(name: &'static str, arity: i8, run: Run) -> Command {
 
 /// A command about scripts. It counts as a write, because the leader prepares only those.
 pub(super) const fn scripted(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { is_script: true, ..write(name, arity, run).since_level_4() }
+    Command { is_script: true, ..write(name, arity, run).extended() }
 }
 
 /// A write that deletes data.

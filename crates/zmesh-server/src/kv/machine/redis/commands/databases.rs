@@ -3,6 +3,7 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
 use super::super::batch::End;
@@ -10,22 +11,20 @@ use super::super::db::Db;
 use super::super::reply::{Answer, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::keys::{SAME_KEY, database, relocate, visible};
+use super::legacy;
 use crate::kv::layout::{DATABASE_COUNT, split_key};
 use crate::kv::machine::index::Tally;
 use crate::kv::machine::purge;
 
 pub(super) const COMMANDS: &[Command] = &[
-    read("select", 2, select).since_level_4(),
-    write("move", 3, move_key).since_level_4(),
-    write("swapdb", 3, swap).since_level_4(),
+    read("select", 2, select).extended(),
+    write("move", 3, move_key).extended(),
+    write("swapdb", 3, swap).extended(),
     read("dbsize", 1, |db, _| Ok(db.size().into())),
     shrink("flushall", -1, |db, args| flush(db, args, None)),
     shrink("flushdb", -1, |db, args| flush(db, args, Some(db.draft.database))),
-    read("_keyspace", 1, describe).since_level_4(),
+    read("_keyspace", 1, describe).extended(),
 ];
-
-/// Maximum keys that one step of a flush deletes at feature level 3.
-const FLUSHED_MAX: usize = 4_096;
 
 /// Selects a database for the rest of the batch.
 fn select(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -83,7 +82,11 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
     args.end()?;
     // Its caller may write all keys, even those that it may not read.
     let restriction = db.draft.restriction.take();
-    let has_more = if db.draft.has_clock { flush_whole(db, only) } else { flush_step(db) };
+    let has_more = if db.draft.supports(Feature::ExtendedRedis) {
+        flush_whole(db, only)
+    } else {
+        legacy::flush_step(db)
+    };
     db.draft.restriction = restriction;
     if has_more {
         (db.end, db.flushed) = (End::Again, only);
@@ -91,7 +94,7 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
     Ok(OK)
 }
 
-fn unprotected(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
+pub(super) fn unprotected(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
     visible(db).filter(|key| !db.draft.is_mirrored(key))
 }
 
@@ -109,14 +112,6 @@ fn flush_whole(db: &mut Db<'_>, only: Option<u8>) -> bool {
         db.within(database, |db| db.delete(&key));
     }
     false
-}
-
-/// Deletes some keys, as feature level 3 does. Returns whether keys may remain.
-fn flush_step(db: &mut Db<'_>) -> bool {
-    let keys: Vec<Bytes> = unprotected(db).take(FLUSHED_MAX).collect();
-    let deleted =
-        keys.iter().take_while(|key| db.delete(key) && !db.draft.has_done_enough()).count();
-    deleted < keys.len() || deleted == FLUSHED_MAX
 }
 
 /// The lines of `INFO keyspace`.

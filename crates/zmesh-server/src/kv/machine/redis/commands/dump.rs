@@ -17,7 +17,7 @@ use super::{lists, members, scores};
 use crate::kv::command::KeyRange;
 
 pub(super) const COMMANDS: &[Command] =
-    &[read("dump", 2, dump).since_level_4(), write("restore", -4, restore).since_level_4()];
+    &[read("dump", 2, dump).extended(), write("restore", -4, restore).extended()];
 
 fn dump(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let key = args.word()?;

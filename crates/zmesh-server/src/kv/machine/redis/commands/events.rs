@@ -15,8 +15,8 @@ use crate::kv::machine::draft::{Draft, KeyChange};
 use crate::kv::machine::notifications::{Flags, GENERIC, NEW};
 
 pub(super) const COMMANDS: &[Command] = &[
-    read("_notify.get", 1, |db, _| Ok(db.draft.index.notified.to_string().into())).since_level_4(),
-    consume("_notify.set", 2, configure).since_level_4(),
+    read("_notify.get", 1, |db, _| Ok(db.draft.index.notified.to_string().into())).extended(),
+    consume("_notify.set", 2, configure).extended(),
 ];
 
 const DELETED: (Flags, &str) = (GENERIC, "del");

@@ -8,6 +8,7 @@ use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Reply, require, shown};
 use super::command::{Command, read, transient, write};
+use super::legacy;
 
 pub(super) const COMMANDS: &[Command] = &[
     transient("expire", -3, |db, args| expire(db, args, "EX")),
@@ -19,7 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[
     read("pttl", 2, |db, args| time(db, args, "PX")),
     read("expiretime", 2, |db, args| time(db, args, "EXAT")),
     read("pexpiretime", 2, |db, args| time(db, args, "PXAT")),
-    read("_sweep", 1, |db, _| Ok(db.sweep().into())),
+    read("_sweep", 1, |db, _| Ok(legacy::sweep(db).into())),
 ];
 
 /// The expiry formats: seconds or milliseconds, either relative or since the Unix epoch.

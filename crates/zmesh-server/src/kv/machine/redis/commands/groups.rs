@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
 use super::super::db::{Db, Object};
@@ -99,11 +100,12 @@ impl Group {
 
     /// Whether the group was created below feature level 4, and its count has not become known.
     pub(super) fn is_uncounted(&self, db: &Db<'_>) -> bool {
-        !db.draft.has_clock || db.draft.get(&self.key()).is_some_and(|row| row.len() == 16)
+        !db.draft.supports(Feature::ExtendedRedis)
+            || db.draft.get(&self.key()).is_some_and(|row| row.len() == 16)
     }
 
     pub(super) fn set_last(&self, db: &mut Db<'_>, last: Id, read: Option<u64>) {
-        let read = read.filter(|_| db.draft.has_clock);
+        let read = read.filter(|_| db.draft.supports(Feature::ExtendedRedis));
         let read = read.or_else(|| (!self.is_uncounted(db)).then_some(UNKNOWN));
         let read = read.map(u64::to_be_bytes);
         db.draft
@@ -114,7 +116,7 @@ impl Group {
     fn advance(&self, db: &mut Db<'_>, mut last: Id, ids: &[Id]) {
         let Some(&end) = ids.last() else { return };
         let mut read = None;
-        if db.draft.has_clock {
+        if db.draft.supports(Feature::ExtendedRedis) {
             let extent = self.stream.extent(db);
             read = self.read(db);
             for &id in ids {
@@ -220,7 +222,7 @@ pub(super) fn help(args: &Args<'_>, lines: &[&'static str]) -> Answer {
 }
 
 fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    if db.draft.has_clock && args.flag("HELP") {
+    if db.draft.supports(Feature::ExtendedRedis) && args.flag("HELP") {
         return help(args, USAGE);
     }
     let action = args.option(&["CREATE", "SETID", "DESTROY", "CREATECONSUMER", "DELCONSUMER"]);
@@ -327,7 +329,8 @@ fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             "JUSTID" => only_ids = true,
             _ => {
                 let last = Id::parse(args.word()?)?.max(group.last(db).unwrap_or_default());
-                let read = db.draft.has_clock.then(|| group.read(db)).flatten();
+                let read =
+                    db.draft.supports(Feature::ExtendedRedis).then(|| group.read(db)).flatten();
                 group.set_last(db, last, read);
             }
         }
@@ -358,7 +361,10 @@ fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         match name {
             "COUNT" => {
                 let wanted = args.at_least(1, BAD_COUNT)?;
-                require(!db.draft.has_clock || wanted as u64 <= COUNT_MAX, BAD_COUNT)?;
+                require(
+                    !db.draft.supports(Feature::ExtendedRedis) || wanted as u64 <= COUNT_MAX,
+                    BAD_COUNT,
+                )?;
                 count = wanted.min(10_000);
             }
             _ => only_ids = true,

@@ -20,9 +20,9 @@ use super::super::reply::{Answer, Error, OK, require};
 use super::command::{Command, read, write};
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("pfadd", -2, add).since_level_4(),
-    read("pfcount", -2, |db, args| Ok(union(db, args.rest())?.estimate().into())).since_level_4(),
-    write("pfmerge", -2, merge).since_level_4(),
+    write("pfadd", -2, add).extended(),
+    read("pfcount", -2, |db, args| Ok(union(db, args.rest())?.estimate().into())).extended(),
+    write("pfmerge", -2, merge).extended(),
 ];
 
 const INDEX_BITS: u32 = 14;

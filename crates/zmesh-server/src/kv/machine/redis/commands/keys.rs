@@ -3,6 +3,7 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::args::{Args, parsed};
 use super::super::db::{Db, Kind, Object};
@@ -67,7 +68,7 @@ pub(super) fn relocate(db: &mut Db<'_>, mut object: Object, database: u8, to: &B
     if object.kind == Kind::String {
         duplicate(db, &object, database, to);
         let lease = db.draft.lease(&object.key);
-        if lease != 0 && db.draft.has_clock {
+        if lease != 0 && db.draft.supports(Feature::LogicalKeys) {
             let value = db.copy(db.draft.get(&object.key).unwrap_or_default());
             db.within(database, |db| db.draft.put_leased(to.clone(), value, lease));
         }
@@ -89,7 +90,7 @@ fn copy(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             "REPLACE" => replaces = true,
             _ => target = database(args)?,
         }
-        require(target == 0 || db.draft.has_clock, OUT_OF_RANGE)?;
+        require(target == 0 || db.draft.supports(Feature::ExtendedRedis), OUT_OF_RANGE)?;
     }
     args.end()?;
     require(from != to || target != db.draft.database, SAME_KEY)?;

@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::args::{Args, positions};
 use super::super::db::{Db, Kind, Object};
@@ -263,7 +264,7 @@ fn drop_elements(db: &mut Db<'_>, list: &mut Object, side: Side, count: usize) {
     let start = if side == Left { 0 } else { list.length - count };
     let [first, last] =
         [start, start + count - 1].map(|at| [&b"l"[..], &number(list, at)].concat());
-    db.trim(list, [&first, &last], count);
+    db.trim(list, &first, &last, count);
     if side == Left {
         list.head = list.head.wrapping_add(count as u64);
     }
@@ -280,14 +281,17 @@ fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         }
     }
     args.end()?;
-    let zero = if db.draft.has_clock {
+    let zero = if db.draft.supports(Feature::ExtendedRedis) {
         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
              use negative to start from the end of the list"
     } else {
         "ERR RANK can't be zero: use 1 to start from the first match, or -1 from the last"
     };
     require(rank != 0, zero)?;
-    require(rank > i64::MIN || !db.draft.has_clock, "ERR value is out of range")?;
+    require(
+        rank > i64::MIN || !db.draft.supports(Feature::ExtendedRedis),
+        "ERR value is out of range",
+    )?;
     let found = find(db, &list, value, Side::right_if(rank < 0), limit(max as u64));
     let mut found = found
         .skip(limit(rank.unsigned_abs()) - 1)

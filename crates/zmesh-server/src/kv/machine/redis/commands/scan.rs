@@ -10,6 +10,7 @@ use super::super::args::{Args, parsed};
 use super::super::db::{Db, Kind};
 use super::super::reply::{Answer, Reply};
 use super::command::{Command, read};
+use super::legacy;
 use super::members::Scan;
 use crate::kv::command::KeyRange;
 use crate::kv::machine::draft::STEP;
@@ -17,7 +18,7 @@ use crate::kv::machine::scan_order::Place;
 use crate::kv::mirror::is_of_system;
 
 pub(super) const COMMANDS: &[Command] =
-    &[read("scan", -2, scan).since_level_4(), read("_scan", -2, scan_from_key)];
+    &[read("scan", -2, scan).extended(), read("_scan", -2, legacy::scan)];
 
 /// The number of rows that one query adds to an incomplete index.
 const INDEXED_MAX: usize = 16_384;
@@ -64,24 +65,7 @@ fn all_of_few(db: &Db<'_>, scan: &Scan) -> Option<Reply> {
     (keys.len() <= few).then(|| Reply::array(wanted.map(|(key, _)| *key)))
 }
 
-fn is_wanted(db: &Db<'_>, scan: &Scan, key: &[u8], kind: Option<Kind>) -> bool {
+pub(super) fn is_wanted(db: &Db<'_>, scan: &Scan, key: &[u8], kind: Option<Kind>) -> bool {
     kind.is_some_and(|kind| scan.kind.is_none_or(|name| name == kind.name()))
         && db.matches(&scan.glob, key)
-}
-
-/// The `SCAN` of feature level 3, which takes the key to resume from. The Redis port translates the
-/// client's cursor to that key.
-fn scan_from_key(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (from, scan) = (args.word()?, Scan::read(args, "TYPE")?);
-    let mut range = KeyRange::prefix(scan.glob.prefix());
-    range.start = range.start.max(from.clone());
-    let mut keys = db.keys(&range);
-    let found = keys.by_ref().take(scan.count);
-    let found = found.filter(|(key, kind)| is_wanted(db, &scan, key, *kind));
-    let found = Reply::array(found.map(|(key, _)| key));
-    let next = { keys }.next().map(|(key, _)| Bytes::copy_from_slice(key));
-    // Some clients store the cursor in a double, so it must fit in 53 bits.
-    let cursor = next.as_ref().map_or(0, |_| (db.random() >> 12) + 1);
-    db.numbered.extend(next.map(|key| (cursor, key)));
-    Ok(Reply::pair(cursor.to_string(), found))
 }

@@ -8,11 +8,12 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::args::{float, integer, positions};
 use super::super::db::{Db, Object, prefixed};
 use super::super::reply::Answer;
-use super::members;
+use super::{legacy, members};
 use crate::kv::command::KeyRange;
 use crate::kv::layout::{ELEMENTS, around};
 
@@ -65,7 +66,7 @@ pub(super) fn remove(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
     members::remove(db, set, member)
 }
 
-fn ordered<'a, 'd>(
+pub(super) fn ordered<'a, 'd>(
     db: &'a Db<'d>,
     set: &Object,
     range: &KeyRange,
@@ -78,22 +79,17 @@ fn ordered<'a, 'd>(
 pub(super) fn rank(
     db: &Db<'_>,
     set: &Object,
-    (member, score): (&[u8], f64),
+    member: &[u8],
+    score: f64,
     is_reverse: bool,
 ) -> Option<usize> {
-    if db.draft.has_clock {
-        let own = KeyRange::key(entry(set, score, member));
-        let [low, high] = around(&entries(set, &KeyRange::all()), own);
-        let ranks = db.draft.count_both([&low, &high], set.length.saturating_sub(1));
-        return Some(ranks[usize::from(is_reverse)]);
+    if !db.draft.supports(Feature::ExtendedRedis) {
+        return legacy::rank(db, set, member, is_reverse);
     }
-    let from =
-        |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse).map(|(it, _)| it == member);
-    from(is_reverse).zip(from(!is_reverse)).enumerate().find_map(|(at, found)| match found {
-        (true, _) => Some(at),
-        (_, true) => set.length.checked_sub(at + 1),
-        _ => None,
-    })
+    let own = KeyRange::key(entry(set, score, member));
+    let [low, high] = around(&entries(set, &KeyRange::all()), own);
+    let ranks = db.draft.count_both(&low, &high, set.length.saturating_sub(1));
+    Some(ranks[usize::from(is_reverse)])
 }
 
 /// How the bounds of a range are interpreted.
@@ -149,7 +145,7 @@ impl Selection {
 
     pub(super) fn of(&self, db: &Db<'_>, set: &Object) -> Vec<(Bytes, f64)> {
         let (mut range, mut skip) = (self.range.clone(), self.skip);
-        if db.draft.has_clock && skip > 0 {
+        if db.draft.supports(Feature::ExtendedRedis) && skip > 0 {
             let Some([b's', first @ ..]) = self.part(db, set, 0) else { return Vec::new() };
             let first = KeyRange::key(Bytes::copy_from_slice(first));
             if self.is_reverse {
@@ -169,7 +165,7 @@ impl Selection {
 
     /// The number of selected members.
     pub(super) fn len(&self, db: &Db<'_>, set: &Object) -> usize {
-        if !db.draft.has_clock {
+        if !db.draft.supports(Feature::ExtendedRedis) {
             return self.of(db, set).len();
         }
         let (rows, max) = (entries(set, &self.range), self.skip.saturating_add(self.count));
@@ -185,7 +181,7 @@ impl Selection {
         let count = Some(self.len(db, set)).filter(|count| db.trims(*count))?;
         let (first, last) = (self.part(db, set, 0)?, self.part(db, set, count - 1)?);
         let [low, high] = [first.min(last), first.max(last)].map(<[u8]>::to_vec);
-        db.trim(set, [&low, &high], count);
+        db.trim(set, &low, &high, count);
         Some(count)
     }
 

@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[Command] = &[
     scripted("evalsha_ro", -3, |_, _| Err(NO_LUA)),
     scripted("script", -2, script),
     scripted(RECORD, 2, |_, _| Err(NO_LUA)),
-    read("_scripts", 1, describe).since_level_4(),
+    read("_scripts", 1, describe).extended(),
 ];
 
 /// The command that replaces a script in a prepared batch.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
@@ -75,7 +76,7 @@ pub(super) fn limited(count: usize, args: &mut Args<'_>) -> Answer {
 
 fn count_common(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let keys = args.keys().map_err(|error| {
-        if db.draft.has_clock && error == Error::SYNTAX {
+        if db.draft.supports(Feature::ExtendedRedis) && error == Error::SYNTAX {
             "ERR Number of keys can't be greater than number of args".into()
         } else {
             error

@@ -13,8 +13,8 @@ use super::{lists, members};
 use crate::kv::machine::draft::STEP;
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("sort", -2, |db, args| sort(db, args, true)).since_level_4(),
-    read("sort_ro", -2, |db, args| sort(db, args, false)).since_level_4(),
+    write("sort", -2, |db, args| sort(db, args, true)).extended(),
+    read("sort_ro", -2, |db, args| sort(db, args, false)).extended(),
 ];
 
 const NOT_NUMBER: Error = Error::new("ERR One or more scores can't be converted into double");

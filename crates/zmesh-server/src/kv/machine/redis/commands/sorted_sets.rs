@@ -136,7 +136,7 @@ fn rank(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
     let Some(score) = scores::get(db, &set, member) else {
         return Ok(with_score.then_some(Reply::NullArray).into());
     };
-    let rank = scores::rank(db, &set, (member, score), is_reverse);
+    let rank = scores::rank(db, &set, member, score, is_reverse);
     Ok(if with_score { Reply::pair(rank, score) } else { rank.into() })
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Pure.
 
+use zmesh_base::feature::Feature;
+
 use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Reply};
@@ -26,7 +28,7 @@ const USAGE: &[&str] = &[
 type Field = (&'static str, Reply);
 
 fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    if db.draft.has_clock && args.flag("HELP") {
+    if db.draft.supports(Feature::ExtendedRedis) && args.flag("HELP") {
         return help(args, USAGE);
     }
     let about =
@@ -38,7 +40,7 @@ fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         names.iter().map(|name| Group::existing(db, key, name)).collect()
     };
     let reply = match about {
-        "STREAM" if db.draft.has_clock && args.flag("FULL") => {
+        "STREAM" if db.draft.supports(Feature::ExtendedRedis) && args.flag("FULL") => {
             let count = match args.flag("COUNT").then(|| args.integer()).transpose()? {
                 None | Some(..0) => LISTED,
                 Some(0) => usize::MAX,

@@ -4,6 +4,7 @@
 //! Pure.
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
 use super::super::batch::{self};
@@ -180,7 +181,7 @@ impl Trim {
     fn apply(&self, db: &mut Db<'_>, stream: &mut Stream) -> usize {
         let count = stream.object.length.saturating_sub(self.length).min(self.limit);
         let access = db.draft.access;
-        if db.draft.has_clock {
+        if db.draft.supports(Feature::ExtendedRedis) {
             // `XADD` trims too, at any size.
             db.draft.access = Access::Shrinking;
         }
@@ -190,7 +191,7 @@ impl Trim {
         let removed = match old[..] {
             [first, .., last] if db.trims(old.len()) => {
                 let [first, last] = [first, last].map(|id| [&b"x"[..], &id.encode()].concat());
-                db.trim(&mut stream.object, [&first, &last], old.len());
+                db.trim(&mut stream.object, &first, &last, old.len());
                 old.len()
             }
             _ => old.into_iter().filter(|id| stream.remove(db, *id)).count(),
@@ -314,7 +315,9 @@ pub(super) fn found_or_wait(
 /// Refuses to give a stream the name of a topic, because no stream command could reach it.
 pub(super) fn admit_name(db: &Db<'_>, kind: Kind, key: &[u8]) -> Answer<()> {
     require(
-        !(db.draft.has_clock && kind == Kind::Stream && key.starts_with(TOPIC_PREFIX)),
+        !(db.draft.supports(Feature::ExtendedRedis)
+            && kind == Kind::Stream
+            && key.starts_with(TOPIC_PREFIX)),
         "ERR the stream zmesh:NAME is the topic NAME: choose another name (nothing was changed)",
     )
 }

@@ -10,7 +10,7 @@ use super::super::reply::{Answer, Reply, require};
 use super::command::{Command, read};
 use crate::kv::machine::draft::Limit;
 
-pub(super) const COMMANDS: &[Command] = &[read("lcs", -3, run).since_level_4()];
+pub(super) const COMMANDS: &[Command] = &[read("lcs", -3, run).extended()];
 
 /// The work of one cell of the table, which also bounds the table's memory.
 const CELL: usize = 8;

@@ -1,5 +1,7 @@
 //! Checks the table of needs against what the commands do.
 
+use zmesh_base::feature::LEVEL_MAX;
+
 use super::super::all;
 use super::*;
 use crate::kv::KvMachine;
@@ -18,7 +20,7 @@ fn batch(commands: Vec<Vec<Bytes>>) -> Bytes {
 }
 
 fn store(secret: &str) -> KvMachine {
-    let (mut machine, mut effects) = (KvMachine::new(), Effects::at_level(4));
+    let (mut machine, mut effects) = (KvMachine::new(), Effects::at_level(LEVEL_MAX));
     machine.advance(Stamp { time: 1_000, step: None }, &mut effects);
     let text = format!("rpush list ret;sadd set a;zadd zset 1 a;set text 1;{secret}");
     let words = |line: &str| line.split(' ').map(|it| it.to_owned().into()).collect();
