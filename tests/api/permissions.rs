@@ -15,7 +15,7 @@ use zmesh::access::{Change, Identity};
 use zmesh::kv::Kv;
 use zmesh::log::Log;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
-use zmesh_server::kv::redis::batch::{Batch, End, Outcome, SCRIPTED};
+use zmesh_server::kv::redis::batch::{Batch, End, Outcome};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// A cluster with an enforced policy, and handles that may do everything.
@@ -88,7 +88,7 @@ fn batch(text: &str) -> Batch {
 /// The replies to a batch on one line, or the code of its error.
 async fn run(kv: &Kv, batch: &Batch) -> String {
     let is_scripted = batch.commands.iter().any(|words| words[0] == "eval");
-    let bytes: Bytes = if is_scripted { batch.encode_as(SCRIPTED) } else { batch.encode() };
+    let bytes: Bytes = if is_scripted { batch.encode_scripted() } else { batch.encode() };
     match kv.client().command(bytes).await {
         Ok((_, applied)) => match Outcome::decode(applied.response).unwrap() {
             Outcome { end: End::Failed(error), .. } => error.text().to_owned(),

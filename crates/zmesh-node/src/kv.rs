@@ -3,11 +3,12 @@
 mod client;
 pub mod command;
 mod error;
+pub mod table;
 
 pub use client::{
     Add, Clear, ClearMany, Committed, CreateFeed, Fence, Get, GetMany, Guard, InvalidRevision,
-    KeptLease, Kv, List, OutboxTxn, Pages, PendingRecord, Revision, SERVICE, Set, SetMany,
-    Snapshot, Stale, Txn, Watch, WatchFrom, Written,
+    KeptLease, Kv, List, OutboxCommand, OutboxTxn, Pages, PendingRecord, Revision, SERVICE, Set,
+    SetMany, Snapshot, Stale, Txn, Watch, WatchFrom, Written,
 };
 pub use command::outbox::{Backlog, Feed};
 pub use command::{

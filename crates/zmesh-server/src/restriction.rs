@@ -14,11 +14,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_node::kv::KeyRange;
+use zmesh_node::kv::table::RestrictedCommand;
 use zmesh_protocol::access::{AUDIT_TOPIC, ByteQuota, Ranges, Rights, Span, Verb};
 
-use crate::codec::{Malformed, Reader, Writer};
-
-const RESTRICTED: u8 = 30;
+use crate::codec::{Malformed, Reader, Row, Writer};
 
 /// What a caller may see and change. The default allows nothing.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +49,7 @@ impl Restriction {
             put_ranges(out, &quota.keys);
         });
         let mut out = BytesMut::with_capacity(5 + own.len() + operation.len());
-        out.put_u8(RESTRICTED);
+        out.put_slice(RestrictedCommand::OPCODE);
         out.put_value(&own);
         out.put_slice(operation);
         out.freeze()
@@ -111,7 +110,7 @@ pub(crate) fn within(keys: &Ranges, range: &KeyRange) -> Vec<KeyRange> {
 }
 
 fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut input = bytes.strip_prefix(&[RESTRICTED])?;
+    let mut input = bytes.strip_prefix(RestrictedCommand::OPCODE)?;
     let length = usize::try_from(input.u32().ok()?).ok()?;
     input.split_at_checked(length)
 }

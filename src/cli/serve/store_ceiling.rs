@@ -14,7 +14,8 @@ use zmesh::kv::{Kv, Usage};
 use zmesh::replica::{Progress, Replica, Status};
 use zmesh_base::feature::Feature;
 use zmesh_node::kv::command::ceiling::Ceiling;
-use zmesh_node::kv::command::extension::{ExtendedCommand, ExtendedQuery};
+use zmesh_node::kv::table::{GetUsage, SetCeiling};
+use zmesh_protocol::codec::Row;
 
 use crate::cli::failure::{Exit, Failure};
 use crate::cli::kv::fitting_limits;
@@ -118,7 +119,7 @@ fn wanted(members: impl Iterator<Item = Ceiling>, usage: &Usage) -> Option<Ceili
 }
 
 async fn propose(store: &Replica, ceiling: Option<Ceiling>) {
-    let Ok(command) = ExtendedCommand::Ceiling(ceiling).encode() else { return };
+    let Ok(command) = (SetCeiling { ceiling }).request() else { return };
     if let Err(error) = store.propose(command, TIMEOUT).await {
         tracing::debug!(%error, "failed to set the store's ceiling; retrying");
     }
@@ -131,7 +132,7 @@ fn parse(label: &str) -> Option<Ceiling> {
 
 /// Reads the local replica directly, so that no message is sent.
 async fn local_usage(store: &Replica) -> Option<Usage> {
-    let applied = store.read_stale(ExtendedQuery::Usage.encode().ok()?).await.ok()?;
+    let applied = store.read_stale(GetUsage {}.request().ok()?).await.ok()?;
     Usage::decode(&applied.response).ok()
 }
 

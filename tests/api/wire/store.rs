@@ -10,9 +10,13 @@ use zmesh::kv::{
 };
 use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_node::kv::command::edit::{Edit, Expiry, Shape, Step};
-use zmesh_node::kv::command::entries::EntriesQuery;
-use zmesh_node::kv::command::extension::{ExtendedCommand, ExtendedQuery, Pinned};
-use zmesh_node::kv::command::{Annotated, Annotation, LogTime};
+use zmesh_node::kv::command::replies::{Lookup, Pinned};
+use zmesh_node::kv::command::{Annotation, Annotations, LogTime};
+use zmesh_node::kv::table::{
+    ApplyEdit, GetEntries, GetEntry, GetRowEvents, GetUsage, Logical, PinState, SetCeiling,
+    SetEviction, UnpinState,
+};
+use zmesh_protocol::codec::{Row, Wire};
 
 use super::{hex, table};
 
@@ -168,12 +172,12 @@ fn kv_answers() -> Vec<Bytes> {
 
 fn kv_edits() -> Vec<Bytes> {
     let [key, part, value] = ["k", "p", "v"].map(Bytes::from);
-    let then = |step| ExtendedCommand::Edit(Edit { then: vec![step], ..Edit::default() });
+    let then = |step| ApplyEdit { edit: Edit { then: vec![step], ..Edit::default() } }.request();
     let expire = |expiry| then(Step::Expire { key: key.clone(), expiry });
     let shape = Shape { kind: Kind::Hash, length: 1, head: 0 };
     let elements = vec![(part.clone(), Some(value.clone()))];
     let commands = [
-        ExtendedCommand::Edit(Edit::default()),
+        ApplyEdit { edit: Edit::default() }.request(),
         then(Step::Operation(Operation::get(key.clone()))),
         expire(Expiry::After(Duration::from_secs(1))),
         expire(Expiry::At(1_000)),
@@ -183,12 +187,12 @@ fn kv_edits() -> Vec<Bytes> {
         then(Step::ClearAll { range: KeyRange::prefix("a") }),
         then(Step::Publish { key: key.clone(), shape, id: 7 }),
         then(Step::Patch { key: key.clone(), shape, elements, trims: Vec::new() }),
-        ExtendedCommand::Pin { id: 7 },
-        ExtendedCommand::Unpin { id: 7 },
-        ExtendedCommand::Eviction(Eviction::Expiring),
-        ExtendedCommand::Ceiling(Some(Ceiling { bytes: 7, is_explicit: false })),
+        PinState { id: 7 }.request(),
+        UnpinState { id: 7 }.request(),
+        SetEviction { eviction: Eviction::Expiring }.request(),
+        SetCeiling { ceiling: Some(Ceiling { bytes: 7, is_explicit: false }) }.request(),
     ];
-    commands.iter().map(|command| command.encode().unwrap()).collect()
+    commands.map(Result::unwrap).into()
 }
 
 fn kv_logical() -> Vec<Bytes> {
@@ -196,22 +200,22 @@ fn kv_logical() -> Vec<Bytes> {
     let query = Query::Entry { key: key.clone(), revision: 0 }.encode().unwrap();
     let (range, from) = (KeyRange::all(), Position { revision: 7, ordinal: 1 });
     let events = EventQuery { range, from, limit: 10, bytes_max: 256, wants_previous: true };
-    let entries = EntriesQuery { as_of: 1_000, at_least: 6, revision: 7, keys: vec![key.clone()] };
+    let entries = GetEntries { as_of: 1_000, at_least: 6, revision: 7, keys: vec![key.clone()] };
     let time = LogTime { now: 1_000, ahead: 0 };
     let entry = Entry { key, value, revision: 7, created: 6, version: 2, lease: None };
     let annotation = Annotation { position: 0, kind: Kind::String, expiry: Some(3_000), length: 0 };
-    let response = Response::Entry { revision: 7, entry };
+    let response = Lookup::Found { revision: 7, entry };
     let mut usage = Usage::default();
     (usage.expiring, usage.leases, usage.evicted, usage.reserve_bytes) = (1, 2, 3, 4);
     (usage.time, usage.is_full) = (time, true);
     usage.state.limits = Limits { bytes_max: 7, history_changes_max: 8, history_bytes_max: 9 };
     vec![
-        Annotated::query(0, &query),
-        ExtendedQuery::RowEvents(events).encode().unwrap(),
-        ExtendedQuery::Usage.encode().unwrap(),
-        ExtendedQuery::Entries(entries).encode().unwrap(),
-        Annotated { time, annotations: vec![annotation], response }.encode(),
-        Pinned { revision: 7, time }.encode(),
+        Logical { as_of: 0, query }.request().unwrap(),
+        GetRowEvents { query: events }.request().unwrap(),
+        GetUsage {}.request().unwrap(),
+        entries.request().unwrap(),
+        Annotations { time, entries: vec![annotation] }.attach::<GetEntry>(&response),
+        Pinned { revision: 7, time }.to_bytes(),
         usage.encode(),
     ]
 }

@@ -9,24 +9,26 @@ use zmesh_base::feature::Feature;
 use zmesh_protocol::access::Identity;
 
 use super::command::edit::Expiry;
-use super::command::{
-    Command, Entry, Events, Failure, KeyRange, Lease, Limits, Query, Response, Settled, State,
-};
+use super::command::{Entry, Events, Failure, KeyRange, Lease, Limits, State};
 use super::error::Error;
+use super::table::{
+    CompactHistory, GetEntry, GetHistory, GetState, GrantLease, KeepLease, ListLeases, RevokeLease,
+    SetLimits,
+};
 use crate::id::NodeId;
 use crate::node::Node;
 #[cfg(feature = "replica")]
 use crate::replica::Replica;
 use crate::replica::session::{IdempotencyKey, Inquiry};
-use crate::replica::{AckLevel, Acknowledged, Acks, Applied, Client, ClientError, CommandId};
+use crate::replica::{AckLevel, Acks, Applied, Client, ClientError, CommandId};
 
 mod capacity;
 mod get_many;
 mod lock;
 mod outbox;
 mod policy;
-mod query;
 mod read;
+mod requests;
 mod revision;
 mod snapshot;
 mod typed;
@@ -34,11 +36,11 @@ mod watch;
 mod write;
 mod write_many;
 
-use query::Reader;
+use requests::Respondent;
 
 pub use get_many::GetMany;
 pub use lock::{Fence, Guard, KeptLease};
-pub use outbox::{Committed, CreateFeed, OutboxTxn, PendingRecord};
+pub use outbox::{Committed, CreateFeed, OutboxCommand, OutboxTxn, PendingRecord};
 pub use read::{Get, List, Pages, Stale};
 pub use revision::{InvalidRevision, Revision};
 pub use snapshot::Snapshot;
@@ -306,10 +308,10 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn get_stale(&self, replica: &NodeId, key: impl Into<Bytes>) -> Result<Stale, Error> {
-        let query = Query::Entry { key: key.into(), revision: 0 };
-        let answer = self.ask(Reader::Stale(replica), &query, 0).await?;
-        let index = answer.index;
-        Ok(Stale { entry: read::value(self.entry(answer)?)?, index })
+        let query = GetEntry { key: key.into(), revision: 0 };
+        let answer = self.ask(Respondent::Stale(replica), &query, 0, None).await?;
+        let index = answer.applied.index;
+        Ok(Stale { entry: read::value(self.entry(answer))?, index })
     }
 
     /// Lists keys and their values in key order, in pages.
@@ -357,10 +359,8 @@ impl Kv {
         limit: u32,
     ) -> Result<Events, Error> {
         let after = after.into();
-        let query = Query::History { key: key.into(), after: after.number, limit };
-        let (node, response) = self.of_revision(after).query_leader(&query).await?;
-        let Response::Events(events) = response else { return Err(unexpected_answer(node)) };
-        Ok(events)
+        let query = GetHistory { key: key.into(), after: after.number, limit };
+        Ok(self.of_revision(after).ask(Respondent::Leader, &query, 0, None).await?.found)
     }
 
     /// Returns the store's size, limits and oldest retained revision.
@@ -373,9 +373,7 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn state(&self) -> Result<State, Error> {
-        let (node, response) = self.query_leader(&Query::State).await?;
-        let Response::State(state) = response else { return Err(unexpected_answer(node)) };
-        Ok(state)
+        Ok(self.ask(Respondent::Leader, &GetState {}, 0, None).await?.found)
     }
 
     /// Sets the store's size limits on all replicas.
@@ -388,7 +386,7 @@ impl Kv {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn limits(&self, limits: Limits) -> Result<Written, Error> {
-        self.write(&Command::Limits(limits)).await
+        self.write(&SetLimits { limits }).await
     }
 
     /// Discards the history before a revision. The history limits do this automatically; use this
@@ -402,7 +400,7 @@ impl Kv {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn compact(&self, revision: u64) -> Result<Written, Error> {
-        self.write(&Command::Compact { revision }).await
+        self.write(&CompactHistory { revision }).await
     }
 
     /// Grants a lease. Keys [attached](Set::lease) to it are deleted if it is not renewed within
@@ -421,10 +419,10 @@ impl Kv {
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         loop {
             let kv = self.pinned().await?;
-            let granted = match kv.lease(&Command::Grant { ttl }).await {
+            let granted = match kv.command(&GrantLease { ttl }).await {
                 // The cluster was replaced, and the grant had no effect.
                 Err(error) if self.may_follow_cluster_change(&error) => continue,
-                granted => granted?,
+                granted => granted?.found.lease,
             };
             let cluster = kv.client.cluster();
             if cluster
@@ -432,7 +430,7 @@ impl Kv {
             {
                 return Ok(granted);
             }
-            kv.write(&Command::Revoke { lease: granted.id }).await?;
+            kv.write(&RevokeLease { lease: granted.id }).await?;
         }
     }
 
@@ -447,7 +445,7 @@ impl Kv {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn keep_alive(&self, lease: u64) -> Result<Lease, Error> {
-        self.of_number(lease).lease(&Command::Keep { lease }).await
+        Ok(self.of_number(lease).command(&KeepLease { lease }).await?.found.lease)
     }
 
     /// Revokes a lease and atomically deletes its keys.
@@ -460,7 +458,7 @@ impl Kv {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn revoke(&self, lease: u64) -> Result<Written, Error> {
-        self.of_number(lease).write(&Command::Revoke { lease }).await
+        self.of_number(lease).write(&RevokeLease { lease }).await
     }
 
     /// Lists up to `limit` leases with ids above `after`, sorted by id.
@@ -473,13 +471,11 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn leases(&self, after: u64, limit: u32) -> Result<Vec<Lease>, Error> {
-        let (node, response) = self.query_leader(&Query::Leases { after, limit }).await?;
-        let Response::Leases { leases, .. } = response else { return Err(unexpected_answer(node)) };
-        Ok(leases)
+        Ok(self.ask(Respondent::Leader, &ListLeases { after, limit }, 0, None).await?.found.leases)
     }
 
     /// Determines the outcome of a write that failed as [unknown](ClientError::Unknown). If it was
-    /// applied, its response decodes as a [`Response`].
+    /// applied, its response decodes as a [`Response`](super::Response).
     ///
     /// # Errors
     ///
@@ -490,54 +486,6 @@ impl Kv {
     /// Dropping the future has no effect.
     pub async fn inquire(&self, command: CommandId) -> Result<Inquiry, Error> {
         Ok(self.client.inquire(command).await?)
-    }
-
-    /// Submits a command and returns the store's response once it is applied.
-    async fn command(&self, command: &Command) -> Result<(NodeId, Applied, Response), Error> {
-        self.submit(command.encode()?).await
-    }
-
-    /// Like [`command`](Self::command), for an encoded command.
-    async fn submit(&self, bytes: Bytes) -> Result<(NodeId, Applied, Response), Error> {
-        let acks = match self.acks {
-            Acks::None | Acks::Leader => Acks::Quorum,
-            acks @ (Acks::Quorum | Acks::All { .. }) => acks,
-        };
-        let (node, acknowledged) = self.client.command_with(bytes, acks).await?;
-        let Acknowledged::Applied(applied) = acknowledged else {
-            return Err(unexpected_answer(node));
-        };
-        let Ok(response) = Response::decode(&applied.response) else {
-            return Err(unexpected_answer(node));
-        };
-        Ok((node, applied, response.accepted()?))
-    }
-
-    /// Submits a command whose only result is its revision, at the handle's acknowledgement level.
-    async fn write(&self, command: &Command) -> Result<Written, Error> {
-        let (node, acknowledged) = self.client.command_with(command.encode()?, self.acks).await?;
-        let level = acknowledged.level();
-        let unseen = |index, term| Written { revision: 0, index, term, level, previous: None };
-        let applied = match acknowledged {
-            Acknowledged::Applied(applied) => applied,
-            Acknowledged::Accepted { index, term, .. } => return Ok(unseen(index, term)),
-            Acknowledged::Sent => return Ok(unseen(0, 0)),
-        };
-        let Ok(response) = Response::decode(&applied.response) else {
-            return Err(unexpected_answer(node));
-        };
-        let (Response::Done { revision } | Response::Transaction(Settled { revision, .. })) =
-            response.accepted()?
-        else {
-            return Err(unexpected_answer(node));
-        };
-        Ok(Written::of(revision, &applied))
-    }
-
-    async fn lease(&self, command: &Command) -> Result<Lease, Error> {
-        let (node, _, response) = self.command(command).await?;
-        let Response::Leases { leases, .. } = response else { return Err(unexpected_answer(node)) };
-        leases.first().copied().ok_or_else(|| unexpected_answer(node))
     }
 
     /// Waits until the members have agreed on the feature level that has expiry and typed keys. A
@@ -573,9 +521,4 @@ impl Written {
         let Applied { index, term, level, .. } = *applied;
         Self { revision, index, term, level, previous: None }
     }
-}
-
-/// The error for a response that does not match the request.
-fn unexpected_answer(node: NodeId) -> Error {
-    ClientError::InvalidAnswer { node }.into()
 }

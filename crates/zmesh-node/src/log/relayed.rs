@@ -7,28 +7,29 @@ mod lineage;
 
 use std::marker::PhantomData;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use zmesh_base::feature::LEVEL_MAX;
+use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::{Feature, LEVEL_MAX};
 
 use super::command::answer::TopicView;
 use super::command::refusal::Refusal;
 use super::command::valid_name::ValidName;
 use super::command::{Append, InvalidCommand};
-use super::name::take_name;
+use super::name::{is_name, take_name};
 use super::options::TopicOptions;
 use super::record::{self, InvalidRecord, WithHeaders};
-use crate::codec::{
-    Encoding, List, Malformed, Name, Plain, Reader, Tagged, Trailing, Wire, Writer,
-};
+use crate::codec::{Encoding, List, Malformed, Name, Plain, Tagged, Trailing, Value, Wire};
 pub use lineage::{Lineage, Run};
 
 /// Encoded records for one topic, which are appended together.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(ensure = Self::is_valid)]
 pub struct Parcel {
+    #[wire(with = Name)]
     pub topic: Bytes,
     /// Whether the records wait for a missing topic instead of creating it.
     pub must_exist: bool,
     pub count: u32,
+    #[wire(with = Value)]
     pub records: Bytes,
 }
 
@@ -125,18 +126,9 @@ impl Parcel {
         record::decode(&self.records, self.count)
     }
 
-    pub fn write(&self, out: &mut BytesMut) {
-        out.put_name(&self.topic);
-        out.put_u8(u8::from(self.must_exist));
-        out.put_u32_le(self.count);
-        out.put_value(&self.records);
-    }
-
-    pub fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (topic, must_exist) = (name(input)?, input.flag()?);
-        let (count, records) = (input.u32()?, input.value()?);
-        record::walk(&records, count, LEVEL_MAX, drop).map_err(|_| Malformed)?;
-        Ok(Self { topic, must_exist, count, records })
+    fn is_valid(&self) -> bool {
+        let level = Feature::Outbox.level();
+        is_name(&self.topic) && record::walk(&self.records, self.count, level, drop).is_ok()
     }
 }
 

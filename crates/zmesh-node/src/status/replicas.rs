@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::answer::{ANSWERS_MAX, encode, shutting_down};
 use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status, StoreStatus};
+use crate::codec::Row;
 use crate::id::NodeId;
 use crate::keys;
-use crate::kv::command::extension::ExtendedQuery;
+use crate::kv::table::GetUsage;
 use crate::kv::{Backlog, SERVICE, Usage};
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
@@ -74,7 +75,7 @@ impl Overview {
 
 /// Reads the usage locally, so that it is also known without a quorum.
 async fn usage(store: &replica::Replica) -> Option<StoreStatus> {
-    let read = store.read_stale(ExtendedQuery::Usage.encode().ok()?);
+    let read = store.read_stale(GetUsage {}.request().ok()?);
     let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
     let usage = StoreStatus::from(Usage::decode(&applied.response).ok()?);
     let backlogs = tokio::time::timeout(USAGE_TIMEOUT, Backlog::local(store)).await.ok()?;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Semaphore;
+use zmesh_protocol::codec::Row;
 
 use super::feed::Feed;
 use super::monitor::Monitor;
@@ -14,7 +15,7 @@ use super::output::Replies;
 use super::ttl_leases::TtlLeases;
 use crate::access::Identity;
 use crate::host::Host;
-use crate::kv::command::extension::ExtendedQuery;
+use crate::kv::table::GetUsage;
 use crate::kv::{Kv, Usage};
 use crate::log::Log;
 use crate::node::Node;
@@ -113,7 +114,7 @@ impl Mesh {
     /// Returns the store's usage according to this node's replica, if it has one that is running.
     pub(super) async fn local_usage(&self) -> Option<Usage> {
         let store = self.host.as_ref()?.store();
-        let applied = store.read_stale(ExtendedQuery::Usage.encode().ok()?).await.ok()?;
+        let applied = store.read_stale(GetUsage {}.request().ok()?).await.ok()?;
         Usage::decode(&applied.response).ok()
     }
 

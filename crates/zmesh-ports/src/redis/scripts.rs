@@ -7,6 +7,7 @@
 
 use bytes::{Bytes, BytesMut};
 use uuid::Uuid;
+use zmesh_protocol::codec::Row;
 
 use super::channels::{self, Kind};
 use super::requeue::scalars;
@@ -15,11 +16,12 @@ use super::sources::Sources;
 use super::store::Store;
 use crate::kv;
 use crate::kv::redis::args::{Args, parsed};
-use crate::kv::redis::batch::{Batch, End, KILL, Outcome};
+use crate::kv::redis::batch::{Batch, End, Outcome};
 use crate::kv::redis::commands::{self, NO_LUA};
 use crate::kv::redis::reply::{Answer, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
 use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
+use crate::kv::table::KillScript;
 use crate::kv::{Rehearsal, rehearse};
 use crate::node::Node;
 use crate::port::problem::Problem;
@@ -58,9 +60,9 @@ pub(super) async fn run(
 
 /// Runs `SCRIPT KILL`.
 pub(super) async fn kill(store: &Store) -> Answer {
-    let answer = store.kv.client().query(Bytes::from_static(KILL)).await;
+    let answer = store.kv.client().query(Bytes::from_static(KillScript::OPCODE)).await;
     let (_, applied) = answer.map_err(|error| Problem::from(kv::Error::from(error)).of_read())?;
-    require(applied.response[..] == [1], NOT_BUSY).map(|()| OK)
+    require(KillScript::response(&applied.response) == Some(true), NOT_BUSY).map(|()| OK)
 }
 
 /// Publishes the messages of scripts that have committed.

@@ -16,7 +16,7 @@ use super::requeue::scalars;
 use crate::access::Identity;
 use crate::kv;
 use crate::kv::Kv;
-use crate::kv::redis::batch::{Batch, End, Outcome, SCRIPTED};
+use crate::kv::redis::batch::{Batch, End, Outcome};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
 use crate::kv::redis::scripts::needs_lua;
@@ -181,7 +181,7 @@ impl Store {
 /// Encodes a batch as a command. The leader prepares one that has scripts.
 fn encode(batch: &Batch) -> Bytes {
     if batch.commands.iter().any(|words| needs_lua(words)) {
-        batch.encode_as(SCRIPTED)
+        batch.encode_scripted()
     } else {
         batch.encode()
     }

@@ -4,9 +4,11 @@ use bytes::Bytes;
 
 use super::group::Group;
 use super::line::{Blob, FeedLine, PendingLine, RecordLine};
-use crate::kv::command::outbox::{Feed, Lane, OutboxCommand};
+use crate::codec::Wire;
+use crate::kv::command::outbox::{Feed, Lane};
 use crate::kv::outbox::{SOURCE, entry_row, number};
-use crate::kv::{self, KeyRange, Kv};
+use crate::kv::table::{AddFeed, RestoreParcel};
+use crate::kv::{self, KeyRange, Kv, OutboxCommand};
 use crate::log::relayed::{Parcel, sequence};
 use crate::log::{Log, Record, is_name};
 
@@ -31,8 +33,7 @@ impl Part {
         let mut feed =
             Feed::new(line.name, line.topic, line.prefix.bytes()?, line.record_bytes_max);
         feed.copying = line.copying.map(Blob::bytes).transpose()?;
-        let command = OutboxCommand::CreateFeed { source: 0, feed: feed.clone() };
-        command.encode().map(|_| Self::Feed(feed)).map_err(|error| error.to_string())
+        feed.check().map(|()| Self::Feed(feed)).map_err(|error| error.to_string())
     }
 
     pub(super) fn of_pending(line: PendingLine) -> Result<Self, String> {
@@ -71,7 +72,7 @@ impl Part {
     ) -> Result<u64, kv::Error> {
         let source = kv.client().node().unique_id();
         let (count, command) = match self {
-            Self::Feed(feed) => (0, OutboxCommand::CreateFeed { source, feed }),
+            Self::Feed(feed) => (0, OutboxCommand::AddFeed(AddFeed { source, feed })),
             Self::Group(group) => {
                 let names = (group.topic.clone(), group.position.name.clone());
                 if !group.restore(kv, log).await? {
@@ -84,7 +85,9 @@ impl Part {
                     return Ok(parcel.count.into());
                 }
                 let Origin { store: origin, sequence, .. } = origin;
-                (parcel.count, OutboxCommand::Restore { source, origin, sequence, parcel })
+                let (count, command) =
+                    (parcel.count, RestoreParcel { source, origin, sequence, parcel });
+                (count, OutboxCommand::RestoreParcel(command))
             }
         };
         kv.change_outbox(&command).await?;

@@ -3,6 +3,7 @@
 //! From the bottom up: [`store`] holds versioned rows, and [`index`] what is derived from them.
 //! [`view`] reads rows as logical keys, and [`keyspace`] changes those on a [`draft`]. On top are
 //! [`queries`], native [`transaction`]s, the [`redis`] commands, and the ticks of [`upkeep`].
+//! [`commands`] leads from each command to its handler.
 //!
 //! Most [`features`] apply from the first stamp in the log, which starts the store's clock. Entries
 //! before it must have exactly the effect that they have in earlier releases: see [`legacy`].
@@ -18,13 +19,14 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::command::edit::{Edit, Step};
-use super::command::extension::{ExtendedCommand, Pinned};
-use super::command::outbox::{OutboxCommand, OutboxQuery};
-use super::command::policy::{PolicyCommand, PolicyTable};
-use super::command::{
-    Command, Failure, InvalidCommand, Limits, LogTime, Operation, Query, Response, Settled,
-};
+use super::command::policy::PolicyTable;
+use super::command::replies::Done;
+use super::command::{Failure, Limits, LogTime, Operation, Response, Settled};
 use super::layout::{Row, header_row};
+use super::table::{
+    ClearKey, GetEntry, GetValue, SetKey, StoreCommand, StoreQuery, TransactOutbox,
+};
+use crate::codec::Row as _;
 
 #[cfg(feature = "lua")]
 use crate::replica::Preparer;
@@ -36,6 +38,7 @@ use crate::restriction::Restriction;
 mod backlogs;
 mod batches;
 mod capacity;
+mod commands;
 mod draft;
 mod events;
 mod features;
@@ -84,15 +87,12 @@ use draft::{Access, Changes, Draft, Drafted};
 use features::Features;
 use index::Index;
 use keyspace::Keyspace;
-use leases::{Leases, Timing};
+use leases::Leases;
 use meter::Meter;
 use moment::Moment;
-use notifications::GENERIC;
 use outbox::Outputs;
 use pins::Pins;
-use queries::Request;
-use redis::batch::{BATCH, KILL, PREPARED, SCRIPTED};
-use redis::scripts::Scripting;
+use queries::Unwrapped;
 use store::{NewValue, Store};
 use transaction::Transactor;
 use version::cost;
@@ -182,73 +182,6 @@ impl KvMachine {
         Features::at(self.time)
     }
 
-    fn change(
-        &mut self,
-        revision: u64,
-        command: Command,
-        effects: &mut Effects,
-    ) -> Result<Response, Response> {
-        let now = self.time.now;
-        match command {
-            Command::Clear { key } => self.write_one(revision, key, None, effects)?,
-            Command::Compact { revision } => self.store.compact(revision),
-            Command::Expire { lease, kept } => {
-                if self.leases.is_expired(lease, kept) {
-                    self.end_lease(revision, lease, effects)?;
-                }
-            }
-            Command::Grant { ttl } => {
-                let timing = Timing { now, timers: &mut self.index.timers, effects };
-                let owner = self.restriction.as_ref().map_or(0, |it| it.owner);
-                let granted = self.leases.grant(revision, owner, ttl, timing).map_err(failed)?;
-                return Ok(Response::Leases { revision: self.revision(), leases: vec![granted] });
-            }
-            Command::Keep { lease } => {
-                self.check_lease(lease)?;
-                let timing = Timing { now, timers: &mut self.index.timers, effects };
-                let kept = self.leases.keep(revision, lease, timing).map_err(failed)?;
-                return Ok(Response::Leases { revision: self.revision(), leases: vec![kept] });
-            }
-            Command::Limits(limits) => self.store.limit(limits, self.store.ceiling),
-            Command::Revoke { lease } => {
-                self.check_lease(lease)?;
-                self.end_lease(revision, lease, effects)?;
-            }
-            Command::Set { key, value } => self.write_one(revision, key, Some(value), effects)?,
-            Command::Transaction(transaction) => {
-                return self.transact(revision, &transaction.into(), effects);
-            }
-        }
-        Ok(Response::Done { revision: self.revision() })
-    }
-
-    fn change_extended(
-        &mut self,
-        revision: u64,
-        command: ExtendedCommand,
-        effects: &Effects,
-    ) -> Bytes {
-        match command {
-            ExtendedCommand::Ceiling(ceiling) => {
-                self.store.limit(self.store.configured, ceiling);
-                capacity::report_ceiling(&self.store);
-            }
-            ExtendedCommand::Edit(edit) => {
-                return self.transact(revision, &edit, effects).unwrap_or_else(|it| it).encode();
-            }
-            ExtendedCommand::Eviction(eviction) => {
-                self.index.set_eviction(&self.store, eviction);
-                self.gauge.forget_rejection();
-            }
-            ExtendedCommand::Pin { id } => {
-                self.pins.pin(id, &self.store, self.time.now);
-                return Pinned { revision: self.revision(), time: self.time }.encode();
-            }
-            ExtendedCommand::Unpin { id } => drop(self.pins.remove(id)),
-        }
-        Response::Done { revision: self.revision() }.encode()
-    }
-
     /// Sets or deletes one key.
     fn write_one(
         &mut self,
@@ -256,7 +189,7 @@ impl KvMachine {
         key: Bytes,
         value: Option<Bytes>,
         effects: &Effects,
-    ) -> Result<(), Response> {
+    ) -> Result<Done, Response> {
         if self.has_marks(effects) {
             mirrors::check(&self.store, std::iter::once(&key)).map_err(failed)?;
         }
@@ -267,14 +200,14 @@ impl KvMachine {
         if is_plain && self.store.fits_quota(added, 0) {
             let new = value.map(|value| NewValue { value, lease: 0, is_new: false });
             self.commit(revision, [(key, new)], false);
-            return Ok(());
+            return Ok(self.done());
         }
         let operation = match value {
             Some(value) => Operation::set(key, value),
             None => Operation::clear(key),
         };
         let edit = Edit { then: vec![Step::Operation(operation)], ..Edit::default() };
-        self.transact(revision, &edit, effects).map(drop)
+        self.transact(revision, &edit, None, effects).map(Done::from)
     }
 
     /// Whether some keys may be changed only by a mirror.
@@ -283,15 +216,6 @@ impl KvMachine {
     }
 
     fn transact(
-        &mut self,
-        revision: u64,
-        edit: &Edit,
-        effects: &Effects,
-    ) -> Result<Response, Response> {
-        self.transact_with(revision, edit, None, effects).map(Response::Transaction)
-    }
-
-    fn transact_with(
         &mut self,
         revision: u64,
         edit: &Edit,
@@ -321,30 +245,6 @@ impl KvMachine {
         }
         settled.revision = self.revision();
         Ok(settled)
-    }
-
-    fn end_lease(
-        &mut self,
-        revision: u64,
-        lease: u64,
-        effects: &mut Effects,
-    ) -> Result<(), Response> {
-        let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
-        let attached = self.leases.end(lease, timing).map_err(failed)?;
-        if !self.features().has(Feature::LogicalKeys) {
-            self.commit_rows(
-                revision,
-                attached.into_iter().map(|key| (key, None)).collect(),
-                effects,
-            );
-            return Ok(());
-        }
-        let moment = Moment::new(self.time, None);
-        let mut keys = self.keyspace(&moment, Access::Upkeep);
-        keys.delete_leased(&attached, GENERIC, "del");
-        let drafted = keys.draft.finish();
-        self.commit_draft(revision, drafted);
-        Ok(())
     }
 
     fn keyspace<'a>(&'a self, moment: &'a Moment, access: Access) -> Keyspace<'a> {
@@ -431,7 +331,6 @@ impl Machine for KvMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         let revision = effects.number(index);
         self.revision_offset.observe(index, revision);
-        let refused = |reason: InvalidCommand| Response::Refused(reason).encode();
         let restricted =
             Restriction::detach(command).filter(|_| self.features().has(Feature::Permissions));
         let (restriction, inner) = restricted.unzip();
@@ -440,37 +339,19 @@ impl Machine for KvMachine {
             self.meter.track(&self.store, &restriction.quotas);
         }
         self.restriction = restriction;
-        let response = if command.first() == Some(&BATCH)
-            && self.features().allows(Feature::RedisBatches, effects)
-        {
-            self.apply_batch(revision, command, Scripting::default(), effects)
-        } else if matches!(command.first(), Some(&(PREPARED | SCRIPTED)))
-            && self.features().has(Feature::Scripts)
-        {
-            self.apply_scripted(revision, command, effects)
-        } else if ExtendedCommand::is_one(command) && self.features().has(Feature::LogicalKeys) {
-            ExtendedCommand::decode(command)
-                .map_or_else(refused, |it| self.change_extended(revision, it, effects))
-        } else if PolicyCommand::is_one(command) && self.features().has(Feature::AccessPolicy) {
-            self.change_policy(command)
-        } else if OutboxCommand::is_one(command) && self.features().has(Feature::Outbox) {
-            OutboxCommand::decode(command)
-                .map_or_else(refused, |it| self.change_outbox(revision, it, effects))
-        } else {
-            let change = |it| self.change(revision, it, effects).unwrap_or_else(|it| it).encode();
-            Command::decode(command).map_or_else(refused, change)
-        };
+        let features = self.features();
+        let response = StoreCommand::read(command, |feature| features.allows(feature, effects))
+            .map_err(Response::Refused)
+            .and_then(|command| self.run(revision, command, effects))
+            .unwrap_or_else(|refusal| refusal.encode());
         self.restriction = None;
         self.update_gauge();
         response
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
-        if query == KILL {
-            return self.kill_script();
-        }
         let moment = Moment::new(self.time, past.now());
-        let response = self.answer(query, &moment);
+        let response = self.answer(query, &moment).unwrap_or_else(|refusal| refusal.encode());
         if moment.is_ahead_of_log() {
             past.depends_on_now();
         }
@@ -478,55 +359,46 @@ impl Machine for KvMachine {
     }
 
     fn poll_query(&self, bytes: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
-        let (restriction, request) = Request::decode_restricted(bytes);
-        match request {
-            Ok(Request::Native { query: Query::AtLeast { revision, .. }, .. })
-                if self.revision() < revision =>
-            {
-                None
-            }
-            Ok(Request::Entries(query)) if self.revision() < query.at_least => None,
-            Ok(Request::Native { query: Query::Events(query), lens, .. }) => {
-                match self.events(&query, lens, restriction.as_ref()) {
-                    Ok(found) if !self.store.is_answered(&query, &found) => None,
-                    found => Some(found.map_or_else(failed, Response::Events).encode()),
-                }
-            }
-            Ok(Request::Outbox(OutboxQuery::Backlogs { after }))
-                if !self.has_backlog_after(after) =>
-            {
-                None
-            }
-            _ => Some(self.query(bytes, past)),
+        let (restriction, query) = Unwrapped::restricted(bytes);
+        let Ok(Unwrapped { query, lens, at_least, .. }) = query else {
+            return Some(self.query(bytes, past));
+        };
+        if let StoreQuery::GetEvents(events) = &query {
+            return match self.events(&events.query, lens, restriction.as_ref()) {
+                Ok(found) if !self.store.is_answered(&events.query, &found) => None,
+                found => Some(found.map_or_else(failed, Response::Events).encode()),
+            };
         }
+        self.is_ready(&query, at_least).then(|| self.query(bytes, past))
     }
 
     fn may_answer(&self, query: &Bytes, since: u64) -> bool {
         // Without its restriction, a query matches more changes.
-        match Request::decode(&query.slice_ref(Restriction::skip(query))) {
-            Ok(Request::Native { query: Query::AtLeast { revision, .. }, .. }) => {
-                self.revision() >= revision
+        match Unwrapped::decode(&query.slice_ref(Restriction::skip(query))) {
+            Ok(Unwrapped { query: StoreQuery::GetEvents(events), lens, .. }) => {
+                self.store.may_answer(&events.query, lens, self.revision_offset.revision(since))
             }
-            Ok(Request::Native { query: Query::Events(events), lens, .. }) => {
-                self.store.may_answer(&events, lens, self.revision_offset.revision(since))
-            }
-            Ok(Request::Outbox(OutboxQuery::Backlogs { after })) => self.has_backlog_after(after),
-            _ => true,
+            Ok(Unwrapped { query: StoreQuery::GetEntries(_), .. }) | Err(_) => true,
+            Ok(Unwrapped { query, at_least, .. }) => self.is_ready(&query, at_least),
         }
     }
 
     fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
-        self.store.prefetch(commands.filter_map(|command| match Command::decode(&command) {
-            Ok(Command::Clear { key } | Command::Set { key, .. }) => Some(key),
+        let key = |command| match StoreCommand::decode(&command, |it| it == Feature::Initial)? {
+            Ok(
+                StoreCommand::ClearKey(ClearKey { key }) | StoreCommand::SetKey(SetKey { key, .. }),
+            ) => Some(key),
             _ => None,
-        }));
+        };
+        self.store.prefetch(commands.filter_map(key));
     }
 
     fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
-        self.store.prefetch(queries.filter_map(|query| match Request::decode(&query) {
-            Ok(Request::Native {
-                query: Query::Entry { key, .. } | Query::Get { key }, ..
-            }) => Some(key),
+        self.store.prefetch(queries.filter_map(|query| match Unwrapped::decode(&query) {
+            Ok(
+                Unwrapped { query: StoreQuery::GetEntry(GetEntry { key, .. }), .. }
+                | Unwrapped { query: StoreQuery::GetValue(GetValue { key }), .. },
+            ) => Some(key),
             _ => None,
         }));
     }
@@ -540,10 +412,10 @@ impl Machine for KvMachine {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
+        use Feature::{LogicalKeys, RedisBatches, StoreCeiling};
         let command = Restriction::skip(command);
-        command.first() == Some(&BATCH)
-            || ExtendedCommand::is_one(command)
-            || OutboxCommand::starts_ttl(command)
+        matches!(StoreCommand::feature(command), Some(LogicalKeys | RedisBatches | StoreCeiling))
+            || TransactOutbox::matches(command)
     }
 
     fn stage(&self, command: &Bytes) -> Stage {

@@ -21,7 +21,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::command::KeyRange;
-use super::command::outbox::{Entry, GroupId, Lane, read_group};
+use super::command::outbox::{GroupId, Lane};
+use crate::codec::Wire;
 use crate::log::relayed::Run;
 
 pub(crate) const OUTBOX: &[u8] = b"\xffredis/o";
@@ -62,18 +63,12 @@ pub(crate) fn entry_of(row: &[u8]) -> Option<(Lane, u128)> {
 /// The consumer group of a row of processed offsets, and the run if the row has one.
 pub(crate) fn processed_of(row: &[u8], value: &[u8]) -> Option<(GroupId, Option<Run>)> {
     let mut rest = Bytes::copy_from_slice(row.strip_prefix(PROCESSED)?);
-    let group = read_group(&mut rest).ok()?;
+    let group = GroupId::read(&mut rest).ok()?;
     let mut run = || {
         let (epoch, start) = (rest.try_get_u64().ok()?, rest.try_get_u64().ok()?);
         Some(Run { epoch, offsets: start..number(Some(value)) })
     };
     Some((group, run()))
-}
-
-pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
-    let mut value = BytesMut::new();
-    entry.write(&mut value);
-    value.freeze()
 }
 
 /// The number that a row holds, or 0.

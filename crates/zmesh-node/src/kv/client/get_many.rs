@@ -6,13 +6,14 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::query::{Answer, Reader};
-use super::{Kv, Revision, Task, unexpected_answer};
+use super::requests::{Respondent, decode, unexpected_answer};
+use super::{Kv, Revision, Task};
+use crate::codec::Row;
 use crate::id::NodeId;
-use crate::kv::command::entries::{EntriesQuery, KEYS_MAX};
-use crate::kv::command::extension::ExtendedQuery;
-use crate::kv::command::{Attributes, Entry, InvalidCommand, Kind, Page, Query, Response};
+use crate::kv::command::replies::Lookup;
+use crate::kv::command::{Attributes, Entry, InvalidCommand, Kind, Page};
 use crate::kv::error::Error;
+use crate::kv::table::{GetEntries, GetEntry, KEYS_MAX};
 
 /// A read of several keys, created by [`Kv::get_many`]. Await it to run it.
 ///
@@ -179,38 +180,31 @@ impl GetMany {
         self.kv = self.kv.of_revision(self.revision.into());
     }
 
-    fn reader(&self) -> Reader<'_> {
+    fn respondent(&self) -> Respondent<'_> {
         match (&self.replica, self.at_least) {
-            (Some(replica), _) if self.is_stale => Reader::Stale(replica),
-            (replica, Some(_)) => Reader::Waiting(replica.as_ref()),
-            (_, None) => Reader::Leader,
+            (Some(replica), _) if self.is_stale => Respondent::Stale(replica),
+            (replica, Some(_)) => Respondent::Waiting(replica.as_ref()),
+            (_, None) => Respondent::Leader,
         }
     }
 
     async fn read_page(&self, keys: &[Bytes]) -> Result<Part, Error> {
         let (as_of, at_least, revision) = (self.as_of, self.at_least.unwrap_or(0), self.revision);
-        let query = EntriesQuery { as_of, at_least, revision, keys: keys.to_vec() };
-        let query = ExtendedQuery::Entries(query).encode()?;
-        let answer = Answer::decode(self.kv.send(self.reader(), query).await?)?;
-        let (node, time) = (answer.node.clone(), answer.found.time.now);
-        let (page, attributes) = self.kv.page(answer)?;
+        let query = GetEntries { as_of, at_least, revision, keys: keys.to_vec() }.request()?;
+        let (node, applied) = self.kv.send(self.respondent(), query).await?;
+        let answer = decode::<GetEntries>(node.clone(), applied)?;
+        let time = answer.annotations.time.now;
+        let (page, attributes) = self.kv.page(answer);
         let revision = page.revision;
         let found = align(keys, page, attributes).ok_or_else(|| unexpected_answer(node))?;
         Ok(Part { revision, time, found })
     }
 
     async fn read_one(&self, key: Bytes) -> Result<Part, Error> {
-        let mut query = Query::Entry { key, revision: self.revision };
-        if let Some(revision) = self.at_least {
-            query = Query::AtLeast { revision, query: Box::new(query) };
-        }
-        let answer = self.kv.ask(self.reader(), &query, 0).await?;
-        let (Response::Absent { revision } | Response::Entry { revision, .. }) =
-            answer.found.response
-        else {
-            return Err(unexpected_answer(answer.node));
-        };
-        Ok(Part { revision, time: 0, found: vec![self.kv.entry(answer)?] })
+        let query = GetEntry { key, revision: self.revision };
+        let answer = self.kv.ask(self.respondent(), &query, 0, self.at_least).await?;
+        let (Lookup::Absent { revision } | Lookup::Found { revision, .. }) = answer.found;
+        Ok(Part { revision, time: 0, found: vec![self.kv.entry(answer)] })
     }
 }
 

@@ -6,17 +6,18 @@ mod transaction;
 
 use bytes::Bytes;
 
-use super::{Kv, Task, unexpected_answer};
+use super::{Kv, Task};
 use crate::id::NodeId;
-use crate::kv::command::outbox::{
-    Backlog, Feed, GroupId, Lane, OutboxCommand, OutboxQuery, OutboxResponse,
-};
-use crate::kv::command::{InvalidCommand, Response};
+use crate::kv::command::InvalidCommand;
+use crate::kv::command::outbox::{Backlog, Feed, GroupId, Lane, OutboxResponse};
 use crate::kv::error::Error;
+use crate::kv::table::{
+    AddFeed, AddProcessed, CheckFeed, DeleteFeed, DiscardRecords, ListBacklogs, ListFeeds,
+    ReadLane, RestoreParcel,
+};
 use crate::log::relayed::{Run, revision_of};
 use crate::log::{self, Record, Refusal, Topic, TopicOptions, WithHeaders, is_name};
 use crate::protocol::headers::Headers;
-use crate::replica::{Acks, Applied};
 
 pub use transaction::{Committed, OutboxTxn};
 
@@ -53,6 +54,15 @@ pub struct CreateFeed {
     has_current_keys: bool,
 }
 
+/// The commands that restore the outbox from a dump.
+#[derive(Clone, Debug)]
+pub enum OutboxCommand {
+    /// See [`AddFeed`].
+    AddFeed(AddFeed),
+    /// See [`RestoreParcel`].
+    RestoreParcel(RestoreParcel),
+}
+
 impl Kv {
     /// Creates a feed: from then on, every change of a key with `prefix` is appended to `topic`,
     /// exactly once and in order. Succeeds if the feed exists with the same prefix and topic.
@@ -84,7 +94,7 @@ impl Kv {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete_feed(&self, name: &str) -> Result<bool, Error> {
-        Ok(self.remove(&OutboxCommand::DeleteFeed { name: name.to_owned().into() }).await? > 0)
+        Ok(self.command(&DeleteFeed { name: name.to_owned().into() }).await?.found.removed > 0)
     }
 
     /// Lists the feeds, sorted by name.
@@ -97,11 +107,7 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn feeds(&self) -> Result<Vec<Feed>, Error> {
-        match self.query_outbox(&OutboxQuery::Feeds).await? {
-            Some((_, OutboxResponse::Feeds(feeds))) => Ok(feeds),
-            Some((node, _)) => Err(unexpected_answer(node)),
-            None => Ok(Vec::new()),
-        }
+        Ok(self.query(&ListFeeds {}).await?.unwrap_or_default())
     }
 
     /// Lists the topics for which records or acknowledgements wait in the outbox, sorted by name.
@@ -114,11 +120,7 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn outbox(&self) -> Result<Vec<Backlog>, Error> {
-        match self.query_outbox(&OutboxQuery::Backlogs { after: 0 }).await? {
-            Some((_, OutboxResponse::Backlogs { backlogs, .. })) => Ok(backlogs),
-            Some((node, _)) => Err(unexpected_answer(node)),
-            None => Ok(Vec::new()),
-        }
+        Ok(self.query(&ListBacklogs { after: 0 }).await?.map(|it| it.backlogs).unwrap_or_default())
     }
 
     /// Returns the oldest records that wait for a topic: up to about 1 MiB.
@@ -135,12 +137,8 @@ impl Kv {
             return Err(InvalidCommand::Name.into());
         }
         let lane = Lane::records(topic.to_owned().into());
-        let entries = match self.query_outbox(&OutboxQuery::Entries { lane, after: 0 }).await? {
-            Some((_, OutboxResponse::Entries { entries, .. })) => entries,
-            Some((node, _)) => return Err(unexpected_answer(node)),
-            None => Vec::new(),
-        };
-        let records = entries.iter().flat_map(|(sequence, entry)| {
+        let page = self.query(&ReadLane { lane, after: 0 }).await?;
+        let records = page.iter().flat_map(|page| &page.entries).flat_map(|(sequence, entry)| {
             let records = entry.parcel().and_then(|parcel| parcel.decode_records().ok());
             records.into_iter().flatten().map(|WithHeaders { record, headers }| PendingRecord {
                 revision: revision_of(*sequence),
@@ -165,9 +163,9 @@ impl Kv {
     pub async fn discard_pending(&self, topic: &str, revision: u64) -> Result<u64, Error> {
         // Records that are committed from now on must not keep the loop going.
         let revision = revision.min(self.state().await?.revision);
-        let command = OutboxCommand::Discard { topic: topic.to_owned().into(), revision };
+        let command = DiscardRecords { topic: topic.to_owned().into(), revision };
         let (kv, mut discarded) = (Self { client: self.client.without_key(), ..self.clone() }, 0);
-        while let count @ 1.. = kv.remove(&command).await? {
+        while let count @ 1.. = kv.command(&command).await?.found.removed {
             discarded += count;
         }
         Ok(discarded)
@@ -179,7 +177,7 @@ impl Kv {
     pub async fn add_processed(&self, group: &GroupId, runs: &[Run]) -> Result<(), Error> {
         for runs in runs.chunks(RUNS_MAX) {
             let (group, runs) = (group.clone(), runs.to_vec());
-            self.change_outbox(&OutboxCommand::Processed { group, runs }).await?;
+            self.command(&AddProcessed { group, runs }).await?;
         }
         Ok(())
     }
@@ -190,28 +188,11 @@ impl Kv {
         &self,
         command: &OutboxCommand,
     ) -> Result<(NodeId, OutboxResponse), Error> {
-        let command = command.encode()?;
-        self.require_level().await?;
-        let acks = if let Acks::All { .. } = self.acks { self.acks } else { Acks::Quorum };
-        decode(self.client.clone().with_acks(acks).command(command).await?)
-    }
-
-    async fn remove(&self, command: &OutboxCommand) -> Result<u64, Error> {
-        match self.change_outbox(command).await? {
-            (_, OutboxResponse::Removed(count)) => Ok(count),
-            (node, _) => Err(unexpected_answer(node)),
-        }
-    }
-
-    /// Returns `None` if the leader runs a release that has no outbox.
-    async fn query_outbox(
-        &self,
-        query: &OutboxQuery,
-    ) -> Result<Option<(NodeId, OutboxResponse)>, Error> {
-        match decode(self.client.query(query.encode()).await?) {
-            Err(Error::Invalid(InvalidCommand::Unknown)) => Ok(None),
-            response => response.map(Some),
-        }
+        let answer = match command {
+            OutboxCommand::AddFeed(command) => self.command(command).await?,
+            OutboxCommand::RestoreParcel(command) => self.command(command).await?,
+        };
+        Ok((answer.node, answer.found))
     }
 }
 
@@ -220,11 +201,12 @@ impl Backlog {
     /// Reads the backlogs from a replica of the store, so that they are also known without a quorum.
     #[doc(hidden)]
     pub async fn local(store: &crate::replica::Replica) -> Vec<Self> {
-        let applied = store.read_stale(OutboxQuery::Backlogs { after: 0 }.encode()).await;
-        match applied.map(|applied| OutboxResponse::decode(&applied.response)) {
-            Ok(Ok(OutboxResponse::Backlogs { backlogs, .. })) => backlogs,
-            Ok(_) | Err(_) => Vec::new(),
-        }
+        use crate::codec::Row;
+
+        let Ok(query) = (ListBacklogs { after: 0 }).request() else { return Vec::new() };
+        let applied = store.read_stale(query).await.ok();
+        let found = applied.and_then(|applied| ListBacklogs::response(&applied.response));
+        found.map(|it| it.backlogs).unwrap_or_default()
     }
 }
 
@@ -242,9 +224,9 @@ impl CreateFeed {
         let source = kv.client.node().unique_id();
         // A refusal must come before the topic is created.
         let unkeyed = Kv { client: kv.client.without_key(), ..kv.clone() };
-        unkeyed.change_outbox(&OutboxCommand::CheckFeed { feed: feed.clone() }).await?;
+        unkeyed.command(&CheckFeed { feed: feed.clone() }).await?;
         feed.record_bytes_max = prepare(&topic).await?.record_bytes_max;
-        kv.change_outbox(&OutboxCommand::CreateFeed { source, feed }).await.map(drop)
+        kv.command(&AddFeed { source, feed }).await.map(drop)
     }
 }
 
@@ -268,14 +250,4 @@ async fn prepare(topic: &Topic) -> Result<TopicOptions, log::Error> {
             created => Ok(created?.options),
         },
     }
-}
-
-fn decode((node, applied): (NodeId, Applied)) -> Result<(NodeId, OutboxResponse), Error> {
-    if let Ok(response) = OutboxResponse::decode(&applied.response) {
-        return Ok((node, response));
-    }
-    if let Ok(response) = Response::decode(&applied.response) {
-        response.accepted()?;
-    }
-    Err(unexpected_answer(node))
 }

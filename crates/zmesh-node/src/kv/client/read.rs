@@ -2,13 +2,15 @@
 
 use bytes::Bytes;
 
-use super::query::{Answer, Reader};
-use super::{Kv, Revision, Task, unexpected_answer};
+use super::requests::{Answered, Respondent};
+use super::{Kv, Revision, Task};
 use crate::id::NodeId;
+use crate::kv::command::replies::Lookup;
 use crate::kv::command::{
-    Attributes, Entry, Failure, KeyRange, Kind, Page, Query, Response, Selection,
+    Annotations, Attributes, Entry, Failure, KeyRange, Kind, Page, Selection,
 };
 use crate::kv::error::Error;
+use crate::kv::table::{GetEntry, ListKeys};
 
 /// A read of one key, created by [`Kv::get`]. Await it to run it.
 ///
@@ -114,15 +116,9 @@ impl Get {
     /// Dropping the future has no effect.
     pub async fn with_attributes(self) -> Result<Option<(Entry, Attributes)>, Error> {
         let Self { kv, key, revision, at_least, replica } = self;
-        let query = Query::Entry { key, revision };
-        let (reader, query) = match at_least {
-            None => (Reader::Leader, query),
-            Some(revision) => {
-                let query = Query::AtLeast { revision, query: Box::new(query) };
-                (Reader::Waiting(replica.as_ref()), query)
-            }
-        };
-        kv.entry(kv.ask(reader, &query, 0).await?)
+        let respondent =
+            at_least.map_or(Respondent::Leader, |_| Respondent::Waiting(replica.as_ref()));
+        Ok(kv.entry(kv.ask(respondent, &GetEntry { key, revision }, 0, at_least).await?))
     }
 
     async fn run(self) -> Result<Option<Entry>, Error> {
@@ -197,7 +193,8 @@ impl List {
     ///
     /// Dropping the future has no effect.
     pub async fn with_attributes(self) -> Result<(Page, Vec<Attributes>), Error> {
-        self.kv.page(self.kv.ask(Reader::Leader, &Query::List(self.selection), 0).await?)
+        let Self { kv, selection } = self;
+        Ok(kv.page(kv.ask(Respondent::Leader, &ListKeys { selection }, 0, None).await?))
     }
 
     async fn run(self) -> Result<Page, Error> {
@@ -242,11 +239,12 @@ impl Pages {
         let Some(selection) = &self.selection else { return Ok(None) };
         // All pages share a revision, which is valid in one cluster only.
         let kv = self.kv.pinned().await?;
-        let answer = kv.ask(Reader::Leader, &Query::List(selection.clone()), self.as_of).await?;
+        let query = ListKeys { selection: selection.clone() };
+        let answer = kv.ask(Respondent::Leader, &query, self.as_of, None).await?;
         if selection.revision == 0 {
-            self.as_of = answer.found.time.now;
+            self.as_of = answer.annotations.time.now;
         }
-        let (page, attributes) = kv.page(answer)?;
+        let (page, attributes) = kv.page(answer);
         self.kv = kv;
         self.selection = page.next.as_ref().map(|next| Selection {
             revision: page.revision,
@@ -258,34 +256,21 @@ impl Pages {
 }
 
 impl Kv {
-    /// Decodes the response to a single-key read.
-    pub(super) fn entry(&self, answer: Answer) -> Result<Option<(Entry, Attributes)>, Error> {
-        let attributes = if answer.found.annotations.is_empty() {
-            Attributes::default()
-        } else {
-            self.attributes(&answer, 1)[0]
-        };
-        if let Response::Absent { .. } = answer.found.response {
-            return Ok(None);
+    pub(super) fn entry(&self, answer: Answered<Lookup>) -> Option<(Entry, Attributes)> {
+        let Lookup::Found { entry, .. } = answer.found else { return None };
+        if answer.annotations.entries.is_empty() {
+            return Some((entry, Attributes::default()));
         }
-        let Response::Entry { entry, .. } = answer.found.response else {
-            return Err(unexpected_answer(answer.node));
-        };
-        Ok(Some((entry, attributes)))
+        Some((entry, self.attributes(&answer.annotations, 1)[0]))
     }
 
-    pub(super) fn page(&self, answer: Answer) -> Result<(Page, Vec<Attributes>), Error> {
-        let count =
-            if let Response::Page(it) = &answer.found.response { it.entries.len() } else { 0 };
-        let attributes = self.attributes(&answer, count);
-        let Response::Page(page) = answer.found.response else {
-            return Err(unexpected_answer(answer.node));
-        };
-        Ok((page, attributes))
+    pub(super) fn page(&self, answer: Answered<Page>) -> (Page, Vec<Attributes>) {
+        let attributes = self.attributes(&answer.annotations, answer.found.entries.len());
+        (answer.found, attributes)
     }
 
-    fn attributes(&self, answer: &Answer, count: usize) -> Vec<Attributes> {
-        answer.found.attributes(count, || self.client.node().wall().unix_ms())
+    fn attributes(&self, annotations: &Annotations, count: usize) -> Vec<Attributes> {
+        annotations.attributes(count, || self.client.node().wall().unix_ms())
     }
 }
 

@@ -6,9 +6,11 @@
 use std::time::Duration;
 
 use super::{Kv, List, Revision};
-use crate::kv::command::extension::{ExtendedCommand, Pinned};
+use crate::codec::Row;
+use crate::kv::command::replies::Pinned;
 use crate::kv::command::{KeyRange, LogTime};
 use crate::kv::error::Error;
+use crate::kv::table::{PinState, UnpinState};
 use crate::time::Time;
 
 /// How often a pin is renewed. Replicas keep it much longer.
@@ -47,9 +49,9 @@ impl Kv {
     }
 
     async fn pin(&self, id: u64) -> Option<Pinned> {
-        let command = ExtendedCommand::Pin { id }.encode().ok()?;
+        let command = PinState { id }.request().ok()?;
         let (_, applied) = self.client.clone().at_most_once().command(command).await.ok()?;
-        Pinned::decode(&applied.response).ok()
+        PinState::response(&applied.response)
     }
 }
 
@@ -72,7 +74,7 @@ impl Snapshot {
 
     /// Releases the pin. This is best effort, because the pin would expire anyway.
     pub async fn release(self) {
-        if let Some(Ok(command)) = self.id.map(|id| ExtendedCommand::Unpin { id }.encode()) {
+        if let Some(Ok(command)) = self.id.map(|id| UnpinState { id }.request()) {
             drop(self.kv.client.at_most_once().command(command).await);
         }
     }

@@ -14,13 +14,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use super::query::{Answer, Reader};
-use super::{Kv, Revision, Task, unexpected_answer};
-use crate::kv::command::extension::ExtendedQuery;
+use super::requests::{Answered, Respondent, decode, unexpected_answer};
+use super::{Kv, Revision, Task};
+use crate::codec::Row;
 use crate::kv::command::{
-    Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Response,
+    Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position,
 };
 use crate::kv::error::Error;
+use crate::kv::table::{GetEvents, GetRowEvents};
 use crate::pending::Pending;
 
 /// How long a replica holds a long poll open if nothing changes.
@@ -74,14 +75,14 @@ impl Kv {
     /// Reads one page of changes from the leader. The page may be empty.
     #[doc(hidden)]
     pub async fn changes(&self, query: EventQuery) -> Result<Events, Error> {
-        events(self.ask(Reader::Leader, &Query::Events(query), 0).await?)
+        Ok(self.ask(Respondent::Leader, &GetEvents { query }, 0, None).await?.found)
     }
 
     /// Reads one page of changes from any replica, waiting up to the timeout for a change.
     #[doc(hidden)]
     pub async fn next_changes(&self, query: EventQuery) -> Result<Events, Error> {
-        let query = Query::Events(query);
-        events(long_poll(|| self.ask(Reader::Waiting(None), &query, 0)).await?)
+        let query = GetEvents { query };
+        Ok(long_poll(|| self.ask(Respondent::Waiting(None), &query, 0, None)).await?.found)
     }
 
     /// Like [`next_changes`](Self::next_changes), for the rows that store the keys in the query's
@@ -89,19 +90,25 @@ impl Kv {
     /// the replica is of an earlier release.
     #[doc(hidden)]
     pub async fn next_row_changes(&self, query: EventQuery) -> Result<Events, Error> {
-        events(long_poll(|| self.ask_rows(Reader::Waiting(None), query.clone())).await?)
+        Ok(long_poll(|| self.ask_rows(Respondent::Waiting(None), query.clone())).await?.found)
     }
 
     /// Like [`next_row_changes`](Self::next_row_changes), from the leader and without waiting.
     #[doc(hidden)]
     pub async fn row_changes(&self, query: EventQuery) -> Result<Events, Error> {
-        events(self.ask_rows(Reader::Leader, query).await?)
+        Ok(self.ask_rows(Respondent::Leader, query).await?.found)
     }
 
-    async fn ask_rows(&self, reader: Reader<'_>, query: EventQuery) -> Result<Answer, Error> {
-        let all = Query::Events(EventQuery { range: KeyRange::all(), ..query.clone() }).encode()?;
-        let query = ExtendedQuery::RowEvents(query).encode()?;
-        Answer::decode(self.send_either(reader, query, all).await?)
+    async fn ask_rows(
+        &self,
+        respondent: Respondent<'_>,
+        query: EventQuery,
+    ) -> Result<Answered<Events>, Error> {
+        let all = GetEvents { query: EventQuery { range: KeyRange::all(), ..query.clone() } }
+            .request()?;
+        let (node, applied) =
+            self.send_either(respondent, GetRowEvents { query }.request()?, all).await?;
+        decode::<GetRowEvents>(node, applied)
     }
 }
 
@@ -221,8 +228,7 @@ impl Watch {
         let (kv, answer) = ready!(self.in_flight.poll(cx, || fetch(kv.clone(), query.clone())));
         // Keep the pinned handle even if the query failed.
         self.kv = kv;
-        let answer = answer?;
-        let (node, found) = (answer.node.clone(), events(answer)?);
+        let Answered { node, found, .. } = answer?;
         let is_old = |event: &Event| event.revision < self.query.from.revision;
         if found.next < self.query.from || found.events.iter().any(is_old) {
             return Poll::Ready(Err(unexpected_answer(node)));
@@ -235,7 +241,7 @@ impl Watch {
 
 /// The result of one long poll: the handle, which is pinned once its cluster is known, and the
 /// replica's response.
-type PollResult = (Kv, Result<Answer, Error>);
+type PollResult = (Kv, Result<Answered<Events>, Error>);
 
 async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {
     if !kv.client.is_pinned() {
@@ -244,16 +250,16 @@ async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {
             Err(error) => return (kv, Err(error)),
         }
     }
-    let query = Query::Events(query);
-    let answer = long_poll(|| kv.ask(Reader::Waiting(None), &query, 0)).await;
+    let query = GetEvents { query };
+    let answer = long_poll(|| kv.ask(Respondent::Waiting(None), &query, 0, None)).await;
     (kv, answer)
 }
 
 /// Long-polls for changes. One failure is tolerated, because it may have happened too shortly
 /// before the deadline for the client to try another replica.
-async fn long_poll<F>(poll: impl Fn() -> F) -> Result<Answer, Error>
+async fn long_poll<F>(poll: impl Fn() -> F) -> Result<Answered<Events>, Error>
 where
-    F: Future<Output = Result<Answer, Error>>,
+    F: Future<Output = Result<Answered<Events>, Error>>,
 {
     let mut lost = 0;
     loop {
@@ -261,14 +267,6 @@ where
             Err(Error::Client(error)) if error.is_retryable() && lost + 1 < LOST_MAX => lost += 1,
             answer => return answer,
         }
-    }
-}
-
-fn events(Answer { node, found, .. }: Answer) -> Result<Events, Error> {
-    if let Response::Events(found) = found.response {
-        Ok(found)
-    } else {
-        Err(unexpected_answer(node))
     }
 }
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Fence, Kv, Revision, Task, Written, unexpected_answer};
+use super::requests::{Answered, unexpected_answer};
+use super::{Fence, Kv, Revision, Task, Written};
 use crate::kv::command::edit::{Edit, Expiry, Step};
-use crate::kv::command::extension::ExtendedCommand;
 use crate::kv::command::{
-    Command, Condition, InvalidCommand, KeyRange, Operation, Response, Settled, StepResult,
-    Transaction, is_internal,
+    Condition, InvalidCommand, KeyRange, Operation, Settled, StepResult, Transaction, is_internal,
 };
 use crate::kv::error::Error;
+use crate::kv::table::{ApplyEdit, ClearKey, SetKey, Transact};
 
 /// A write of one key, created by [`Kv::set`]. Await it to run it.
 ///
@@ -177,7 +177,7 @@ impl Set {
         let Self { kv, key, value, lease, ttl, wants_previous, conditions } = self;
         let is_plain = conditions.is_empty() && lease.is_none() && ttl.is_none() && !wants_previous;
         if is_plain && !is_internal(&key) {
-            return kv.write(&Command::Set { key, value }).await;
+            return kv.write(&SetKey { key, value }).await;
         }
         let expire = ttl.map(|ttl| Step::Expire { key: key.clone(), expiry: Expiry::After(ttl) });
         let set = Step::Operation(Operation::Set { key, value, lease, wants_previous });
@@ -199,7 +199,7 @@ impl Clear {
     async fn run(self) -> Result<Written, Error> {
         let Self { kv, key, wants_previous, conditions } = self;
         if conditions.is_empty() && !wants_previous && !is_internal(&key) {
-            return kv.write(&Command::Clear { key }).await;
+            return kv.write(&ClearKey { key }).await;
         }
         let clear = Step::Operation(Operation::Clear { key, wants_previous });
         write_one(&kv, conditions, vec![clear]).await
@@ -342,16 +342,10 @@ pub(super) async fn transact(
         Some(number) => &kv.of_number(number),
         None => kv,
     };
-    let command = match edit.into_transaction() {
-        Ok(transaction) => Command::Transaction(transaction).encode()?,
-        Err(edit) => {
-            let command = ExtendedCommand::Edit(edit).encode()?;
-            Box::pin(kv.require_level()).await?;
-            command
-        }
+    let Answered { node, applied, found: settled, .. } = match edit.into_transaction() {
+        Ok(transaction) => kv.command(&Transact { transaction }).await?,
+        Err(edit) => kv.command(&ApplyEdit { edit }).await?,
     };
-    let (node, applied, response) = kv.submit(command).await?;
-    let Response::Transaction(settled) = response else { return Err(unexpected_answer(node)) };
     Ok((node, Written::of(settled.revision, &applied), settled))
 }
 

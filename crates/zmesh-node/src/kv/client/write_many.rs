@@ -10,9 +10,10 @@ use super::write::transact;
 use super::{Fence, Kv, Task, Written};
 use crate::kv::command::edit::{Edit, Expiry, STEPS_MAX, Step};
 use crate::kv::command::{
-    Command, Condition, OPERATIONS_MAX, Operation, StepResult, Transaction, is_internal,
+    Condition, OPERATIONS_MAX, Operation, StepResult, Transaction, is_internal,
 };
 use crate::kv::error::Error;
+use crate::kv::table::Transact;
 
 /// A write of several keys, created by [`Kv::set_many`]. Await it to run it.
 ///
@@ -109,7 +110,7 @@ impl SetMany {
         if is_plain && !pairs.iter().any(|(key, _)| is_internal(key)) {
             let then = pairs.into_iter().map(set).collect();
             let transaction = Transaction { then, ..Transaction::default() };
-            return kv.write(&Command::Transaction(transaction)).await;
+            return kv.write(&Transact { transaction }).await;
         }
         let steps = pairs.into_iter().flat_map(|(key, value)| {
             let expire =

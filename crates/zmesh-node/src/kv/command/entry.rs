@@ -1,18 +1,21 @@
 //! Entries of the store, and the pages and events in which they are returned.
 //!
-//! Pure. The encoding is documented in the [response module](super::response).
+//! Pure.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::query::Position;
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{Key, NonDefault, Value, Wire};
 
 /// A key with its value and metadata.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(order(key, revision, created, version, lease, value))]
 pub struct Entry {
     /// The key.
+    #[wire(with = Key)]
     pub key: Bytes,
     /// The value; empty in a keys-only listing.
+    #[wire(with = Value)]
     pub value: Bytes,
     /// The revision of the last modification.
     pub revision: u64,
@@ -21,11 +24,12 @@ pub struct Entry {
     /// The number of writes since creation, starting at 1.
     pub version: u64,
     /// The lease that the key is attached to.
+    #[wire(with = NonDefault)]
     pub lease: Option<u64>,
 }
 
 /// A page of keys, read at one revision.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 pub struct Page {
     /// The store revision at which the page was read.
     pub revision: u64,
@@ -33,13 +37,15 @@ pub struct Page {
     pub matched: u64,
     /// The first key of the next page, or `None` on the last page. A page may be shorter than its
     /// limit without being the last.
+    #[wire(with = NonDefault<Key>)]
     pub next: Option<Bytes>,
     /// The entries, in order.
     pub entries: Vec<Entry>,
 }
 
 /// A page of changes, in order and without gaps.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+#[wire(order(next, revision, events))]
 pub struct Events {
     /// The changes that matched.
     pub events: Vec<Event>,
@@ -50,102 +56,15 @@ pub struct Events {
 }
 
 /// A change to one key.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub struct Event {
     /// The revision of the change, shared by all changes of one transaction.
     pub revision: u64,
     /// The key.
+    #[wire(with = Key)]
     pub key: Bytes,
     /// The new entry, or `None` if the key was deleted.
     pub entry: Option<Entry>,
     /// The previous entry, if requested.
     pub previous: Option<Entry>,
-}
-
-impl Entry {
-    pub(super) fn encoded_len(&self) -> usize {
-        2 + self.key.len() + 4 * 8 + 4 + self.value.len()
-    }
-
-    pub(super) fn write(&self, out: &mut BytesMut) {
-        out.put_key(&self.key);
-        for number in [self.revision, self.created, self.version, self.lease.unwrap_or(0)] {
-            out.put_u64_le(number);
-        }
-        out.put_value(&self.value);
-    }
-
-    pub(super) fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            key: input.key()?,
-            revision: input.u64()?,
-            created: input.u64()?,
-            version: input.u64()?,
-            lease: Some(input.u64()?).filter(|lease| *lease != 0),
-            value: input.value()?,
-        })
-    }
-}
-
-impl Page {
-    pub(super) fn write(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.revision);
-        out.put_u64_le(self.matched);
-        out.put_key(self.next.as_deref().unwrap_or_default());
-        out.put_list(&self.entries, |out, one| one.write(out));
-    }
-
-    pub(super) fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            revision: input.u64()?,
-            matched: input.u64()?,
-            next: Some(input.key()?).filter(|next| !next.is_empty()),
-            entries: input.list(Entry::read)?,
-        })
-    }
-}
-
-impl Events {
-    pub(super) fn write(&self, out: &mut BytesMut) {
-        self.next.write(out);
-        out.put_u64_le(self.revision);
-        out.put_list(&self.events, |out, one| one.write(out));
-    }
-
-    pub(super) fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            next: Position::read(input)?,
-            revision: input.u64()?,
-            events: input.list(Event::read)?,
-        })
-    }
-}
-
-impl Event {
-    pub(super) fn write(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.revision);
-        out.put_key(&self.key);
-        write_optional(out, self.entry.as_ref());
-        write_optional(out, self.previous.as_ref());
-    }
-
-    pub(super) fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            revision: input.u64()?,
-            key: input.key()?,
-            entry: read_optional(input)?,
-            previous: read_optional(input)?,
-        })
-    }
-}
-
-pub(super) fn write_optional(out: &mut BytesMut, entry: Option<&Entry>) {
-    out.put_u8(u8::from(entry.is_some()));
-    if let Some(entry) = entry {
-        entry.write(out);
-    }
-}
-
-pub(super) fn read_optional(input: &mut Bytes) -> Result<Option<Entry>, Malformed> {
-    Ok(if input.flag()? { Some(Entry::read(input)?) } else { None })
 }

@@ -6,25 +6,31 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::codec::Malformed;
+use crate::codec::{Malformed, Wire};
 
 /// The type of a key. Every type but [`String`](Self::String) is a collection, which is read and
 /// changed through the Redis port.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Wire)]
 #[non_exhaustive]
 pub enum Kind {
     /// A plain value.
     #[default]
+    #[wire(tag = 0)]
     String = 0,
     /// A map from fields to values.
+    #[wire(tag = 1)]
     Hash = 1,
     /// A sequence of values.
+    #[wire(tag = 2)]
     List = 2,
     /// A set of members.
+    #[wire(tag = 3)]
     Set = 3,
     /// A set of members, ordered by score.
+    #[wire(tag = 4)]
     SortedSet = 4,
     /// A Redis stream.
+    #[wire(tag = 5)]
     Stream = 5,
 }
 

@@ -1,39 +1,14 @@
-//! The commands of the outbox: transactions that also append and acknowledge, feeds, and the
-//! relay's progress.
+//! What the commands and responses of the outbox consist of: feeds, lanes and their entries.
 //!
-//! ```text
-//! command  17 | source u64 | checked u64 | edit | output | other output          TRANSACT
-//!          18 | 0 | source u64 | feed                                             CREATE a feed
-//!          18 | 1 | name                                                          DELETE a feed
-//!          18 | 2 | topic                                                         COPY current keys
-//!          19 | 0 | lane | through u128 | count u32 | (group | runs)...          CONFIRM
-//!          19 | 1 | lane | reason                                                 BLOCK
-//!          19 | 2 | group                                                         FORGET
-//!          20 | 0 | topic | revision u64                                          DISCARD
-//!          20 | 1 | source u64 | origin u64 | sequence u128 | parcel              RESTORE
-//!          20 | 2 | group | runs                                                  PROCESSED
-//! output   count u32 | parcel... | count u32 | job...
-//! parcel   topic | must exist u8 | records u32 | bytes u32 | record...
-//! job      group | epoch u64 | offset u64
-//! group    topic | name | id u64
-//! lane     topic | 0 records, 1 acknowledgements
-//! feed     name | topic | prefix | record bytes max u32 | is copying u8 | next key if so
-//! ```
-//!
-//! `source` is a random number, which becomes the store's id in the log if it has none yet. Names
-//! have a length of one byte, and `reason` is encoded like a key. Pure.
+//! Pure.
 
-mod query;
+use bytes::{Bytes, BytesMut};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-use super::edit::Edit;
-use super::{InvalidCommand, KEY_BYTES_MAX};
-use crate::codec::{Malformed, Reader, Writer};
-use crate::log::is_name;
-use crate::log::relayed::{Parcel, Run, name};
+use super::{InvalidCommand, KEY_BYTES_MAX, Settled};
+use crate::codec::{Key, List, Malformed, Name, NonDefault, Optional, Plain, Reader, Tagged, Wire};
+use crate::log::relayed::Parcel;
 pub use crate::log::{GroupId, Job};
-pub use query::{Backlog, Entry, Item, OutboxQuery, OutboxResponse};
+use crate::log::{ValidName, is_name};
 
 /// Maximum topics per branch of a transaction, and maximum deliveries.
 pub const OUTPUTS_MAX: usize = 1_024;
@@ -42,261 +17,157 @@ pub const FEEDS_MAX: usize = 256;
 /// Maximum bytes of the reason why a lane is blocked.
 pub const REASON_BYTES_MAX: usize = 512;
 
-const TRANSACT: u8 = 17;
-const FEED: u8 = 18;
-const PROGRESS: u8 = 19;
-const REPAIR: u8 = 20;
+/// A feed, which appends every change of the keys with a prefix to a topic.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[non_exhaustive]
+#[wire(error = InvalidCommand, ensure = |it: &Self| it.check_names().is_ok(), check = Self::check_limits)]
+pub struct Feed {
+    /// The name of the feed.
+    #[wire(with = Name)]
+    pub name: String,
+    /// The topic.
+    #[wire(with = Name)]
+    pub topic: String,
+    /// The prefix of the keys.
+    #[wire(with = Key)]
+    pub prefix: Bytes,
+    /// The topic's record limit when the feed was created. A value that would exceed it is
+    /// described instead of copied.
+    pub record_bytes_max: u32,
+    /// While the feed still copies the keys that existed at its creation, the next of them.
+    #[wire(with = Optional<Key>)]
+    pub copying: Option<Bytes>,
+}
 
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum OutboxCommand {
-    Transact {
-        source: u64,
-        /// A revision after which the consumer groups of the jobs were seen to exist, or 0.
-        checked: u64,
-        edit: Edit,
-        outputs: [Output; 2],
-    },
-    CreateFeed {
-        source: u64,
-        feed: Feed,
-    },
-    /// Fails if the feed could not be created, and changes nothing.
-    CheckFeed {
-        feed: Feed,
-    },
-    DeleteFeed {
-        name: Bytes,
-    },
-    /// Adds the next current keys of the topic's feeds to the outbox.
-    CopyKeys {
-        topic: Bytes,
-    },
-    /// Removes the entries that the log has accepted.
-    Confirm {
-        lane: Lane,
-        through: u128,
-        settled: Vec<(GroupId, Vec<Run>)>,
-    },
-    /// Records why the log does not accept the lane's first entry.
-    Block {
-        lane: Lane,
-        reason: String,
-    },
-    /// Removes some of a topic's records up to a revision.
-    Discard {
-        topic: Bytes,
-        revision: u64,
-    },
-    /// Adds the parcel that had this sequence number in the store `origin`, unless it or a later
-    /// one for its topic was added before.
-    Restore {
-        source: u64,
-        origin: u64,
-        sequence: u128,
-        parcel: Parcel,
-    },
-    /// Removes some of what a deleted consumer group has processed.
-    Forget {
-        group: GroupId,
-    },
-    /// Adds what a consumer group has processed in the cluster that it was copied from.
-    Processed {
-        group: GroupId,
-        runs: Vec<Run>,
-    },
+/// What the outbox holds for one topic.
+#[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize, Wire)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// The topic.
+    #[wire(with = Name)]
+    pub topic: String,
+    /// The number of records that wait to be appended.
+    pub records: u64,
+    /// The number of acknowledgements that wait to reach the topic's consumer groups.
+    pub acks: u64,
+    /// The size of both, as counted against the store's limit.
+    pub bytes: u64,
+    /// When the oldest of them was committed, in milliseconds since the Unix epoch, or 0.
+    pub oldest_ms: u64,
+    /// Whether a feed is still copying its initial keys to the topic.
+    pub is_copying: bool,
+    /// Why the log does not accept the oldest record or acknowledgement, if it has refused it.
+    #[wire(with = NonDefault<Key>)]
+    pub blocked: Option<String>,
 }
 
 /// What one branch of a transaction adds to the outbox.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 pub struct Output {
     pub parcels: Vec<Parcel>,
     pub jobs: Vec<Job>,
 }
 
 /// One queue of the outbox. Lanes do not wait for each other.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]
 pub struct Lane {
+    #[wire(with = ValidName, invalid = Malformed)]
     pub topic: Bytes,
     /// Whether it holds acknowledgements instead of records.
     pub is_acks: bool,
 }
 
-/// A feed, which appends every change of the keys with a prefix to a topic.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct Feed {
-    /// The name of the feed.
-    pub name: String,
-    /// The topic.
-    pub topic: String,
-    /// The prefix of the keys.
-    pub prefix: Bytes,
-    /// The topic's record limit when the feed was created. A value that would exceed it is
-    /// described instead of copied.
-    pub record_bytes_max: u32,
-    /// While the feed still copies the keys that existed at its creation, the next of them.
-    pub copying: Option<Bytes>,
+/// One element of a lane.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub struct LaneEntry {
+    /// When it was committed, in milliseconds since the Unix epoch.
+    pub time: u64,
+    pub item: LaneItem,
 }
 
-impl OutboxCommand {
-    /// Whether the bytes start like one of these commands.
-    pub fn is_one(bytes: &[u8]) -> bool {
-        matches!(bytes.first(), Some(TRANSACT..=REPAIR))
-    }
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub enum LaneItem {
+    /// All records of one transaction for the topic.
+    #[wire(tag = 0)]
+    Records(Parcel),
+    /// One record of a feed.
+    #[wire(tag = 1)]
+    Change(Parcel),
+    #[wire(tag = 2)]
+    Ack(Job),
+}
 
-    /// Whether the bytes start like a transaction, which may start a TTL.
-    pub fn starts_ttl(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&TRANSACT)
-    }
+/// The backlogs, sorted by topic, and the store's revision.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(tag = [17, 0])]
+pub struct BacklogList {
+    pub revision: u64,
+    pub backlogs: Vec<Backlog>,
+}
 
-    pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
-        self.check()?;
-        let mut out = BytesMut::new();
-        match self {
-            Self::Transact { source, checked, edit, outputs } => {
-                out.put_u8(TRANSACT);
-                out.put_u64_le(*source);
-                out.put_u64_le(*checked);
-                edit.write(&mut out);
-                for Output { parcels, jobs } in outputs {
-                    out.put_list(parcels, |out, parcel| parcel.write(out));
-                    out.put_list(jobs, put_job);
-                }
-            }
-            Self::CreateFeed { source, feed } => {
-                out.put_slice(&[FEED, 0]);
-                out.put_u64_le(*source);
-                feed.write(&mut out);
-            }
-            Self::CheckFeed { feed } => {
-                out.put_slice(&[FEED, 3]);
-                feed.write(&mut out);
-            }
-            Self::DeleteFeed { name } => {
-                out.put_slice(&[FEED, 1]);
-                out.put_name(name);
-            }
-            Self::CopyKeys { topic } => {
-                out.put_slice(&[FEED, 2]);
-                out.put_name(topic);
-            }
-            Self::Confirm { lane, through, settled } => {
-                out.put_slice(&[PROGRESS, 0]);
-                lane.write(&mut out);
-                out.put_u128_le(*through);
-                out.put_list(settled, |out, (group, runs)| put_runs(out, group, runs));
-            }
-            Self::Block { lane, reason } => {
-                out.put_slice(&[PROGRESS, 1]);
-                lane.write(&mut out);
-                out.put_key(reason.as_bytes());
-            }
-            Self::Discard { topic, revision } => {
-                out.put_slice(&[REPAIR, 0]);
-                out.put_name(topic);
-                out.put_u64_le(*revision);
-            }
-            Self::Restore { source, origin, sequence, parcel } => {
-                out.put_slice(&[REPAIR, 1]);
-                out.put_u64_le(*source);
-                out.put_u64_le(*origin);
-                out.put_u128_le(*sequence);
-                parcel.write(&mut out);
-            }
-            Self::Forget { group } => {
-                out.put_slice(&[PROGRESS, 2]);
-                put_group(&mut out, group);
-            }
-            Self::Processed { group, runs } => {
-                out.put_slice(&[REPAIR, 2]);
-                put_runs(&mut out, group, runs);
-            }
-        }
-        Ok(out.freeze())
-    }
+/// The next entries of a lane, each with its sequence number.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(tag = [17, 1])]
+pub struct LanePage {
+    /// The store's id in the log.
+    pub source: u64,
+    pub is_copying: bool,
+    /// Why the lane is blocked, or empty.
+    #[wire(with = Key)]
+    pub reason: String,
+    #[wire(with = List<(Plain, Plain)>)]
+    pub entries: Vec<(u128, LaneEntry)>,
+}
 
-    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
-        let input = &mut bytes.clone();
-        let kind = input.u8()?;
-        let command = match (kind, if kind == TRANSACT { 0 } else { input.u8()? }) {
-            (TRANSACT, _) => {
-                let (source, checked, edit) = (input.u64()?, input.u64()?, Edit::read(input)?);
-                let mut output = || -> Result<Output, Malformed> {
-                    Ok(Output { parcels: input.list(Parcel::read)?, jobs: input.list(read_job)? })
-                };
-                Self::Transact { source, checked, edit, outputs: [output()?, output()?] }
-            }
-            (FEED, 0) => Self::CreateFeed { source: input.u64()?, feed: Feed::read(input)? },
-            (FEED, 1) => Self::DeleteFeed { name: name(input)? },
-            (FEED, 2) => Self::CopyKeys { topic: name(input)? },
-            (FEED, 3) => Self::CheckFeed { feed: Feed::read(input)? },
-            (PROGRESS, 0) => Self::Confirm {
-                lane: Lane::read(input)?,
-                through: input.try_get_u128_le().map_err(Malformed::from)?,
-                settled: input.list(|it| Ok((read_group(it)?, Run::read_all(it)?)))?,
-            },
-            (PROGRESS, 1) => Self::Block { lane: Lane::read(input)?, reason: read_reason(input)? },
-            (PROGRESS, 2) => Self::Forget { group: read_group(input)? },
-            (REPAIR, 2) => {
-                Self::Processed { group: read_group(input)?, runs: Run::read_all(input)? }
-            }
-            (REPAIR, 0) => Self::Discard { topic: name(input)?, revision: input.u64()? },
-            (REPAIR, 1) => Self::Restore {
-                source: input.u64()?,
-                origin: input.u64()?,
-                sequence: input.try_get_u128_le().map_err(Malformed::from)?,
-                parcel: Parcel::read(input)?,
-            },
-            _ => return Err(InvalidCommand::Unknown),
-        };
-        input.end()?;
-        command.check().map(|()| command)
-    }
+/// The response to a transaction that has outputs.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub enum Transacted {
+    #[wire(tag = 18)]
+    Committed {
+        source: u64,
+        #[wire(with = Tagged<7>)]
+        settled: Settled,
+    },
+    /// It did not run, because the jobs at these positions were processed before. Positions count
+    /// the jobs of both branches.
+    #[wire(tag = [19, 0])]
+    Processed { revision: u64, positions: Vec<u32> },
+    /// It did not run, because the consumer group of a job may have been deleted and forgotten. Look
+    /// it up again, and repeat the transaction with this revision as `checked`.
+    #[wire(tag = [19, 2])]
+    Unchecked { revision: u64 },
+}
 
-    fn check(&self) -> Result<(), InvalidCommand> {
-        let named = |name: &[u8]| if is_name(name) { Ok(()) } else { Err(InvalidCommand::Name) };
-        match self {
-            Self::Transact { edit, outputs, .. } => {
-                if outputs.iter().any(|it| it.parcels.len().max(it.jobs.len()) > OUTPUTS_MAX) {
-                    return Err(InvalidCommand::Outputs);
-                }
-                outputs.iter().flat_map(|it| &it.parcels).try_for_each(|it| named(&it.topic))?;
-                edit.check()
-            }
-            Self::CheckFeed { feed } | Self::CreateFeed { feed, .. } => {
-                let mut keys = feed.copying.iter().chain([&feed.prefix]);
-                if keys.any(|key| key.len() > KEY_BYTES_MAX) {
-                    return Err(InvalidCommand::Key);
-                }
-                named(feed.name.as_bytes()).and_then(|_| named(feed.topic.as_bytes()))
-            }
-            Self::Block { reason, .. } if reason.len() > REASON_BYTES_MAX => {
-                Err(InvalidCommand::Value)
-            }
-            Self::Block { lane, .. } | Self::Confirm { lane, .. } => named(&lane.topic),
-            Self::Forget { group } | Self::Processed { group, .. } => {
-                named(&group.topic).and_then(|()| named(group.name.as_bytes()))
-            }
-            Self::CopyKeys { topic: name }
-            | Self::DeleteFeed { name }
-            | Self::Discard { topic: name, .. }
-            | Self::Restore { parcel: Parcel { topic: name, .. }, .. } => named(name),
-        }
-    }
+/// The response to the other commands of the outbox.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+#[wire(tag = [19, 1])]
+pub struct OutboxResponse {
+    /// The number of records, feeds or rows that were removed.
+    pub removed: u64,
 }
 
 impl Lane {
     pub fn records(topic: Bytes) -> Self {
         Self { topic, is_acks: false }
     }
+}
 
-    pub fn write(&self, out: &mut BytesMut) {
-        out.put_name(&self.topic);
-        out.put_u8(u8::from(self.is_acks));
+impl LaneEntry {
+    /// The number of records or acknowledgements in an encoded entry, without decoding it.
+    pub fn count(encoded: &[u8]) -> u64 {
+        let count = || {
+            let (&kind, parcel) = encoded.get(size_of::<u64>()..)?.split_first()?;
+            let mut count = parcel.get(usize::from(*parcel.first()?) + 2..).filter(|_| kind < 2)?;
+            count.u32().ok()
+        };
+        count().unwrap_or(1).into()
     }
 
-    pub fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self { topic: name(input)?, is_acks: input.flag()? })
+    pub fn parcel(&self) -> Option<&Parcel> {
+        match &self.item {
+            LaneItem::Records(parcel) | LaneItem::Change(parcel) => Some(parcel),
+            LaneItem::Ack(_) => None,
+        }
     }
 }
 
@@ -309,48 +180,43 @@ impl Feed {
 
     #[doc(hidden)]
     pub fn write(&self, out: &mut BytesMut) {
-        out.put_name(self.name.as_bytes());
-        out.put_name(self.topic.as_bytes());
-        out.put_key(&self.prefix);
-        out.put_u32_le(self.record_bytes_max);
-        out.put_u8(u8::from(self.copying.is_some()));
-        self.copying.iter().for_each(|key| out.put_key(key));
+        Wire::write(self, out);
     }
 
     #[doc(hidden)]
     pub fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        let feed = Self::new(input.text()?, input.text()?, input.key()?, input.u32()?);
-        let copying = input.flag()?.then(|| input.key()).transpose()?;
-        let is_valid = is_name(feed.name.as_bytes()) && is_name(feed.topic.as_bytes());
-        is_valid.then_some(Self { copying, ..feed }).ok_or(Malformed)
+        Wire::read(input).map_err(|_| Malformed)
+    }
+
+    fn check_limits(&self) -> Result<(), InvalidCommand> {
+        let mut keys = self.copying.iter().chain([&self.prefix]);
+        if keys.any(|key| key.len() > KEY_BYTES_MAX) {
+            Err(InvalidCommand::Key)
+        } else {
+            self.check_names()
+        }
+    }
+
+    fn check_names(&self) -> Result<(), InvalidCommand> {
+        check_name(&self.name).and_then(|()| check_name(&self.topic))
     }
 }
 
-pub fn put_group(out: &mut BytesMut, group: &GroupId) {
-    out.put_name(&group.topic);
-    out.put_name(group.name.as_bytes());
-    out.put_u64_le(group.id);
+pub(crate) fn check_name(name: impl AsRef<[u8]>) -> Result<(), InvalidCommand> {
+    if is_name(name.as_ref()) { Ok(()) } else { Err(InvalidCommand::Name) }
 }
 
-pub fn read_group(input: &mut Bytes) -> Result<GroupId, Malformed> {
-    Ok(GroupId { topic: name(input)?, name: input.text()?, id: input.u64()? })
+pub(crate) fn check_group(group: &GroupId) -> Result<(), InvalidCommand> {
+    check_name(&group.topic).and_then(|()| check_name(&group.name))
 }
 
-fn put_runs(out: &mut BytesMut, group: &GroupId, runs: &[Run]) {
-    put_group(out, group);
-    Run::write_all(out, runs);
+pub(crate) fn check_reason(reason: &str) -> Result<(), InvalidCommand> {
+    if reason.len() > REASON_BYTES_MAX { Err(InvalidCommand::Value) } else { Ok(()) }
 }
 
-fn put_job(out: &mut BytesMut, job: &Job) {
-    put_group(out, &job.group);
-    out.put_u64_le(job.epoch);
-    out.put_u64_le(job.offset);
-}
-
-fn read_job(input: &mut Bytes) -> Result<Job, Malformed> {
-    Ok(Job { group: read_group(input)?, epoch: input.u64()?, offset: input.u64()? })
-}
-
-fn read_reason(input: &mut Bytes) -> Result<String, Malformed> {
-    String::from_utf8(input.key()?.into()).map_err(|_| Malformed)
+pub(crate) fn check_outputs(outputs: &[Output]) -> Result<(), InvalidCommand> {
+    if outputs.iter().any(|it| it.parcels.len().max(it.jobs.len()) > OUTPUTS_MAX) {
+        return Err(InvalidCommand::Outputs);
+    }
+    outputs.iter().flat_map(|it| &it.parcels).try_for_each(|it| check_name(&it.topic))
 }

@@ -1,34 +1,15 @@
-//! The command and the query of the access policy, at feature level 4, and the policy's part of the
-//! store's state.
-//!
-//! ```text
-//! command   24 | JSON of a `PolicyCommand`                POLICY COMMAND
-//! query     24                                            POLICY
-//! response  24 | JSON of {"Ok": revision} or {"Err": why} changed
-//!           25 | JSON of the definition                   policy
-//! ```
+//! The command that changes the access policy, and the policy's part of the store's state.
 //!
 //! Only administrators and peers may submit the command, whether or not the policy is enforced.
-//! Every node may send the query, because every node follows the policy.
+//! Every node may read the policy, because every node follows it.
 //!
 //! Pure and deterministic.
 
 use std::collections::VecDeque;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zmesh_protocol::access::{Change, Definition, Rejected};
-
-use super::{InvalidCommand, InvalidResponse};
-
-const COMMAND: u8 = 24;
-const CHANGED: u8 = 24;
-const POLICY: u8 = 25;
-
-/// The query for the whole policy.
-pub const POLICY_QUERY: &[u8] = &[24];
 
 /// The changes that the journal keeps while the log is unavailable, and the size of each.
 const JOURNAL_MAX: usize = 256;
@@ -68,37 +49,14 @@ pub struct PolicyChange {
     pub differences: Vec<String>,
 }
 
-impl PolicyCommand {
-    /// Whether the bytes start like this command.
-    pub fn is_one(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&COMMAND)
-    }
-
-    pub fn encode(&self) -> Bytes {
-        encode(COMMAND, self)
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidCommand> {
-        decode(COMMAND, bytes).map_err(|_| InvalidCommand::Unknown)
-    }
-}
-
 impl PolicyTable {
-    /// Applies a command at a time in milliseconds since the Unix epoch, and returns the response.
-    pub fn apply(&mut self, command: PolicyCommand, time: u64) -> Bytes {
-        let done = match command {
-            PolicyCommand::Audited(revision) => {
-                self.journal.retain(|change| change.revision > revision);
-                Ok(())
-            }
-            PolicyCommand::Change { by, changes } => self.change(by, &changes, time),
-        };
-        encode(CHANGED, &done.map(|()| self.definition.revision))
-    }
-
-    /// The response to [`POLICY_QUERY`].
-    pub fn answer(&self) -> Bytes {
-        encode(POLICY, &self.definition)
+    /// Applies a command at a time in milliseconds since the Unix epoch, and returns the revision.
+    pub fn apply(&mut self, command: PolicyCommand, time: u64) -> Result<u64, Rejected> {
+        match command {
+            PolicyCommand::Audited(revision) => self.journal.retain(|it| it.revision > revision),
+            PolicyCommand::Change { by, changes } => self.change(by, &changes, time)?,
+        }
+        Ok(self.definition.revision)
     }
 
     fn change(&mut self, by: String, changes: &[Change], time: u64) -> Result<(), Rejected> {
@@ -121,28 +79,9 @@ impl PolicyTable {
     }
 }
 
-pub fn decode_changed(bytes: &[u8]) -> Result<Result<u64, Rejected>, InvalidResponse> {
-    decode(CHANGED, bytes)
-}
-
-pub fn decode_policy(bytes: &[u8]) -> Result<Definition, InvalidResponse> {
-    decode(POLICY, bytes)
-}
-
 fn shortened(mut line: String) -> String {
     while line.len() > LINE_BYTES_MAX {
         line.pop();
     }
     line
-}
-
-fn encode(number: u8, value: &impl Serialize) -> Bytes {
-    let mut out = vec![number];
-    serde_json::to_writer(&mut out, value).expect("every map has text keys");
-    out.into()
-}
-
-fn decode<T: DeserializeOwned>(number: u8, bytes: &[u8]) -> Result<T, InvalidResponse> {
-    let json = bytes.strip_prefix(&[number]).ok_or(InvalidResponse)?;
-    serde_json::from_slice(json).map_err(|_| InvalidResponse)
 }

@@ -1,26 +1,13 @@
-//! Store queries and their encoding.
+//! The queries of the first release, and their parameters.
 //!
-//! ```text
-//! query      1 | key                                                     GET
-//!            2 | revision u64, 0 now | key                               ENTRY
-//!            3 | selection                                               LIST
-//!            4 | after u64 | limit u32 | key                             HISTORY
-//!            5 | previous u8 | position | limit u32 | bytes u32 | range  EVENTS
-//!            6 | revision u64 | query                                    AT LEAST
-//!            7 | after u64 | limit u32                                   LEASES
-//!            8                                                           STATE
-//! selection  flags u8 | revision u64, 0 now | limit u32 | bytes u32 | range
-//!            flags: 1 keys only, 2 backwards, 4 count only
-//! position   revision u64 | ordinal u32
-//! ```
-//!
-//! Pure. See the [parent module](super) for the encoding of lengths and numbers.
+//! Pure.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::encodings::{Checked, Flag};
 use super::range::KeyRange;
 use super::{InvalidCommand, check_key};
-use crate::codec::{Malformed, Reader};
+use crate::codec::{Encoding, Reader, Rest, Wire};
 
 /// Maximum entries or events per response, regardless of the requested limit.
 pub const PAGE_LIMIT_MAX: u32 = 10_000;
@@ -28,48 +15,49 @@ pub const PAGE_LIMIT_MAX: u32 = 10_000;
 /// may be larger.
 pub const PAGE_BYTES_MAX: u32 = 1024 * 1024;
 
-const GET: u8 = 1;
-const ENTRY: u8 = 2;
-const LIST: u8 = 3;
-const HISTORY: u8 = 4;
-const EVENTS: u8 = 5;
-const AT_LEAST: u8 = 6;
-const LEASES: u8 = 7;
-const STATE: u8 = 8;
-
 const KEYS_ONLY: u8 = 1;
 const REVERSE: u8 = 2;
 const COUNT_ONLY: u8 = 4;
 
 /// A read-only query.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand, unknown = InvalidCommand::Unknown, check = Self::check_limits)]
 pub enum Query {
     /// Runs a query on any replica that has reached this revision. Sent as a waiting query (a long
     /// poll), it completes once the replica catches up.
+    #[wire(tag = 6)]
     AtLeast {
         /// The minimum revision.
         revision: u64,
         /// The inner query, which must not be `AtLeast` or `Events`.
+        #[wire(with = InnerQuery)]
         query: Box<Self>,
     },
     /// Gets a key's value and metadata at the current or an earlier revision.
+    #[wire(tag = 2, order(revision, key))]
     Entry {
         /// The key.
+        #[wire(with = Rest)]
         key: Bytes,
         /// The revision, or 0 for the current one.
         revision: u64,
     },
     /// Gets changes in order. Sent as a waiting query (a long poll), it completes once a matching
     /// change exists.
+    #[wire(tag = 5)]
     Events(EventQuery),
     /// Gets a key's value.
+    #[wire(tag = 1)]
     Get {
         /// The key.
+        #[wire(with = Rest)]
         key: Bytes,
     },
     /// Gets a key's changes, as far back as the history is retained.
+    #[wire(tag = 4, order(after, limit, key))]
     History {
         /// The key.
+        #[wire(with = Rest)]
         key: Bytes,
         /// Only changes after this revision.
         after: u64,
@@ -77,6 +65,7 @@ pub enum Query {
         limit: u32,
     },
     /// Lists leases.
+    #[wire(tag = 7)]
     Leases {
         /// Only leases with a higher id than this.
         after: u64,
@@ -84,8 +73,10 @@ pub enum Query {
         limit: u32,
     },
     /// Lists a page of keys.
+    #[wire(tag = 3)]
     List(Selection),
     /// Gets the store's size and oldest retained revision.
+    #[wire(tag = 8)]
     State,
 }
 
@@ -110,9 +101,11 @@ pub struct Selection {
 }
 
 /// The parameters of an events query.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand, order(wants_previous, from, limit, bytes_max, range))]
 pub struct EventQuery {
     /// The keys to match.
+    #[wire(with = Checked)]
     pub range: KeyRange,
     /// The position to start at.
     pub from: Position,
@@ -121,11 +114,12 @@ pub struct EventQuery {
     /// The maximum bytes of keys and values, applied like [`Selection::bytes_max`].
     pub bytes_max: u32,
     /// Includes each key's previous entry.
+    #[wire(with = Flag)]
     pub wants_previous: bool,
 }
 
 /// A position in the sequence of all changes.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Wire)]
 pub struct Position {
     /// The revision of the change.
     pub revision: u64,
@@ -146,8 +140,16 @@ impl Selection {
             count_only: false,
         }
     }
+}
 
-    pub(super) fn write(&self, out: &mut BytesMut) {
+impl Wire for Selection {
+    type Error = InvalidCommand;
+
+    fn size(&self) -> usize {
+        17 + self.range.size()
+    }
+
+    fn write(&self, out: &mut BytesMut) {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.put_u8(
             flag(self.keys_only, KEYS_ONLY)
@@ -160,7 +162,7 @@ impl Selection {
         self.range.write(out);
     }
 
-    pub(super) fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
+    fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
         let flags = input.u8()?;
         if flags & !(KEYS_ONLY | REVERSE | COUNT_ONLY) != 0 {
             return Err(InvalidCommand::Unknown);
@@ -172,7 +174,7 @@ impl Selection {
             revision: input.u64()?,
             limit: input.u32()?,
             bytes_max: input.u32()?,
-            range: KeyRange::read(input)?,
+            range: Checked::read(input)?,
         })
     }
 }
@@ -184,11 +186,7 @@ impl Query {
     ///
     /// [`InvalidCommand`]: a key exceeds its limits, or `AtLeast` wraps an unsupported query.
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
-        self.check()?;
-        // Large enough for most queries without reallocating.
-        let mut out = BytesMut::with_capacity(64);
-        self.write(&mut out);
-        Ok(out.freeze())
+        self.check().map(|()| self.to_bytes())
     }
 
     /// Decodes a query. Keys are slices of `bytes`.
@@ -197,43 +195,10 @@ impl Query {
     ///
     /// [`InvalidCommand`]: the input is malformed or exceeds a limit.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
-        let mut input = bytes.clone();
-        let query = match input.u8()? {
-            AT_LEAST => {
-                let revision = input.u64()?;
-                let inner = input;
-                // Check before decoding, to prevent unbounded recursion.
-                if inner.first() == Some(&AT_LEAST) {
-                    return Err(InvalidCommand::Unknown);
-                }
-                let query = Box::new(Self::decode(&inner)?);
-                Self::AtLeast { revision, query }
-            }
-            ENTRY => Self::Entry { revision: input.u64()?, key: input },
-            EVENTS => Self::Events(EventQuery::read(input)?),
-            GET => Self::Get { key: input },
-            HISTORY => Self::History { after: input.u64()?, limit: input.u32()?, key: input },
-            LEASES => {
-                let query = Self::Leases { after: input.u64()?, limit: input.u32()? };
-                input.end()?;
-                query
-            }
-            LIST => {
-                let selection = Selection::read(&mut input)?;
-                input.end()?;
-                Self::List(selection)
-            }
-            STATE => {
-                input.end()?;
-                Self::State
-            }
-            _ => return Err(InvalidCommand::Unknown),
-        };
-        query.check()?;
-        Ok(query)
+        Self::from_bytes(bytes.clone())
     }
 
-    fn check(&self) -> Result<(), InvalidCommand> {
+    fn check_limits(&self) -> Result<(), InvalidCommand> {
         match self {
             Self::AtLeast { query, .. } => {
                 let nests = matches!(**query, Self::AtLeast { .. } | Self::Events(_));
@@ -247,72 +212,6 @@ impl Query {
             Self::Leases { .. } | Self::State => Ok(()),
         }
     }
-
-    fn write(&self, out: &mut BytesMut) {
-        match self {
-            Self::AtLeast { revision, query } => {
-                out.put_u8(AT_LEAST);
-                out.put_u64_le(*revision);
-                query.write(out);
-            }
-            Self::Entry { key, revision } => {
-                out.put_u8(ENTRY);
-                out.put_u64_le(*revision);
-                out.put_slice(key);
-            }
-            Self::Events(events) => {
-                out.put_u8(EVENTS);
-                events.write(out);
-            }
-            Self::Get { key } => {
-                out.put_u8(GET);
-                out.put_slice(key);
-            }
-            Self::History { key, after, limit } => {
-                out.put_u8(HISTORY);
-                out.put_u64_le(*after);
-                out.put_u32_le(*limit);
-                out.put_slice(key);
-            }
-            Self::Leases { after, limit } => {
-                out.put_u8(LEASES);
-                out.put_u64_le(*after);
-                out.put_u32_le(*limit);
-            }
-            Self::List(selection) => {
-                out.put_u8(LIST);
-                selection.write(out);
-            }
-            Self::State => out.put_u8(STATE),
-        }
-    }
-}
-
-impl EventQuery {
-    pub(super) fn write(&self, out: &mut BytesMut) {
-        out.put_u8(u8::from(self.wants_previous));
-        self.from.write(out);
-        out.put_u32_le(self.limit);
-        out.put_u32_le(self.bytes_max);
-        self.range.write(out);
-    }
-
-    pub(super) fn read(mut input: Bytes) -> Result<Self, InvalidCommand> {
-        let wants_previous = match input.u8()? {
-            0 => false,
-            1 => true,
-            _ => return Err(InvalidCommand::Unknown),
-        };
-        let query = Self {
-            wants_previous,
-            from: Position::read(&mut input)?,
-            limit: input.u32()?,
-            bytes_max: input.u32()?,
-            range: KeyRange::read(&mut input)?,
-        };
-        input.end()?;
-        Ok(query)
-    }
 }
 
 impl Position {
@@ -320,13 +219,27 @@ impl Position {
     pub fn after(revision: u64) -> Self {
         Self { revision: revision.saturating_add(1), ordinal: 0 }
     }
+}
 
-    pub(super) fn write(self, out: &mut BytesMut) {
-        out.put_u64_le(self.revision);
-        out.put_u32_le(self.ordinal);
+/// The query within [`Query::AtLeast`].
+struct InnerQuery;
+
+impl Encoding<Box<Query>> for InnerQuery {
+    type Error = InvalidCommand;
+
+    fn size(query: &Box<Query>) -> usize {
+        query.size()
     }
 
-    pub(super) fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self { revision: input.u64()?, ordinal: input.u32()? })
+    fn write(query: &Box<Query>, out: &mut BytesMut) {
+        query.write(out);
+    }
+
+    fn read(input: &mut Bytes) -> Result<Box<Query>, InvalidCommand> {
+        // Another `AtLeast` is refused before it is decoded, to prevent unbounded recursion.
+        if input.starts_with(&[6]) {
+            return Err(InvalidCommand::Unknown);
+        }
+        Query::from_bytes(std::mem::take(input)).map(Box::new)
     }
 }

@@ -5,16 +5,19 @@
 use bytes::{Bytes, BytesMut};
 
 use super::{InvalidCommand, KEY_BYTES_MAX};
-use crate::codec::{Reader, Writer};
+use crate::codec::{Key, Wire};
 
 /// A half-open range of keys in byte order: the start is inclusive, the end exclusive.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand, check = Self::check_bounds)]
 pub struct KeyRange {
     /// The inclusive start; empty means unbounded.
     #[doc(hidden)]
+    #[wire(with = Key)]
     pub start: Bytes,
     /// The exclusive end; empty means unbounded.
     #[doc(hidden)]
+    #[wire(with = Key)]
     pub end: Bytes,
 }
 
@@ -76,20 +79,9 @@ impl KeyRange {
         }
     }
 
-    pub(super) fn write(&self, out: &mut BytesMut) {
-        out.put_key(&self.start);
-        out.put_key(&self.end);
-    }
-
-    pub(super) fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
-        let range = Self { start: input.key()?, end: input.key()? };
-        range.check()?;
-        Ok(range)
-    }
-
     /// Validates the bounds. A bound may be one byte longer than a key, so that every key has a
     /// successor.
-    pub(super) fn check(&self) -> Result<(), InvalidCommand> {
+    fn check_bounds(&self) -> Result<(), InvalidCommand> {
         let is_long = |bound: &Bytes| bound.len() > KEY_BYTES_MAX + 1;
         if is_long(&self.start) || is_long(&self.end) { Err(InvalidCommand::Key) } else { Ok(()) }
     }

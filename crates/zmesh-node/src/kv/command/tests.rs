@@ -5,8 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::response::REASONS;
 use super::*;
+use crate::codec::Row;
+use crate::kv::table::{GetEntries, KEYS_MAX, StoreCommand, StoreQuery};
 
 fn set(key: usize, value: usize) -> Result<Bytes, InvalidCommand> {
     Command::Set { key: vec![b'k'; key].into(), value: vec![b'v'; value].into() }.encode()
@@ -24,7 +25,7 @@ fn limits_hold_on_both_sides() {
     assert_eq!(Query::decode(&Bytes::from_static(&[1])), Err(InvalidCommand::Key));
     assert_eq!(Command::decode(&Bytes::new()), Err(InvalidCommand::Truncated));
     assert_eq!(Command::decode(&Bytes::from_static(&[99])), Err(InvalidCommand::Unknown));
-    let long = Bytes::from_static(&[SET, 255, 255, 255, 255, b'k']);
+    let long = Bytes::from_static(&[1, 255, 255, 255, 255, b'k']);
     assert_eq!(Command::decode(&long), Err(InvalidCommand::Truncated));
 }
 
@@ -53,6 +54,19 @@ fn queries_do_not_nest() {
     assert_eq!(outer.encode(), Err(InvalidCommand::Unknown));
     let nested: Vec<u8> = [&[6, 0, 0, 0, 0, 0, 0, 0, 0][..]; 10_000].concat();
     assert_eq!(Query::decode(&nested.into()), Err(InvalidCommand::Unknown));
+}
+
+#[test]
+fn only_a_complete_entries_query_within_the_limits_is_decoded() {
+    let query = |keys: Vec<Bytes>| GetEntries { as_of: 1, at_least: 2, revision: 3, keys };
+    let valid = query(vec!["a".into(), "bc".into()]);
+    let bytes = valid.to_bytes();
+    assert_eq!(GetEntries::from_bytes(bytes.clone()), Ok(valid));
+    assert!((0..bytes.len()).all(|end| GetEntries::from_bytes(bytes.slice(..end)).is_err()));
+    let (unnamed, too_many) = (query(vec![Bytes::new()]), query(vec!["a".into(); KEYS_MAX + 1]));
+    assert_eq!(unnamed.request(), Err(InvalidCommand::Key));
+    assert_eq!(too_many.request(), Err(InvalidCommand::TooMany));
+    assert!([unnamed, too_many].iter().all(|it| GetEntries::from_bytes(it.to_bytes()).is_err()));
 }
 
 fn bytes(least: usize) -> impl Strategy<Value = Bytes> {
@@ -240,7 +254,7 @@ fn response() -> impl Strategy<Value = Response> {
         (any::<u64>(), prop::collection::vec(lease, 0..3))
             .prop_map(|(revision, leases)| Response::Leases { revision, leases }),
         page().prop_map(Response::Page),
-        prop::sample::select(REASONS.to_vec()).prop_map(Response::Refused),
+        (1..=9_u8).prop_map(|tag| Response::decode(&vec![3, tag].into()).unwrap()),
         any::<[u64; 6]>().prop_map(|[revision, first, keys, bytes, changes, old]| {
             Response::State(State {
                 revision,
@@ -278,6 +292,7 @@ proptest! {
     fn commands_survive_the_round_trip(command in command()) {
         let bytes = command.encode().unwrap();
         prop_assert!(all_cuts_differ(&bytes, &command, |bytes| Command::decode(bytes).ok()));
+        prop_assert!(StoreCommand::read(&bytes, |_| true).is_ok());
         prop_assert_eq!(Command::decode(&bytes), Ok(command));
     }
 
@@ -285,6 +300,7 @@ proptest! {
     fn queries_survive_the_round_trip(query in query()) {
         let bytes = query.encode().unwrap();
         prop_assert!(all_cuts_differ(&bytes, &query, |bytes| Query::decode(bytes).ok()));
+        prop_assert!(StoreQuery::read(&bytes, |_| true).is_ok());
         prop_assert_eq!(Query::decode(&bytes), Ok(query));
     }
 

@@ -8,10 +8,11 @@ use std::io::Write;
 use bytes::Bytes;
 
 use super::{Cut, ExportError};
+use crate::codec::Wire;
 use crate::dump::Writer;
 use crate::dump::line::{Blob, FeedLine, Line, PendingLine, RecordLine};
 use crate::kv::KeyRange;
-use crate::kv::command::outbox::{Entry, Feed, Lane};
+use crate::kv::command::outbox::{Feed, Lane, LaneEntry};
 use crate::kv::outbox::{FEEDS, QUEUES, entry_of, entry_rows};
 use crate::kv::whole::View;
 use crate::log;
@@ -79,9 +80,9 @@ impl<'a> Outbox<'a> {
         mut value: Bytes,
         writer: &mut Writer<W>,
     ) -> Result<(), ExportError> {
-        let entry = Entry::read(&mut value).ok();
+        let entry = LaneEntry::read(&mut value).ok();
         let (Some((_, number)), Some(parcel)) =
-            (entry_of(row), entry.as_ref().and_then(Entry::parcel))
+            (entry_of(row), entry.as_ref().and_then(LaneEntry::parcel))
         else {
             return Ok(());
         };

@@ -9,7 +9,7 @@ use zmesh_protocol::access::Ranges;
 
 use super::KvMachine;
 use super::version::Version;
-use crate::kv::command::outbox::{Backlog, Entry, Lane};
+use crate::kv::command::outbox::{Backlog, Lane, LaneEntry};
 use crate::kv::outbox::{entry_of, entry_rows, number};
 
 /// The bytes of records that may be on their way to the log without counting against a quota, so
@@ -40,11 +40,11 @@ impl Backlogs {
         let Some((lane, _)) = entry_of(name) else { return };
         let size = self.0.entry(lane.clone()).or_default();
         if let Some(row) = before {
-            size.count -= Entry::count(row.value());
+            size.count -= LaneEntry::count(row.value());
             size.bytes -= row.cost();
         }
         if let Some(row) = after {
-            size.count += Entry::count(row.value());
+            size.count += LaneEntry::count(row.value());
             size.bytes += row.cost();
             size.revision = size.revision.max(row.revision);
         }

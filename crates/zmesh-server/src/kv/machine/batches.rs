@@ -20,8 +20,8 @@ use super::redis::restricted::exceed_quota;
 use super::redis::scripts::{Mode, Scripting};
 use super::redis::{REPLIES_BYTES, REPLIES_BYTES_MAX, commands};
 use super::{KvMachine, redis};
-use crate::codec::Malformed;
-use crate::kv::command::{LogTime, Response};
+use crate::codec::{Malformed, Wire};
+use crate::kv::command::{InvalidCommand, LogTime, Response};
 use crate::kv::layout::mixed;
 use crate::replica::Effects;
 use crate::restriction::Restriction;
@@ -31,16 +31,14 @@ impl KvMachine {
     pub(super) fn apply_batch(
         &mut self,
         revision: u64,
-        bytes: &Bytes,
+        batch: Result<Batch, Malformed>,
         mut scripting: Scripting,
         effects: &mut Effects,
-    ) -> Bytes {
+    ) -> Result<Bytes, Response> {
         let moment = Moment::new(self.time, None);
-        let Some(mut batch) = decode(bytes, &moment) else {
-            // An empty commit still drops old history, as it does in earlier releases.
-            self.commit_draft(revision, Drafted::default());
-            return Response::Refused(Malformed.into()).encode();
-        };
+        // An empty commit still drops old history, as it does in earlier releases.
+        let mut batch = admit(batch, &moment)
+            .inspect_err(|_| self.commit_draft(revision, Drafted::default()))?;
         let defers_reads = self.features().has(Feature::ExtendedRedis);
         let count = if defers_reads { replicated(&batch) } else { batch.commands.len() };
         let reads = batch.commands.split_off(count);
@@ -49,35 +47,36 @@ impl KvMachine {
         let response = outcome.encode();
         if scripting.is_stale {
             effects.reject_as_stale();
-            return response;
+            return Ok(response);
         }
         self.commit_draft(revision, drafted);
         let is_complete = outcome.end == End::Done && outcome.replies.len() == count;
         let is_wanted = effects.is_awaited() && !reads.is_empty();
         if !(is_wanted && is_complete) || response.len() > REPLIES_BYTES {
-            return response;
+            return Ok(response);
         }
         // With the same seed, a missing collection would get the id of one that was just created.
         let reads = Batch { seed: mixed(!batch.seed), commands: reads, ..batch };
         let longer = self.with_reads(outcome, reads, &moment).encode();
         if longer.len() > REPLIES_BYTES_MAX {
-            return response;
+            return Ok(response);
         }
         effects.cache_response(response);
-        longer
+        Ok(longer)
     }
 
     /// Runs a batch as a query, and returns the response.
     pub(super) fn answer_batch(
         &self,
-        bytes: &Bytes,
+        batch: Bytes,
         restriction: Option<&Restriction>,
         moment: &Moment,
-    ) -> Bytes {
-        let Some(mut batch) = decode(bytes, moment) else {
-            return Response::Refused(Malformed.into()).encode();
-        };
-        self.run_batch(&mut batch, restriction, moment, false, &mut Scripting::default()).1.encode()
+    ) -> Result<Bytes, Response> {
+        let mut batch = admit(Batch::from_bytes(batch), moment)?;
+        Ok(self
+            .run_batch(&mut batch, restriction, moment, false, &mut Scripting::default())
+            .1
+            .encode())
     }
 
     /// Runs a batch, and returns the changes and the outcome. A quota may shorten the batch.
@@ -122,9 +121,11 @@ impl KvMachine {
     }
 }
 
-fn decode(bytes: &Bytes, moment: &Moment) -> Option<Batch> {
+/// Refuses a batch that is malformed, or that names a database while the store has only one.
+fn admit(batch: Result<Batch, Malformed>, moment: &Moment) -> Result<Batch, Response> {
     let has_databases = moment.features().has(Feature::ExtendedRedis);
-    Batch::decode(bytes.clone()).ok().filter(|it| it.database.is_none() || has_databases)
+    let batch = batch.ok().filter(|it| it.database.is_none() || has_databases);
+    batch.ok_or(Response::Refused(InvalidCommand::Truncated))
 }
 
 /// How many commands every replica runs. That includes the first, because a port sends a read as a

@@ -16,7 +16,7 @@ use super::outbox::Stamp;
 use super::store::NewValue;
 use super::version::Version;
 use super::view::View;
-use crate::kv::command::outbox::{FEEDS_MAX, Feed, Item, Lane, OUTPUTS_MAX};
+use crate::kv::command::outbox::{FEEDS_MAX, Feed, Lane, LaneItem, OUTPUTS_MAX};
 use crate::kv::command::{Failure, KeyRange, Kind};
 use crate::kv::layout::{Header, Row, header_row};
 use crate::kv::mirror::is_of_system;
@@ -172,7 +172,7 @@ impl KvMachine {
 
 impl Change<'_> {
     /// The entry for a feed. Only a collection without a name, from an earlier release, has none.
-    fn item(&self, feed: &Feed) -> Option<Item> {
+    fn item(&self, feed: &Feed) -> Option<LaneItem> {
         let revision = self.revision.to_string();
         let pairs = [("zmesh-change", self.kind), ("zmesh-revision", revision.as_str())];
         let headers = Headers::from_pairs(pairs).ok()?;
@@ -190,7 +190,7 @@ impl Change<'_> {
             Some(Content::String(value)) => describe(&mut record, Kind::String, value.len())?,
             Some(Content::Collection(header)) => describe(&mut record, header.kind, header.length)?,
         }
-        Parcel::new(feed.topic.clone().into(), true, &[record]).ok().map(Item::Change)
+        Parcel::new(feed.topic.clone().into(), true, &[record]).ok().map(LaneItem::Change)
     }
 }
 

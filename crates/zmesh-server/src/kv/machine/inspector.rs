@@ -12,14 +12,14 @@ use bytes::Bytes;
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage, Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
 
-use super::redis::batch::{BATCH, SCRIPTED};
+use super::redis::batch::Batch;
 use super::restricted::DENIED;
+use crate::codec::{Feature, Row, Wire};
 use crate::kv::command::edit::{Edit, Step};
-use crate::kv::command::extension::ExtendedCommand;
-use crate::kv::command::outbox::OutboxCommand;
-use crate::kv::command::policy::PolicyCommand;
-use crate::kv::command::{Command, Failure, KeyRange, Operation, Response, is_internal};
+use crate::kv::command::outbox::Output;
+use crate::kv::command::{Failure, KeyRange, Operation, Response, is_internal};
 use crate::kv::mirror::MARKS;
+use crate::kv::table::{AddFeed, ChangePolicy, CheckFeed, ClearKey, SetKey, StoreCommand};
 use crate::replica::{Checked, Inspection, Inspector};
 use crate::restriction::{self, Allowance, Restriction};
 
@@ -36,7 +36,9 @@ struct Check<'a, 'r> {
 impl Inspector for StoreInspector {
     fn command(&self, inspection: &mut Inspection<'_>, command: &Bytes) -> Checked {
         // The audit topic is protected even while the policy is not enforced.
-        if inspection.rights().is_unrestricted() && !OutboxCommand::is_one(command) {
+        if inspection.rights().is_unrestricted()
+            && StoreCommand::feature(command) != Some(Feature::Outbox)
+        {
             return Ok(None);
         }
         let mut check = Check { inspection, restriction: None };
@@ -51,7 +53,7 @@ impl Inspector for StoreInspector {
     }
 
     fn reserved(&self, command: &[u8]) -> Option<&'static str> {
-        PolicyCommand::is_one(Restriction::skip(command)).then_some("the access policy")
+        ChangePolicy::matches(Restriction::skip(command)).then_some("the access policy")
     }
 
     fn review(&self, inspection: &Inspection<'_>, response: &Bytes) -> Result<(), Denied> {
@@ -76,85 +78,75 @@ impl Inspector for StoreInspector {
 
 impl Check<'_, '_> {
     fn command(&mut self, bytes: &Bytes) -> Checked {
-        let checked = if matches!(bytes.first(), Some(&(BATCH | SCRIPTED))) {
-            return self.batch(bytes, true);
-        } else if ExtendedCommand::is_one(bytes) {
-            ExtendedCommand::decode(bytes).map(|command| self.extended(&command))
-        } else if OutboxCommand::is_one(bytes) {
-            OutboxCommand::decode(bytes).map(|command| self.outbox(&command))
-        } else {
-            Command::decode(bytes).map(|command| self.native(command))
+        use StoreCommand as C;
+        let Ok(command) = StoreCommand::read(bytes, |_| true) else {
+            return self.unknown(Write).map(|()| None);
         };
-        checked.unwrap_or_else(|_| self.unknown(Write)).map(|()| None)
-    }
+        let checked = match command {
+            C::ClearKey(ClearKey { key }) | C::SetKey(SetKey { key, .. }) => self.write(&key),
+            C::Transact(it) => self.edit(&it.transaction.into()),
+            C::ApplyEdit(it) => self.edit(&it.edit),
 
-    fn native(&mut self, command: Command) -> Result<(), Denied> {
-        match command {
-            Command::Clear { key } | Command::Set { key, .. } => self.write(&key),
-            Command::Compact { .. } => self.administrator(Write, "the history"),
-            Command::Expire { .. } => self.administrator(Write, "the expiry of leases"),
-            Command::Grant { .. } => {
+            C::GrantLease(_) => {
                 self.restrict();
                 self.inspection.require_some(Write, b"", b"")
             }
             // Not charged, so that an exhausted rate does not cost the caller its locks.
-            Command::Keep { .. } | Command::Revoke { .. } => {
+            C::KeepLease(_) | C::RevokeLease(_) => {
                 self.restrict_writes();
                 Ok(())
             }
-            Command::Limits(_) => self.administrator(Write, "the store's limits"),
-            Command::Transaction(transaction) => self.edit(&transaction.into()),
-        }
-    }
+            C::ExpireLease(_) => self.administrator(Write, "the expiry of leases"),
 
-    fn extended(&mut self, command: &ExtendedCommand) -> Result<(), Denied> {
-        match command {
-            ExtendedCommand::Ceiling(_) | ExtendedCommand::Eviction(_) => {
+            C::CompactHistory(_) => self.administrator(Write, "the history"),
+            C::SetCeiling(_) | C::SetEviction(_) | C::SetLimits(_) => {
                 self.administrator(Write, "the store's limits")
             }
-            ExtendedCommand::Edit(edit) => self.edit(edit),
             // A pin holds all keys in memory, and may displace that of a backup.
-            ExtendedCommand::Pin { .. } | ExtendedCommand::Unpin { .. } => {
-                self.inspection.require_all(Read, b"", b"")
-            }
-        }
-    }
+            C::PinState(_) | C::UnpinState(_) => self.inspection.require_all(Read, b"", b""),
 
-    fn outbox(&mut self, command: &OutboxCommand) -> Result<(), Denied> {
-        match command {
-            OutboxCommand::Transact { edit, outputs, .. } => {
-                self.edit(edit)?;
-                if outputs.iter().any(|output| !output.parcels.is_empty()) {
-                    self.limit_all();
-                }
-                for output in outputs {
-                    let appended = output.parcels.iter().map(|it| (Append, &it.topic));
-                    let consumed = output.jobs.iter().map(|it| (Consume, &it.group.topic));
-                    for (verb, topic) in appended.chain(consumed) {
-                        self.inspection.require(verb, topic)?;
-                    }
-                }
-                Ok(())
+            C::RunBatch(it) => return self.batch(Batch::from_bytes(it.batch), true, Batch::encode),
+            C::RunScripted(it) => {
+                return self.batch(Batch::decode(it.command), true, Batch::encode_scripted);
             }
-            OutboxCommand::CheckFeed { feed } | OutboxCommand::CreateFeed { feed, .. } => {
-                self.range(Read, &KeyRange::prefix(feed.prefix.clone()))?;
+
+            C::TransactOutbox(it) => self.edit(&it.edit).and_then(|()| self.outputs(&it.outputs)),
+            C::AddFeed(AddFeed { feed, .. }) | C::CheckFeed(CheckFeed { feed }) => {
+                self.range(Read, &KeyRange::prefix(feed.prefix))?;
                 self.inspection.require(Append, feed.topic.as_bytes())
             }
-            OutboxCommand::DeleteFeed { .. } => {
+            C::DeleteFeed(_) => {
                 self.restrict_feeds();
                 self.inspection.require_some(Append, b"", b"")
             }
-            OutboxCommand::Discard { topic, .. } => self.inspection.require(Manage, topic),
-            OutboxCommand::Restore { parcel, .. } => {
-                self.inspection.require(Append, &parcel.topic)?;
+            C::DiscardRecords(it) => self.inspection.require(Manage, &it.topic),
+            C::RestoreParcel(it) => {
+                self.inspection.require(Append, &it.parcel.topic)?;
                 self.administrator(Write, "the outbox")
             }
-            OutboxCommand::Block { .. }
-            | OutboxCommand::Confirm { .. }
-            | OutboxCommand::CopyKeys { .. }
-            | OutboxCommand::Forget { .. }
-            | OutboxCommand::Processed { .. } => self.administrator(Write, "the outbox"),
+            C::AddProcessed(_)
+            | C::BlockLane(_)
+            | C::ConfirmEntries(_)
+            | C::CopyKeys(_)
+            | C::ForgetGroup(_) => self.administrator(Write, "the outbox"),
+
+            C::ChangePolicy(_) | C::RestrictedCommand(_) | C::RunPrepared(_) => self.unknown(Write),
+        };
+        checked.map(|()| None)
+    }
+
+    fn outputs(&mut self, outputs: &[Output]) -> Result<(), Denied> {
+        if outputs.iter().any(|output| !output.parcels.is_empty()) {
+            self.limit_all();
         }
+        for output in outputs {
+            let appended = output.parcels.iter().map(|it| (Append, &it.topic));
+            let consumed = output.jobs.iter().map(|it| (Consume, &it.group.topic));
+            for (verb, topic) in appended.chain(consumed) {
+                self.inspection.require(verb, topic)?;
+            }
+        }
+        Ok(())
     }
 
     fn edit(&mut self, edit: &Edit) -> Result<(), Denied> {

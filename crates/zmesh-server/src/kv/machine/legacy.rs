@@ -16,14 +16,31 @@ use super::keyspace::{Keyspace, Object};
 use super::leases::{Leases, Terms};
 use super::moment::Moment;
 use super::view::Found;
-use crate::kv::command::{Command, KEY_BYTES_MAX, KeyRange};
+use crate::codec::Row;
+use crate::kv::command::replies::Done;
+use crate::kv::command::{KEY_BYTES_MAX, KeyRange, Response};
 use crate::kv::layout::{EXPIRIES, HEADERS, header_row, is_inner};
+use crate::kv::table::ExpireLease;
 use crate::replica::{Alarm, Effects};
 
 /// The prefix of the strings that the first tick renames.
 const SHADOWED: &[u8] = b"_shadowed/";
 
 impl KvMachine {
+    /// Applies the command of a lease's alarm.
+    pub(super) fn expire_lease(
+        &mut self,
+        revision: u64,
+        command: &ExpireLease,
+        effects: &mut Effects,
+    ) -> Result<Done, Response> {
+        let terms = self.leases.open.get(&command.lease);
+        if terms.is_some_and(|terms| terms.kept == command.kept) {
+            self.end_lease(revision, command.lease, effects)?;
+        }
+        Ok(self.done())
+    }
+
     /// Commits changes that were made to rows rather than keys. Overwriting or deleting a string
     /// also removes its expiry.
     pub(super) fn commit_rows(&mut self, revision: u64, mut changes: Changes, effects: &Effects) {
@@ -86,11 +103,6 @@ impl Keyspace<'_> {
 }
 
 impl Leases {
-    /// Whether the lease exists and has not been renewed since `kept`.
-    pub(super) fn is_expired(&self, lease: u64, kept: u64) -> bool {
-        self.open.get(&lease).is_some_and(|terms| terms.kept == kept)
-    }
-
     pub(super) fn alarms(&self) -> Vec<Alarm> {
         let untimed = self.open.iter().filter(|(_, terms)| terms.deadline == 0);
         untimed.map(|(id, terms)| terms.alarm(*id)).collect()
@@ -99,7 +111,7 @@ impl Leases {
 
 impl Terms {
     pub(super) fn alarm(self, lease: u64) -> Alarm {
-        let command = Command::Expire { lease, kept: self.kept }.encode();
+        let command = ExpireLease { lease, kept: self.kept }.request();
         let command = command.expect("an expiry command is always valid");
         Alarm { id: lease, after: self.ttl, command }
     }

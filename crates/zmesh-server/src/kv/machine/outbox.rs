@@ -6,7 +6,7 @@
 //! Pure. Invariant: an entry is removed only by a confirmation or by an operator, and neither needs
 //! free space.
 
-mod processed;
+pub(super) mod processed;
 
 use bytes::Bytes;
 
@@ -15,15 +15,18 @@ use super::draft::{Access, Draft};
 use super::moment::Moment;
 use super::restricted::denied;
 use super::{KvMachine, failed};
-use crate::kv::command::edit::Edit;
+use crate::codec::Wire;
 use crate::kv::command::outbox::{
-    Entry, Item, Lane, OutboxCommand, OutboxQuery, OutboxResponse, Output,
+    Feed, GroupId, Lane, LaneEntry, LaneItem, LanePage, OutboxResponse, Output, Transacted,
 };
 use crate::kv::command::{Failure, KeyRange, LogTime, Response};
 use crate::kv::outbox::{
-    BLOCKED, RESTORED, SOURCE, encode_entry, entry_of, entry_row, entry_rows, lane_row, number,
+    BLOCKED, RESTORED, SOURCE, entry_of, entry_row, entry_rows, lane_row, number,
 };
-use crate::log::relayed::{Parcel, Run, sequence};
+use crate::kv::table::{
+    AddFeed, AddProcessed, BlockLane, ConfirmEntries, DiscardRecords, RestoreParcel, TransactOutbox,
+};
+use crate::log::relayed::{Run, sequence};
 use crate::mutant::store_forgets_processed;
 use crate::replica::Effects;
 
@@ -32,6 +35,8 @@ const ENTRIES_MAX: usize = 1_024;
 /// Maximum records and bytes that a query returns, unless its first entry is larger.
 const RECORDS_MAX: u64 = 16_384;
 const BYTES_MAX: usize = 1 << 20;
+
+type Maintained = Result<OutboxResponse, Response>;
 
 /// What a transaction adds to the outbox.
 #[derive(Clone, Copy, Debug)]
@@ -47,12 +52,12 @@ impl Outputs<'_> {
         let Output { parcels, jobs } = &self.branches[usize::from(!is_met)];
         for (ordinal, parcel) in (0..).zip(parcels) {
             draft.adopt_source(self.source);
-            draft.enqueue(stamp, ordinal, Item::Records(parcel.clone()));
+            draft.enqueue(stamp, ordinal, LaneItem::Records(parcel.clone()));
         }
         for (ordinal, job) in (0..).zip(jobs) {
             let run = Run { epoch: job.epoch, offsets: job.offset..job.offset.saturating_add(1) };
             processed::insert(draft, &job.group, &run);
-            draft.enqueue(stamp, ordinal, Item::Ack(job.clone()));
+            draft.enqueue(stamp, ordinal, LaneItem::Ack(job.clone()));
         }
         if parcels.is_empty() { Priority::Consumer } else { Priority::Ordinary }
     }
@@ -71,13 +76,15 @@ impl Stamp {
     }
 
     /// The row and value of an entry.
-    pub(super) fn entry(self, ordinal: u64, item: Item) -> (Bytes, Bytes) {
+    pub(super) fn entry(self, ordinal: u64, item: LaneItem) -> (Bytes, Bytes) {
         let lane = match &item {
-            Item::Records(parcel) | Item::Change(parcel) => Lane::records(parcel.topic.clone()),
-            Item::Ack(job) => Lane { topic: job.group.topic.clone(), is_acks: true },
+            LaneItem::Records(parcel) | LaneItem::Change(parcel) => {
+                Lane::records(parcel.topic.clone())
+            }
+            LaneItem::Ack(job) => Lane { topic: job.group.topic.clone(), is_acks: true },
         };
         let row = entry_row(&lane, sequence(self.revision, ordinal));
-        (row, encode_entry(&Entry { time: self.time, item }))
+        (row, LaneEntry { time: self.time, item }.to_bytes())
     }
 }
 
@@ -89,7 +96,7 @@ impl Draft<'_> {
         }
     }
 
-    pub(super) fn enqueue(&mut self, stamp: Stamp, ordinal: u64, item: Item) {
+    pub(super) fn enqueue(&mut self, stamp: Stamp, ordinal: u64, item: LaneItem) {
         let (row, value) = stamp.entry(ordinal, item);
         self.put(row, value);
     }
@@ -99,7 +106,7 @@ impl Draft<'_> {
         let end = entry_row(lane, through.saturating_add(1));
         let (store, mut records) = (self.store, 0);
         for row in store.range(&KeyRange::between(entry_row(lane, 0), end)).take(ENTRIES_MAX) {
-            records += Entry::count(row.value());
+            records += LaneEntry::count(row.value());
             self.change(Bytes::copy_from_slice(row.key()), None);
         }
         if records > 0 {
@@ -110,114 +117,137 @@ impl Draft<'_> {
 }
 
 impl KvMachine {
-    pub(super) fn change_outbox(
-        &mut self,
-        revision: u64,
-        command: OutboxCommand,
-        effects: &Effects,
-    ) -> Bytes {
-        let (stamp, moment) = (Stamp::new(revision, self.time), Moment::new(self.time, None));
-        let mut draft = Draft::new(&self.store, &self.index, self.features(), Access::Upkeep);
-        let removed = match command {
-            OutboxCommand::Transact { source, checked, edit, outputs } => {
-                let outputs = Outputs { source, branches: &outputs };
-                let response = self.transact_once(revision, checked, &edit, outputs, effects);
-                return response.map_or_else(|failure| failure.encode(), OutboxResponse::encode);
-            }
-            OutboxCommand::CheckFeed { feed } => draft.check_feed(&feed).map(|_| 0),
-            OutboxCommand::CreateFeed { source, feed } => draft.create_feed(source, &feed),
-            OutboxCommand::DeleteFeed { name } if !self.may_delete_feed(&name) => {
-                return denied(Failure::FeedExists).encode();
-            }
-            OutboxCommand::DeleteFeed { name } => Ok(draft.delete_feed(&name)),
-            OutboxCommand::CopyKeys { topic } => {
-                draft.copy_keys(self.view(&moment), stamp, &topic);
-                Ok(0)
-            }
-            OutboxCommand::Confirm { lane, through, settled } => {
-                for (group, runs) in &settled {
-                    // A deposed relay must not bring back a part of what was forgotten.
-                    if processed::is_known(&draft, group) {
-                        runs.iter().for_each(|run| processed::insert(&mut draft, group, run));
-                    }
-                    if store_forgets_processed::is_planted() {
-                        processed::forget(&mut draft, group, revision);
-                    }
-                }
-                Ok(draft.dequeue(&lane, through))
-            }
-            OutboxCommand::Forget { group } => Ok(processed::forget(&mut draft, &group, revision)),
-            OutboxCommand::Processed { group, runs } => {
-                runs.iter().for_each(|run| processed::insert(&mut draft, &group, run));
-                Ok(0)
-            }
-            OutboxCommand::Block { lane, reason } => {
-                if self.index.backlogs.has(&lane) {
-                    draft.put(lane_row(BLOCKED, &lane).freeze(), reason.into());
-                }
-                Ok(0)
-            }
-            OutboxCommand::Discard { topic, revision } => {
-                Ok(draft.dequeue(&Lane::records(topic), sequence(revision, u64::MAX)))
-            }
-            OutboxCommand::Restore { source, origin, sequence, parcel } => {
-                restore(&mut draft, stamp, source, origin, sequence, parcel);
-                Ok(0)
-            }
-        };
-        let drafted = draft.finish();
-        self.commit_draft(revision, drafted);
-        removed.map_or_else(|it| failed(it).encode(), |it| OutboxResponse::Removed(it).encode())
+    pub(super) fn add_feed(&mut self, revision: u64, command: &AddFeed) -> Maintained {
+        self.maintain(revision, |_, draft| draft.create_feed(command.source, &command.feed))
     }
 
-    pub(super) fn answer_outbox(&self, query: &OutboxQuery) -> OutboxResponse {
-        match query {
-            OutboxQuery::Backlogs { after } => OutboxResponse::Backlogs {
-                revision: self.revision(),
-                backlogs: self.backlogs(*after),
-            },
-            OutboxQuery::Entries { lane, after } => OutboxResponse::Entries {
-                source: self.source(),
-                is_copying: !lane.is_acks && self.index.feeds.copying(&lane.topic).is_some(),
-                reason: self.blocked(lane).unwrap_or_default(),
-                entries: self.entries(lane, *after),
-            },
-            OutboxQuery::Feeds => OutboxResponse::Feeds(self.index.feeds.list()),
-            OutboxQuery::Groups => OutboxResponse::Groups(processed::groups(&self.store)),
+    pub(super) fn check_feed(&mut self, revision: u64, feed: &Feed) -> Maintained {
+        self.maintain(revision, |_, draft| draft.check_feed(feed).map(|_| 0))
+    }
+
+    pub(super) fn delete_feed(&mut self, revision: u64, name: &[u8]) -> Maintained {
+        if !self.may_delete_feed(name) {
+            return Err(denied(Failure::FeedExists));
+        }
+        self.maintain(revision, |_, draft| Ok(draft.delete_feed(name)))
+    }
+
+    pub(super) fn copy_keys(&mut self, revision: u64, topic: &[u8]) -> Maintained {
+        let (stamp, moment) = (Stamp::new(revision, self.time), Moment::new(self.time, None));
+        self.maintain(revision, |machine, draft| {
+            draft.copy_keys(machine.view(&moment), stamp, topic);
+            Ok(0)
+        })
+    }
+
+    pub(super) fn confirm(&mut self, revision: u64, command: &ConfirmEntries) -> Maintained {
+        self.maintain(revision, |_, draft| {
+            for (group, runs) in &command.settled {
+                // A deposed relay must not bring back a part of what was forgotten.
+                if processed::is_known(draft, group) {
+                    runs.iter().for_each(|run| processed::insert(draft, group, run));
+                }
+                if store_forgets_processed::is_planted() {
+                    processed::forget(draft, group, revision);
+                }
+            }
+            Ok(draft.dequeue(&command.lane, command.through))
+        })
+    }
+
+    pub(super) fn block(&mut self, revision: u64, command: BlockLane) -> Maintained {
+        self.maintain(revision, |machine, draft| {
+            if machine.index.backlogs.has(&command.lane) {
+                draft.put(lane_row(BLOCKED, &command.lane).freeze(), command.reason.into());
+            }
+            Ok(0)
+        })
+    }
+
+    pub(super) fn forget(&mut self, revision: u64, group: &GroupId) -> Maintained {
+        self.maintain(revision, |_, draft| Ok(processed::forget(draft, group, revision)))
+    }
+
+    pub(super) fn discard(&mut self, revision: u64, command: DiscardRecords) -> Maintained {
+        let (lane, through) = (Lane::records(command.topic), sequence(command.revision, u64::MAX));
+        self.maintain(revision, |_, draft| Ok(draft.dequeue(&lane, through)))
+    }
+
+    pub(super) fn restore_parcel(&mut self, revision: u64, command: RestoreParcel) -> Maintained {
+        let RestoreParcel { source, origin, sequence, parcel } = command;
+        let stamp = Stamp::new(revision, self.time);
+        let row = Bytes::from([RESTORED, &origin.to_be_bytes(), &parcel.topic[..]].concat());
+        self.maintain(revision, |_, draft| {
+            let last = draft.get(&row).and_then(|it| it.try_into().ok()).map(u128::from_le_bytes);
+            if last.is_none_or(|last| sequence > last) {
+                draft.put(row, sequence.to_bytes());
+                draft.adopt_source(source);
+                draft.enqueue(stamp, 0, LaneItem::Records(parcel));
+            }
+            Ok(0)
+        })
+    }
+
+    pub(super) fn add_processed(&mut self, revision: u64, command: &AddProcessed) -> Maintained {
+        self.maintain(revision, |_, draft| {
+            command.runs.iter().for_each(|run| processed::insert(draft, &command.group, run));
+            Ok(0)
+        })
+    }
+
+    pub(super) fn read_lane(&self, lane: &Lane, after: u128) -> LanePage {
+        LanePage {
+            source: self.source(),
+            is_copying: !lane.is_acks && self.index.feeds.copying(&lane.topic).is_some(),
+            reason: self.blocked(lane).unwrap_or_default(),
+            entries: self.entries(lane, after),
         }
     }
 
-    /// Runs a transaction, unless one of its jobs was processed before.
-    fn transact_once(
+    /// Commits a change that needs no free space, and that returns how much it has removed.
+    fn maintain(
         &mut self,
         revision: u64,
-        checked: u64,
-        edit: &Edit,
-        outputs: Outputs<'_>,
+        change: impl FnOnce(&Self, &mut Draft<'_>) -> Result<u64, Failure>,
+    ) -> Maintained {
+        let mut draft = Draft::new(&self.store, &self.index, self.features(), Access::Upkeep);
+        let removed = change(self, &mut draft);
+        let drafted = draft.finish();
+        self.commit_draft(revision, drafted);
+        Ok(OutboxResponse { removed: removed.map_err(failed)? })
+    }
+
+    /// Runs a transaction, unless one of its jobs was processed before.
+    pub(super) fn transact_once(
+        &mut self,
+        revision: u64,
+        command: &TransactOutbox,
         effects: &Effects,
-    ) -> Result<OutboxResponse, Response> {
+    ) -> Result<Transacted, Response> {
+        let TransactOutbox { source, checked, ref edit, ref outputs } = *command;
+        let outputs = Outputs { source, branches: outputs };
         let jobs = (0..).zip(outputs.branches.iter().flat_map(|output| &output.jobs));
         if !jobs.clone().all(|(_, job)| processed::is_checked(&self.store, &job.group, checked)) {
-            return Ok(OutboxResponse::Unchecked { revision: self.revision() });
+            return Ok(Transacted::Unchecked { revision: self.revision() });
         }
         let repeated =
             Vec::from_iter(jobs.filter(|(_, job)| processed::contains(&self.store, job)));
         if repeated.is_empty() {
-            let settled = self.transact_with(revision, edit, Some(outputs), effects)?;
-            return Ok(OutboxResponse::Committed { source: self.source(), settled });
+            let settled = self.transact(revision, edit, Some(outputs), effects)?;
+            return Ok(Transacted::Committed { source: self.source(), settled });
         }
         // A recovery of the log may have lost the first acknowledgement.
         let (stamp, moment) = (Stamp::new(revision, self.time), Moment::new(self.time, None));
         let mut keys = self.keyspace(&moment, Access::Native);
         for (position, job) in &repeated {
-            keys.draft.enqueue(stamp, u64::from(*position), Item::Ack((*job).clone()));
+            keys.draft.enqueue(stamp, u64::from(*position), LaneItem::Ack((*job).clone()));
         }
         if keys.make_fit(0, Priority::Consumer) {
             let drafted = keys.draft.finish();
             self.commit_draft(revision, drafted);
         }
         let positions = repeated.into_iter().map(|(position, _)| position).collect();
-        Ok(OutboxResponse::Processed { revision: self.revision(), positions })
+        Ok(Transacted::Processed { revision: self.revision(), positions })
     }
 
     fn source(&self) -> u64 {
@@ -231,38 +261,19 @@ impl KvMachine {
         Some(String::from_utf8_lossy(reason).into_owned())
     }
 
-    fn entries(&self, lane: &Lane, after: u128) -> Vec<(u128, Entry)> {
+    fn entries(&self, lane: &Lane, after: u128) -> Vec<(u128, LaneEntry)> {
         let (mut entries, mut records, mut bytes) = (Vec::new(), 0, 0);
         for row in self.store.range(&entry_rows(lane, after)) {
-            records += Entry::count(row.value());
+            records += LaneEntry::count(row.value());
             bytes += row.value().len();
             let is_full =
                 entries.len() == ENTRIES_MAX || records > RECORDS_MAX || bytes > BYTES_MAX;
             if is_full && !entries.is_empty() {
                 break;
             }
-            let entry = Entry::read(&mut Bytes::copy_from_slice(row.value())).ok();
+            let entry = LaneEntry::read(&mut Bytes::copy_from_slice(row.value())).ok();
             entries.extend(entry_of(row.key()).map(|(_, sequence)| sequence).zip(entry));
         }
         entries
-    }
-}
-
-/// Adds a parcel of a dump, unless an earlier restore has added it. `origin` is the store that it
-/// comes from, and `sequence` its number there.
-fn restore(
-    draft: &mut Draft<'_>,
-    stamp: Stamp,
-    source: u64,
-    origin: u64,
-    sequence: u128,
-    parcel: Parcel,
-) {
-    let row = Bytes::from([RESTORED, &origin.to_be_bytes(), &parcel.topic[..]].concat());
-    let last = draft.get(&row).and_then(|value| value.try_into().ok()).map(u128::from_le_bytes);
-    if last.is_none_or(|last| sequence > last) {
-        draft.put(row, Bytes::copy_from_slice(&sequence.to_le_bytes()));
-        draft.adopt_source(source);
-        draft.enqueue(stamp, 0, Item::Records(parcel));
     }
 }

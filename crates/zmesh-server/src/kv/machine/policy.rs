@@ -6,10 +6,9 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use zmesh_protocol::access::Rejected;
 
 use super::KvMachine;
-use crate::kv::command::Response;
 use crate::kv::command::policy::{PolicyCommand, PolicyTable};
 use crate::replica::InvalidSnapshot;
 
@@ -26,15 +25,11 @@ impl KvMachine {
         Self { policy_observer: Observer(Some(Arc::new(observer))), ..self }
     }
 
-    pub(super) fn change_policy(&mut self, command: &[u8]) -> Bytes {
-        let command = match PolicyCommand::decode(command) {
-            Ok(command) => command,
-            Err(reason) => return Response::Refused(reason).encode(),
-        };
+    pub(super) fn change_policy(&mut self, command: PolicyCommand) -> Result<u64, Rejected> {
         let time = self.time.to_wall(self.time.now);
-        let response = Arc::make_mut(&mut self.policy).apply(command, time);
+        let revision = Arc::make_mut(&mut self.policy).apply(command, time);
         self.report_policy();
-        response
+        revision
     }
 
     pub(super) fn report_policy(&self) {

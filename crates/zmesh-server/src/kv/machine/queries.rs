@@ -1,100 +1,121 @@
-//! Answers the store's queries.
+//! Answers each query of the [table](crate::kv::table).
 //!
 //! Pure.
 
-mod entries;
-
 use bytes::Bytes;
-use zmesh_base::feature::Feature;
 
-use super::super::command::entries::EntriesQuery;
-use super::super::command::extension::ExtendedQuery;
-use super::super::command::outbox::OutboxQuery;
-use super::super::command::policy::POLICY_QUERY;
-use super::super::command::{
-    Annotated, Annotation, Failure, InvalidCommand, LogTime, PAGE_LIMIT_MAX, Query, Response,
-    State, Usage,
-};
 use super::events::Lens;
 use super::moment::Moment;
-use super::redis::batch::BATCH;
-use super::restricted::{filter_outbox, listed, notified};
+use super::outbox::processed;
+use super::pages::ENTRY_BYTES;
+use super::restricted::{listed, notified, shows_feed};
 use super::view::View;
 use super::{KvMachine, capacity, failed};
+use crate::codec::{Encoding, Feature, Row};
+use crate::kv::command::outbox::{BacklogList, Feed};
+use crate::kv::command::replies::{LeaseList, Lookup};
+use crate::kv::command::{
+    Annotation, Annotations, Failure, InvalidCommand, LogTime, PAGE_BYTES_MAX, PAGE_LIMIT_MAX,
+    Page, Response, Selection, State, Usage,
+};
+use crate::kv::table::{AtLeast, GetEntries, GetEntry, GetEvents, GetValue, ListKeys, StoreQuery};
 use crate::restriction::Restriction;
 
-/// A decoded query.
+/// A query, and what its envelopes have said.
 #[derive(Debug)]
-pub(super) enum Request {
-    /// Redis commands, which are decoded later.
-    Batch,
-    Entries(EntriesQuery),
-    /// For `as_of`, see [`Annotated::query`].
-    Native {
-        query: Query,
-        lens: Lens,
-        as_of: u64,
-    },
-    Outbox(OutboxQuery),
-    Policy,
-    Usage,
+pub(super) struct Unwrapped {
+    pub(super) query: StoreQuery,
+    pub(super) lens: Lens,
+    /// See [`Logical`](crate::kv::table::Logical).
+    as_of: u64,
+    /// The revision that the store must have reached.
+    pub(super) at_least: u64,
 }
 
-impl Request {
+impl Unwrapped {
     /// Decodes a query that may have a restriction.
-    pub(super) fn decode_restricted(
-        bytes: &Bytes,
-    ) -> (Option<Restriction>, Result<Self, InvalidCommand>) {
+    pub(super) fn restricted(bytes: &Bytes) -> (Option<Restriction>, Result<Self, InvalidCommand>) {
         let (restriction, inner) = Restriction::detach(bytes).unzip();
         (restriction, Self::decode(inner.as_ref().unwrap_or(bytes)))
     }
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
-        if let Some((as_of, query)) = Annotated::split_query(bytes) {
-            return Ok(Self::Native { query: Query::decode(&query)?, lens: Lens::Keys, as_of });
+        let inner = |bytes: &Bytes| StoreQuery::read(bytes, |feature| feature == Feature::Initial);
+        let mut query = StoreQuery::read(bytes, |_| true)?;
+        let (mut lens, mut as_of, mut at_least) = (Lens::Rows, 0, 0);
+        if let StoreQuery::Logical(logical) = query {
+            (query, lens, as_of) = (inner(&logical.query)?, Lens::Keys, logical.as_of);
+        } else if let StoreQuery::GetEntries(entries) = &query {
+            (lens, as_of, at_least) = (Lens::Keys, entries.as_of, entries.at_least);
+        } else if let StoreQuery::GetRowEvents(rows) = query {
+            (query, lens) =
+                (StoreQuery::GetEvents(GetEvents { query: rows.query }), Lens::RowsOfKeys);
         }
-        if let Some(query) = OutboxQuery::decode(bytes) {
-            return Ok(Self::Outbox(query));
+        if let StoreQuery::AtLeast(outer) = query {
+            if AtLeast::matches(&outer.query) {
+                return Err(InvalidCommand::Unknown);
+            }
+            (query, at_least) = (inner(&outer.query)?, outer.revision);
+            if let StoreQuery::GetEvents(_) = query {
+                return Err(InvalidCommand::Unknown);
+            }
         }
-        let (query, lens) = match ExtendedQuery::decode(bytes) {
-            Some(ExtendedQuery::Entries(query)) => return Ok(Self::Entries(query)),
-            Some(ExtendedQuery::RowEvents(events)) => (Query::Events(events), Lens::RowsOfKeys),
-            Some(ExtendedQuery::Usage) => return Ok(Self::Usage),
-            None if bytes.first() == Some(&BATCH) => return Ok(Self::Batch),
-            None if bytes == POLICY_QUERY => return Ok(Self::Policy),
-            None => (Query::decode(bytes)?, Lens::Rows),
-        };
-        Ok(Self::Native { query, lens, as_of: 0 })
+        Ok(Self { query, lens, as_of, at_least })
     }
 }
 
 impl KvMachine {
-    pub(super) fn answer(&self, bytes: &Bytes, moment: &Moment) -> Bytes {
-        let (restriction, request) = Request::decode_restricted(bytes);
-        let restriction = restriction.as_ref();
-        match request {
-            Ok(Request::Batch) => {
-                self.answer_batch(&bytes.slice_ref(Restriction::skip(bytes)), restriction, moment)
-            }
-            Ok(Request::Entries(query)) => self.answer_entries(&query, moment),
-            Ok(Request::Native { query, lens, as_of }) => {
-                let mut annotations = Vec::new();
-                let reader = Reader { machine: self, lens, moment, as_of, restriction };
-                let response = reader.answer(&query, &mut annotations).unwrap_or_else(failed);
-                match lens {
-                    Lens::Keys => Annotated { time: moment.time, annotations, response }.encode(),
-                    Lens::Rows | Lens::RowsOfKeys => response.encode(),
-                }
-            }
-            Ok(Request::Outbox(query)) => {
-                let mut response = self.answer_outbox(&query);
-                restriction.inspect(|restriction| filter_outbox(restriction, &mut response));
-                response.encode()
-            }
-            Ok(Request::Policy) => self.policy.answer(),
-            Ok(Request::Usage) => self.usage(moment).encode(),
-            Err(reason) => Response::Refused(reason).encode(),
+    /// Returns the encoded response, or the refusal.
+    pub(super) fn answer(&self, bytes: &Bytes, moment: &Moment) -> Result<Bytes, Response> {
+        use StoreQuery as Q;
+        let (restriction, query) = Unwrapped::restricted(bytes);
+        let Unwrapped { query, lens, as_of, at_least } = query.map_err(Response::Refused)?;
+        let (restriction, revision) = (restriction.as_ref(), self.revision());
+        if revision < at_least {
+            return Err(failed(Failure::Behind { revision }));
         }
+        let reader = KeyReader { machine: self, lens, moment, as_of, restriction };
+        let answer = match query {
+            Q::GetValue(it) => reader.value(&it.key),
+            Q::GetEntry(it) => reader.entry(&it.key, it.revision),
+            Q::GetEntries(it) => reader.entries(&it),
+            Q::ListKeys(it) => reader.list(&it.selection),
+            Q::GetHistory(it) => {
+                it.answer(|it| Ok(self.store.history(&it.key, it.after, it.limit, lens)))
+            }
+            Q::GetEvents(it) => it.answer(|it| self.events(&it.query, lens, restriction)),
+            Q::ListLeases(it) => it.answer(|it| Ok(reader.leases(it.after, it.limit))),
+            Q::GetState(it) if lens == Lens::Keys => it.answer(|_| Ok(self.state(moment))),
+            Q::GetState(it) => it.answer(|_| Ok(self.store.state())),
+            Q::GetUsage(it) => it.answer(|_| Ok(self.usage(moment))),
+            Q::GetPolicy(it) => it.answer(|_| Ok(self.policy.definition.clone())),
+
+            Q::QueryBatch(it) => return self.answer_batch(it.batch, restriction, moment),
+            Q::KillScript(it) if restriction.is_none() => it.answer(|_| Ok(self.kill_script())),
+
+            Q::ListBacklogs(it) => it.answer(|it| Ok(reader.backlogs(it.after))),
+            Q::ReadLane(it) => it.answer(|it| Ok(self.read_lane(&it.lane, it.after))),
+            Q::ListFeeds(it) => it.answer(|_| Ok(reader.feeds())),
+            Q::ListProcessors(it) => it.answer(|_| Ok(processed::groups(&self.store))),
+
+            // Where these are valid, they were handled or unwrapped above.
+            Q::AtLeast(_)
+            | Q::GetRowEvents(_)
+            | Q::KillScript(_)
+            | Q::Logical(_)
+            | Q::RestrictedQuery(_) => {
+                return Err(Response::Refused(InvalidCommand::Unknown));
+            }
+        };
+        answer.map_err(failed)
+    }
+
+    /// Whether a waiting query has an answer, unless it waits for changes.
+    pub(super) fn is_ready(&self, query: &StoreQuery, at_least: u64) -> bool {
+        if let StoreQuery::ListBacklogs(query) = query {
+            return self.has_backlog_after(query.after);
+        }
+        self.revision() >= at_least
     }
 
     /// The current keys.
@@ -131,8 +152,8 @@ impl KvMachine {
     }
 }
 
-/// The context of a native query.
-struct Reader<'a> {
+/// The context of a query.
+struct KeyReader<'a> {
     machine: &'a KvMachine,
     lens: Lens,
     moment: &'a Moment,
@@ -140,67 +161,90 @@ struct Reader<'a> {
     restriction: Option<&'a Restriction>,
 }
 
-impl Reader<'_> {
-    fn answer(
+impl KeyReader<'_> {
+    fn value(&self, key: &[u8]) -> Result<Bytes, Failure> {
+        let then = self.then();
+        let Some(found) = self.view(0, &then)?.get(key).filter(|_| !self.hides(key, 0)) else {
+            return Ok(Response::Absent { revision: self.machine.revision() }.encode());
+        };
+        let value = found.value().ok_or(Failure::WrongType { kind: found.header.kind })?;
+        let (revision, value) = (found.row.revision, self.shown(Bytes::copy_from_slice(value)));
+        let response = Response::Value { revision, value };
+        Ok(self.encode::<GetValue>(&response, Vec::from_iter(found.annotation(0)), false))
+    }
+
+    fn entry(&self, key: &[u8], at: u64) -> Result<Bytes, Failure> {
+        let (revision, then) = (self.machine.revision(), self.then());
+        let Some(found) = self.view(at, &then)?.get(key).filter(|_| !self.hides(key, at)) else {
+            return Ok(self.encode::<GetEntry>(&Lookup::Absent { revision }, Vec::new(), false));
+        };
+        let mut entry = found.entry();
+        entry.value = self.shown(entry.value);
+        let response = Lookup::Found { revision, entry };
+        Ok(self.encode::<GetEntry>(&response, Vec::from_iter(found.annotation(0)), false))
+    }
+
+    /// The caller's right to each key has been checked, so no restriction applies.
+    fn entries(&self, query: &GetEntries) -> Result<Bytes, Failure> {
+        let (then, mut annotations) = (self.then(), Vec::new());
+        let view = self.view(query.revision, &then)?;
+        let (mut page, mut bytes) = (Page { revision: view.revision, ..Page::default() }, 0);
+        for key in &query.keys {
+            let Some(found) = view.get(key) else { continue };
+            bytes += key.len() + found.row.value().len() + ENTRY_BYTES;
+            if bytes > PAGE_BYTES_MAX as usize && !page.entries.is_empty() {
+                page.next = Some(key.clone());
+                break;
+            }
+            annotations.extend(found.annotation(page.entries.len()));
+            page.entries.push(found.entry());
+            page.matched += 1;
+        }
+        Ok(self.encode::<GetEntries>(&page, annotations, page.next.is_some()))
+    }
+
+    fn list(&self, selection: &Selection) -> Result<Bytes, Failure> {
+        let then = self.then();
+        let view = self.view(selection.revision, &then)?;
+        let (page, annotations) = match self.restriction {
+            Some(it) => view.page_of(selection, &listed(view, &it.readable, &selection.range)),
+            None => view.page(selection),
+        };
+        Ok(self.encode::<ListKeys>(&page, annotations, page.next.is_some()))
+    }
+
+    fn leases(&self, after: u64, limit: u32) -> LeaseList {
+        let leases = self.machine.leases.after(after, self.restriction.map(|it| it.owner));
+        let leases = leases.take(limit.clamp(1, PAGE_LIMIT_MAX) as usize).collect();
+        LeaseList { revision: self.machine.revision(), leases }
+    }
+
+    fn backlogs(&self, after: u64) -> BacklogList {
+        let mut backlogs = self.machine.backlogs(after);
+        backlogs.retain(|it| {
+            self.restriction.is_none_or(|own| own.topics.contains(it.topic.as_bytes()))
+        });
+        BacklogList { revision: self.machine.revision(), backlogs }
+    }
+
+    fn feeds(&self) -> Vec<Feed> {
+        let mut feeds = self.machine.index.feeds.list();
+        feeds.retain(|feed| self.restriction.is_none_or(|own| shows_feed(own, feed)));
+        feeds
+    }
+
+    /// Encodes a response about keys. The reader of a page that `has_more` needs its time too.
+    fn encode<R: Row>(
         &self,
-        query: &Query,
-        annotations: &mut Vec<Annotation>,
-    ) -> Result<Response, Failure> {
-        let KvMachine { store, leases, .. } = self.machine;
-        let (revision, then) = (store.revision, self.then());
-        Ok(match query {
-            Query::AtLeast { revision: least, .. } if revision < *least => {
-                return Err(Failure::Behind { revision });
-            }
-            Query::AtLeast { query, .. } => self.answer(query, annotations)?,
-            Query::Entry { key, revision: at } => match self.view(*at, &then)?.get(key) {
-                Some(found) if !self.hides(key, *at) => {
-                    annotations.extend(found.annotation(0));
-                    let mut entry = found.entry();
-                    entry.value = self.shown(entry.value);
-                    Response::Entry { revision, entry }
-                }
-                _ => Response::Absent { revision },
-            },
-            Query::Events(events) => {
-                Response::Events(self.machine.events(events, self.lens, self.restriction)?)
-            }
-            Query::Get { key } => match self.view(0, &then)?.get(key) {
-                Some(found) if !self.hides(key, 0) => {
-                    let value =
-                        found.value().ok_or(Failure::WrongType { kind: found.header.kind })?;
-                    annotations.extend(found.annotation(0));
-                    Response::Value {
-                        revision: found.row.revision,
-                        value: self.shown(Bytes::copy_from_slice(value)),
-                    }
-                }
-                _ => Response::Absent { revision },
-            },
-            Query::History { key, after, limit } => {
-                Response::Events(store.history(key, *after, *limit, self.lens))
-            }
-            Query::Leases { after, limit } => {
-                let limit = (*limit).clamp(1, PAGE_LIMIT_MAX) as usize;
-                let leases = leases.after(*after, self.restriction.map(|it| it.owner));
-                Response::Leases { revision, leases: leases.take(limit).collect() }
-            }
-            Query::List(selection) => {
-                let view = self.view(selection.revision, &then)?;
-                let page;
-                (page, *annotations) = match self.restriction {
-                    Some(it) => {
-                        view.page_of(selection, &listed(view, &it.readable, &selection.range))
-                    }
-                    None => view.page(selection),
-                };
-                Response::Page(page)
-            }
-            Query::State if self.lens == Lens::Keys => {
-                Response::State(self.machine.state(self.moment))
-            }
-            Query::State => Response::State(store.state()),
-        })
+        response: &R::Response,
+        entries: Vec<Annotation>,
+        has_more: bool,
+    ) -> Bytes {
+        if self.lens == Lens::Keys && (has_more || !entries.is_empty()) {
+            Annotations { time: self.moment.time, entries }.attach::<R>(response)
+        } else {
+            R::Reply::encode(response)
+        }
     }
 
     /// A single value. Only a row of notifications is read with a restriction.

@@ -14,7 +14,7 @@ use super::meter::{collection, name};
 use super::notifications;
 use super::view::View;
 use crate::kv::command::edit::{Edit, Step};
-use crate::kv::command::outbox::{Feed, OutboxResponse};
+use crate::kv::command::outbox::Feed;
 use crate::kv::command::{EventQuery, Events, Failure, KeyRange, Operation, Response};
 use crate::kv::layout::{ELEMENTS, NOTIFICATIONS, Row, TRIMS, element_row, header_rows, trim_row};
 use crate::kv::outbox::entry_of;
@@ -158,16 +158,7 @@ pub(super) fn notified(readable: &Ranges, row: &[u8]) -> Bytes {
     notifications::retain(row, |key| readable.contains(key)).unwrap_or_default()
 }
 
-/// Removes the topics and feeds that the caller may not use.
-pub(super) fn filter_outbox(restriction: &Restriction, response: &mut OutboxResponse) {
-    if let OutboxResponse::Backlogs { backlogs, .. } = response {
-        backlogs.retain(|backlog| restriction.topics.contains(backlog.topic.as_bytes()));
-    } else if let OutboxResponse::Feeds(feeds) = response {
-        feeds.retain(|feed| shows_feed(restriction, feed));
-    }
-}
-
-fn shows_feed(restriction: &Restriction, feed: &Feed) -> bool {
+pub(super) fn shows_feed(restriction: &Restriction, feed: &Feed) -> bool {
     let keys = KeyRange::prefix(feed.prefix.clone());
     restriction.topics.contains(feed.topic.as_bytes())
         && restriction.readable.covers(&keys.start, &keys.end)

@@ -11,8 +11,8 @@ use zmesh_base::feature::{LEVEL_MAX, LEVEL_MIN};
 use super::*;
 use crate::kv::Error;
 use crate::kv::command::{
-    Condition, Entry, Event, EventQuery, KeyRange, Limits, Operation, Page, Position, Selection,
-    Settled, State, StepResult, Transaction,
+    Command, Condition, Entry, Event, EventQuery, KeyRange, Limits, Operation, Page, Position,
+    Query, Selection, Settled, State, StepResult, Transaction,
 };
 use crate::replica::{AppliedCommands, AppliedLogError, image_bytes};
 use model::Model;
@@ -27,6 +27,7 @@ mod notifications;
 mod outbox;
 mod ranks;
 mod reads;
+mod recorded;
 mod restricted;
 mod revision_jump;
 mod scan;

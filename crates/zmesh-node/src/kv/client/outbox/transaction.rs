@@ -4,12 +4,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use crate::kv::client::write::issued_number;
-use crate::kv::client::{Fence, Task, Txn, unexpected_answer};
-use crate::kv::command::outbox::{OutboxCommand, OutboxResponse, Output};
+use crate::kv::client::{Fence, Task, Txn};
+use crate::kv::command::outbox::{Output, Transacted};
 use crate::kv::command::{Condition, InvalidCommand, Operation, StepResult, Unmet};
 use crate::kv::error::Error;
+use crate::kv::table::TransactOutbox;
 use crate::log::groups::Delivery;
 use crate::log::relayed::{Parcel, RelayedOffset};
 use crate::log::{self, Claim, Topic, WithHeaders, is_name};
@@ -193,55 +195,47 @@ impl OutboxTxn {
     async fn run(self) -> Result<Committed, Error> {
         let Self { txn: Txn { kv, edit }, branches: [then, otherwise] } = self;
         let mut kv = issued_number(&edit).map_or_else(|| kv.clone(), |number| kv.of_number(number));
-        kv.require_level().await?;
+        kv.require(Feature::Outbox).await?;
         let source = kv.client.node().unique_id();
         let outputs = [then.output(true).await?, otherwise.output(true).await?];
-        let mut command = OutboxCommand::Transact { source, checked: 0, edit, outputs };
-        let response = loop {
-            match (kv.change_outbox(&command).await?, &mut command) {
-                (
-                    (_, OutboxResponse::Unchecked { revision }),
-                    OutboxCommand::Transact { checked, outputs, .. },
-                ) => {
-                    *checked = revision;
-                    *outputs = [then.output(false).await?, otherwise.output(false).await?];
+        let mut command = TransactOutbox { source, checked: 0, edit, outputs };
+        loop {
+            match kv.command(&command).await?.found {
+                Transacted::Unchecked { revision } => {
+                    command.checked = revision;
+                    command.outputs = [then.output(false).await?, otherwise.output(false).await?];
                     // An idempotency key would return the same response again.
                     kv.client = kv.client.without_key();
                 }
-                (response, _) => break response,
+                Transacted::Committed { source, settled } => {
+                    let branch = if settled.unmet.is_none() { then } else { otherwise };
+                    branch.claims.iter().for_each(Claim::mark_processed);
+                    let appended = branch.appends.into_iter();
+                    return Ok(Committed {
+                        revision: settled.revision,
+                        was_processed: false,
+                        processed: Vec::new(),
+                        unmet: settled.unmet,
+                        results: settled.results,
+                        source,
+                        appended: appended.map(|(topic, all)| (topic, all.len() as u64)).collect(),
+                    });
+                }
+                Transacted::Processed { revision, positions } => {
+                    let claims = (0..).zip(then.claims.iter().chain(&otherwise.claims));
+                    let processed = claims.filter(|(position, _)| positions.contains(position));
+                    processed.for_each(|(_, claim)| claim.mark_processed());
+                    return Ok(Committed {
+                        revision,
+                        was_processed: true,
+                        processed: positions,
+                        unmet: None,
+                        results: Vec::new(),
+                        source: 0,
+                        appended: Vec::new(),
+                    });
+                }
             }
-        };
-        match response {
-            (_, OutboxResponse::Committed { source, settled }) => {
-                let branch = if settled.unmet.is_none() { then } else { otherwise };
-                branch.claims.iter().for_each(Claim::mark_processed);
-                let appended = branch.appends.into_iter();
-                Ok(Committed {
-                    revision: settled.revision,
-                    was_processed: false,
-                    processed: Vec::new(),
-                    unmet: settled.unmet,
-                    results: settled.results,
-                    source,
-                    appended: appended.map(|(topic, all)| (topic, all.len() as u64)).collect(),
-                })
-            }
-            (_, OutboxResponse::Processed { revision, positions }) => {
-                let claims = (0..).zip(then.claims.iter().chain(&otherwise.claims));
-                let processed = claims.filter(|(position, _)| positions.contains(position));
-                processed.for_each(|(_, claim)| claim.mark_processed());
-                let (results, appended) = (Vec::new(), Vec::new());
-                Ok(Committed {
-                    revision,
-                    was_processed: true,
-                    processed: positions,
-                    unmet: None,
-                    results,
-                    source: 0,
-                    appended,
-                })
-            }
-            (node, _) => Err(unexpected_answer(node)),
         }
     }
 }

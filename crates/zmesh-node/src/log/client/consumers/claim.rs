@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::error::GroupError;
 use super::group::Group;
+use crate::codec::{Name, Wire};
 use crate::log::{Bookmark, Error, ReadLimits, Refusal};
 
 /// A delivery, without the right to settle it.
@@ -28,16 +29,19 @@ pub(super) enum Claimed {
 }
 
 /// One incarnation of a consumer group.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]
+#[wire(ensure = |it: &Self| crate::log::is_name(&it.topic))]
 #[doc(hidden)]
 pub struct GroupId {
+    #[wire(with = Name)]
     pub topic: bytes::Bytes,
+    #[wire(with = Name)]
     pub name: String,
     pub id: u64,
 }
 
 /// A record as one consumer group processes it. All deliveries of the record have the same job.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[doc(hidden)]
 pub struct Job {
     pub group: GroupId,

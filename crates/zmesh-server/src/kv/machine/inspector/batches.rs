@@ -10,19 +10,23 @@ use zmesh_protocol::access::Verb::{Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
 
 use super::super::meter::name;
-use super::super::redis::batch::{Batch, End, Outcome, SCRIPTED};
+use super::super::redis::batch::{Batch, End, Outcome};
 use super::super::redis::commands::needs::{Need, needs};
 use super::super::redis::restricted::{QUOTA, denial_of_script};
 use super::{Check, denial};
+use crate::codec::Malformed;
 use crate::kv::command::KeyRange;
 use crate::replica::Checked;
 
 impl Check<'_, '_> {
-    pub(super) fn batch(&mut self, bytes: &Bytes, may_write: bool) -> Checked {
-        let is_scripted = bytes.first() == Some(&SCRIPTED);
-        let Ok(mut batch) = Batch::decode(bytes.slice(usize::from(is_scripted)..)) else {
-            return self.unknown(Write).map(|()| None);
-        };
+    /// Returns the batch that may run, encoded again.
+    pub(super) fn batch(
+        &mut self,
+        batch: Result<Batch, Malformed>,
+        may_write: bool,
+        encode: fn(&Batch) -> Bytes,
+    ) -> Checked {
+        let Ok(mut batch) = batch else { return self.unknown(Write).map(|()| None) };
 
         match &batch.watched {
             Some(watched) => {
@@ -37,7 +41,7 @@ impl Check<'_, '_> {
         // The seed gives an id to each collection that is new or missing. With the id of another
         // collection, even a read would find its elements.
         batch.seed = self.inspection.scramble(batch.seed);
-        Ok(Some(if is_scripted { batch.encode_as(SCRIPTED) } else { batch.encode() }))
+        Ok(Some(encode(&batch)))
     }
 
     /// Returns how many of the commands may run.

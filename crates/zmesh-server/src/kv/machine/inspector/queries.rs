@@ -10,82 +10,87 @@ use zmesh_protocol::access::Verb::{Append, Consume, Manage, Read};
 use zmesh_protocol::access::{Denied, Ranges};
 
 use super::super::events::Lens;
-use super::super::queries::Request;
+use super::super::queries::Unwrapped;
+use super::super::redis::batch::Batch;
 use super::Check;
-use crate::kv::command::outbox::OutboxQuery;
-
-use crate::kv::command::{DATABASES, KeyRange, Query, RESERVED};
+use crate::codec::Wire;
+use crate::kv::command::{DATABASES, KeyRange, RESERVED};
 use crate::kv::layout::{ELEMENTS, HEADERS, NOTIFICATIONS, Row, TRIMS};
 use crate::kv::mirror::REVISIONS;
+use crate::kv::table::{GetEntry, GetHistory, GetValue, StoreQuery};
 use crate::replica::Checked;
 use crate::restriction;
 
 impl Check<'_, '_> {
     pub(super) fn query(&mut self, bytes: &Bytes) -> Checked {
-        let checked = match Request::decode(bytes) {
-            Ok(Request::Batch) => return self.batch(bytes, false),
-            Ok(Request::Entries(query)) => query.keys.iter().try_for_each(|key| self.read(key)),
-            Ok(Request::Native { query, lens, .. }) => self.native_query(&query, lens),
-            Ok(Request::Outbox(query)) => self.outbox_query(&query),
-            // Every node follows the policy.
-            Ok(Request::Policy | Request::Usage) => Ok(()),
-            Err(_) => self.unknown(Read),
+        use StoreQuery as Q;
+        let Ok(Unwrapped { query, lens, .. }) = Unwrapped::decode(bytes) else {
+            return self.unknown(Read).map(|()| None);
         };
-        checked.map(|()| None)
-    }
-
-    fn native_query(&mut self, query: &Query, lens: Lens) -> Result<(), Denied> {
-        match (query, lens) {
-            (Query::AtLeast { query, .. }, _) => self.native_query(query, lens),
-            (Query::Entry { key, .. } | Query::Get { key }, _)
+        let checked = match query {
+            Q::GetEntry(GetEntry { key, .. }) | Q::GetValue(GetValue { key })
                 if key.starts_with(NOTIFICATIONS) =>
             {
                 self.filter(&KeyRange::all())
             }
-            (Query::Entry { key, .. } | Query::Get { key } | Query::History { key, .. }, _) => {
-                self.read(Row::of(key).key().unwrap_or(key))
-            }
-            (Query::Events(events), Lens::Keys) => self.filter(&events.range),
-            (Query::Events(events), Lens::Rows) => {
-                // Redis ports watch these for blocked commands and keyspace notifications.
-                if [HEADERS, NOTIFICATIONS].iter().any(|it| strip(it, &events.range).is_some()) {
-                    self.filter(&KeyRange::all())
-                } else {
-                    self.rows(&events.range)
-                }
-            }
-            (Query::Events(events), Lens::RowsOfKeys) => {
-                self.range(Read, &events.range)?;
-                self.filter(&events.range)
-            }
-            (Query::Leases { .. }, _) => {
+            Q::GetEntry(GetEntry { key, .. })
+            | Q::GetHistory(GetHistory { key, .. })
+            | Q::GetValue(GetValue { key }) => self.read(Row::of(&key).key().unwrap_or(&key)),
+            Q::GetEntries(it) => it.keys.iter().try_for_each(|key| self.read(key)),
+            Q::GetEvents(it) => self.events(&it.query.range, lens),
+            Q::ListKeys(it) => self.list(&it.selection.range, lens),
+            Q::ListLeases(_) => {
                 self.restrict();
                 Ok(())
             }
-            (Query::List(selection), Lens::Keys) => self.filter(&selection.range),
-            (Query::List(selection), Lens::Rows | Lens::RowsOfKeys) => {
-                // Only the state tells to which key an element belongs.
-                if [ELEMENTS, TRIMS].iter().any(|it| strip(it, &selection.range).is_some()) {
-                    self.filter(&KeyRange::all())
-                } else {
-                    self.rows(&selection.range)
-                }
+            // Every node follows the policy.
+            Q::GetPolicy(_) | Q::GetState(_) | Q::GetUsage(_) => Ok(()),
+            Q::QueryBatch(it) => {
+                return self.batch(Batch::from_bytes(it.batch), false, Batch::encode);
             }
-            (Query::State, _) => Ok(()),
+
+            Q::ListBacklogs(_) => {
+                let topics = restriction::topics(self.rights(), &[Append, Consume, Manage]);
+                self.restrict().topics = topics;
+                Ok(())
+            }
+            Q::ReadLane(it) => self.inspection.require(Consume, &it.lane.topic),
+            Q::ListFeeds(_) => {
+                self.restrict_feeds();
+                Ok(())
+            }
+            Q::ListProcessors(_) => self.administrator(Read, "the outbox"),
+
+            Q::AtLeast(_)
+            | Q::GetRowEvents(_)
+            | Q::KillScript(_)
+            | Q::Logical(_)
+            | Q::RestrictedQuery(_) => self.unknown(Read),
+        };
+        checked.map(|()| None)
+    }
+
+    fn events(&mut self, range: &KeyRange, lens: Lens) -> Result<(), Denied> {
+        match lens {
+            Lens::Keys => self.filter(range),
+            // Redis ports watch these for blocked commands and keyspace notifications.
+            Lens::Rows if [HEADERS, NOTIFICATIONS].iter().any(|it| strip(it, range).is_some()) => {
+                self.filter(&KeyRange::all())
+            }
+            Lens::Rows => self.rows(range),
+            Lens::RowsOfKeys => self.range(Read, range).and_then(|()| self.filter(range)),
         }
     }
 
-    fn outbox_query(&mut self, query: &OutboxQuery) -> Result<(), Denied> {
-        match query {
-            OutboxQuery::Backlogs { .. } => {
-                let topics = restriction::topics(self.rights(), &[Append, Consume, Manage]);
-                self.restrict().topics = topics;
-            }
-            OutboxQuery::Entries { lane, .. } => self.inspection.require(Consume, &lane.topic)?,
-            OutboxQuery::Feeds => self.restrict_feeds(),
-            OutboxQuery::Groups => self.administrator(Read, "the outbox")?,
+    fn list(&mut self, range: &KeyRange, lens: Lens) -> Result<(), Denied> {
+        if lens == Lens::Keys {
+            self.filter(range)
+        } else if [ELEMENTS, TRIMS].iter().any(|it| strip(it, range).is_some()) {
+            // Only the state tells to which key an element belongs.
+            self.filter(&KeyRange::all())
+        } else {
+            self.rows(range)
         }
-        Ok(())
     }
 
     /// Limits the response to the readable keys in `range`, of which there must be some.

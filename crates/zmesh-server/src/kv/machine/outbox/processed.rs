@@ -13,8 +13,9 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::codec::Wire;
 use crate::kv::command::KeyRange;
-use crate::kv::command::outbox::{GroupId, Job, put_group};
+use crate::kv::command::outbox::{GroupId, Job};
 use crate::kv::machine::draft::Draft;
 use crate::kv::machine::store::Store;
 use crate::kv::outbox::{FORGOTTEN, PROCESSED, number, processed_of};
@@ -37,7 +38,7 @@ pub(super) fn is_checked(store: &Store, group: &GroupId, checked: u64) -> bool {
 }
 
 /// The consumer groups that have rows.
-pub(super) fn groups(store: &Store) -> Vec<GroupId> {
+pub(in crate::kv::machine) fn groups(store: &Store) -> Vec<GroupId> {
     let (mut groups, mut rest) = (Vec::new(), KeyRange::prefix(PROCESSED));
     while let Some(row) = store.range(&rest).next() {
         let group = processed_of(row.key(), row.value()).map(|(group, _)| group);
@@ -93,7 +94,7 @@ fn offsets_of(row: &[u8], value: &[u8]) -> Option<Range<u64>> {
 /// The first row of a consumer group, with which all its other rows start.
 fn mark(group: &GroupId) -> Bytes {
     let mut row = BytesMut::from(PROCESSED);
-    put_group(&mut row, group);
+    group.write(&mut row);
     row.freeze()
 }
 

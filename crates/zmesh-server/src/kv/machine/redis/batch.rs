@@ -16,17 +16,17 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::reply::Error;
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{
+    Contents, Encoding, List, Malformed, Optional, Plain, Reader, Row, Tagged, Value, Wire, Writer,
+};
 use crate::kv::layout::DATABASE_COUNT;
+use crate::kv::table::{RunBatch, RunScripted};
 
-/// The first byte of a batch, as a command and as a query.
-pub(crate) const BATCH: u8 = 10;
+/// A command and its arguments, or other byte strings.
+pub(super) type Words = List<Value>;
+type Numbered = List<(Plain, Value)>;
+
 const OUTCOME: u8 = 11;
-/// The byte before a batch that has scripts, and before its prepared form.
-pub const SCRIPTED: u8 = 21;
-pub(crate) const PREPARED: u8 = 22;
-/// The query that ends the running script.
-pub const KILL: &[u8] = &[SCRIPTED];
 
 /// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -61,123 +61,130 @@ pub struct Outcome {
 }
 
 /// Why a batch stopped.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 pub enum End {
     /// All commands ran, or the batch reached its work limit.
     #[default]
+    #[wire(tag = 0)]
     Done,
     /// The batch ran as a query, and the next command writes.
+    #[wire(tag = 1)]
     Writes,
     /// The next command, a `FLUSHALL` at feature level 3, ran partially and continues when it is
     /// resent.
+    #[wire(tag = 2)]
     Again,
     /// A watched key has changed.
+    #[wire(tag = 3)]
     Conflict,
     /// The batch had no effect: a transaction reached a limit, or the leader has no Lua.
-    Failed(Error),
+    #[wire(tag = 4)]
+    Failed(#[wire(with = Value)] Error),
     /// The last command that ran is blocked. Its entry in `replies` is sent only if it times out.
+    #[wire(tag = 5)]
     Blocked(Blocked),
 }
 
 /// What a blocked command waits for.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub struct Blocked {
     /// The timeout in milliseconds; 0 waits forever.
     pub millis: u64,
     /// The keys, by their names in the store.
+    #[wire(with = Words)]
     pub keys: Vec<Bytes>,
     /// The command to retry when one of the keys changes.
+    #[wire(with = Words)]
     pub words: Vec<Bytes>,
     /// The log index at which the command blocked. It is not encoded: the Redis port fills it in.
+    #[wire(skip)]
     pub index: u64,
 }
 
 impl Batch {
+    /// Encodes the batch as a command or query.
     pub fn encode(&self) -> Bytes {
-        let bytes: usize = self.commands.iter().map(|words| size(words)).sum();
-        let mut out = BytesMut::with_capacity(32 + bytes);
-        out.put_u8(BATCH);
-        out.put_u64_le(self.now);
-        out.put_u64_le(self.seed);
-        out.put_u8(u8::from(self.is_resp3) + 2 * self.database.map_or(0, |it| 1 + it));
-        out.put_u8(self.watched.is_some().into());
-        self.watched.iter().for_each(|watched| put_numbered(&mut out, watched));
-        out.put_list(&self.commands, |out, words| put_words(out, words));
+        self.encode_after(&[])
+    }
+
+    /// Encodes the batch as a command that the leader prepares.
+    pub fn encode_scripted(&self) -> Bytes {
+        self.encode_after(RunScripted::OPCODE)
+    }
+
+    /// Reverses [`encode`](Self::encode).
+    pub(crate) fn decode(input: Bytes) -> Result<Self, Malformed> {
+        Tagged::<{ RunBatch::OPCODE[0] }>::decode(input)
+    }
+
+    fn encode_after(&self, opcode: &[u8]) -> Bytes {
+        let mut out = BytesMut::with_capacity(2 + self.size());
+        out.extend_from_slice(opcode);
+        out.extend_from_slice(RunBatch::OPCODE);
+        self.write(&mut out);
         out.freeze()
     }
+}
 
-    /// Encodes the batch behind the byte `kind`.
-    pub fn encode_as(&self, kind: u8) -> Bytes {
-        [&[kind], &self.encode()[..]].concat().into()
+impl Wire for Batch {
+    type Error = Malformed;
+
+    fn size(&self) -> usize {
+        17 + Optional::<Numbered>::size(&self.watched) + List::<Words>::size(&self.commands)
     }
 
-    pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        let (BATCH, now @ 0..=0x7fff_ffff_ffff) = (input.u8()?, input.u64()?) else {
-            return Err(Malformed);
-        };
-        let (seed, mode) = (input.u64()?, input.u8()?);
+    fn write(&self, out: &mut BytesMut) {
+        [self.now, self.seed].write(out);
+        out.put_u8(u8::from(self.is_resp3) + 2 * self.database.map_or(0, |it| 1 + it));
+        Optional::<Numbered>::write(&self.watched, out);
+        List::<Words>::write(&self.commands, out);
+    }
+
+    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (now, seed, mode) = (input.u64()?, input.u64()?, input.u8()?);
         let (is_resp3, database) = (mode % 2 == 1, (mode / 2).checked_sub(1));
-        if database >= Some(DATABASE_COUNT) {
+        if now >= 1 << 47 || database >= Some(DATABASE_COUNT) {
             return Err(Malformed);
         }
-        let watched = input.flag()?.then(|| numbered(&mut input)).transpose()?;
-        let commands = input.list(words)?;
-        input.end().map(|()| Self { now, seed, is_resp3, database, watched, commands })
+        let (watched, commands) = (Optional::<Numbered>::read(input)?, List::<Words>::read(input)?);
+        Ok(Self { now, seed, is_resp3, database, watched, commands })
     }
 }
 
 impl Outcome {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(20 + size(&self.replies));
-        out.put_u8(OUTCOME);
-        put_words(&mut out, &self.replies);
-        put_numbered(&mut out, &self.numbered);
-        match &self.end {
-            End::Done => out.put_u8(0),
-            End::Writes => out.put_u8(1),
-            End::Again => out.put_u8(2),
-            End::Conflict => out.put_u8(3),
-            End::Failed(error) => {
-                out.put_u8(4);
-                out.put_value(error.text().as_bytes());
-            }
-            End::Blocked(Blocked { millis, keys, words, .. }) => {
-                out.put_u8(5);
-                out.put_u64_le(*millis);
-                put_words(&mut out, keys);
-                put_words(&mut out, words);
-            }
-        }
+        Tagged::<OUTCOME, Words>::write(&self.replies, &mut out);
+        Numbered::write(&self.numbered, &mut out);
+        self.end.write(&mut out);
         if !self.published.is_empty() || self.lookups != [0; 2] {
-            out.put_list(&self.published, |out, words| put_words(out, words));
-            self.lookups.into_iter().for_each(|count| out.put_u32_le(count));
+            List::<Words>::write(&self.published, &mut out);
+            self.lookups.write(&mut out);
         }
         out.freeze()
     }
 
     pub fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        let OUTCOME = input.u8()? else { return Err(Malformed) };
-        let (replies, numbered) = (words(&mut input)?, numbered(&mut input)?);
-        let end = match input.u8()? {
-            0 => End::Done,
-            1 => End::Writes,
-            2 => End::Again,
-            3 => End::Conflict,
-            4 => End::Failed(String::from_utf8_lossy(&input.value()?).into_owned().into()),
-            5 => End::Blocked(Blocked {
-                millis: input.u64()?,
-                keys: words(&mut input)?,
-                words: words(&mut input)?,
-                index: 0,
-            }),
-            _ => return Err(Malformed),
-        };
+        let replies = Tagged::<OUTCOME, Words>::read(&mut input)?;
+        let (numbered, end) = (Numbered::read(&mut input)?, End::read(&mut input)?);
         let (published, lookups) = if input.is_empty() {
             Default::default()
         } else {
-            (input.list(words)?, [input.u32()?, input.u32()?])
+            <(List<Words>, Plain)>::decode(input)?
         };
-        input.end().map(|()| Self { replies, numbered, end, published, lookups })
+        Ok(Self { replies, numbered, end, published, lookups })
+    }
+}
+
+impl AsRef<[u8]> for Error {
+    fn as_ref(&self) -> &[u8] {
+        self.text().as_bytes()
+    }
+}
+
+impl Contents for Error {
+    fn of(text: Bytes) -> Result<Self, Malformed> {
+        Ok(String::from_utf8_lossy(&text).into_owned().into())
     }
 }
 
@@ -188,19 +195,4 @@ pub fn size(words: &[Bytes]) -> usize {
 
 pub(super) fn put_words(out: &mut BytesMut, words: &[Bytes]) {
     out.put_list(words, |out, word| out.put_value(word));
-}
-
-pub(super) fn words(input: &mut Bytes) -> Result<Vec<Bytes>, Malformed> {
-    input.list(Reader::value)
-}
-
-fn put_numbered(out: &mut BytesMut, numbered: &[(u64, Bytes)]) {
-    out.put_list(numbered, |out, (number, key)| {
-        out.put_u64_le(*number);
-        out.put_value(key);
-    });
-}
-
-fn numbered(input: &mut Bytes) -> Result<Vec<(u64, Bytes)>, Malformed> {
-    input.list(|input| Ok((input.u64()?, input.value()?)))
 }

@@ -19,12 +19,12 @@ use bytes::{Bytes, BytesMut};
 use super::super::capacity::Priority;
 use super::super::draft::{Access, Limit};
 use super::args::Args;
-use super::batch::{self, End};
+use super::batch::{End, Words};
 use super::commands::{Command, RECORD};
 use super::db::Db;
 use super::reply::{Answer, Error, Reply, require};
 use super::script_cache as cache;
-use crate::codec::{Malformed, Reader};
+use crate::codec::{Encoding, List, Malformed, Reader, Value};
 
 pub const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");
 const FLUSH_TOO_LARGE: Error =
@@ -130,7 +130,7 @@ impl Record {
         } else {
             None
         };
-        let calls = input.list(|input| Ok((batch::words(input)?, input.value()?)))?;
+        let calls = List::<(Words, Value)>::read(&mut input)?;
         input.end().map(|()| Self { reply, cached, calls })
     }
 }

@@ -7,12 +7,14 @@ use tokio::time::Instant;
 
 use super::super::draft::{Access, Drafted};
 use super::super::moment::Moment;
-use super::super::redis::batch::{Batch, PREPARED};
+use super::super::redis::batch::Batch;
 use super::super::redis::scripts::recorder::{ROUND_TIME, Recorder};
 use super::super::redis::scripts::{Mode, Scripting};
 use super::super::{KvMachine, redis};
+use crate::codec::Row as _;
 use crate::kv::command::LogTime;
 use crate::kv::layout::Row;
+use crate::kv::table::RunPrepared;
 use crate::replica::{Attempt, Preparer};
 use crate::restriction::Restriction;
 
@@ -53,7 +55,7 @@ impl KvMachine {
             let Some((drafted, batch)) = copy.prepare(batch, started, bytes_max, is_trial) else {
                 return Some(Attempt::Interrupted);
             };
-            let prepared = Bytes::from([envelope, &[PREPARED], &batch.encode()].concat());
+            let prepared = Bytes::from([envelope, RunPrepared::OPCODE, &batch.encode()].concat());
             (last, bytes) = (Some(drafted), bytes + prepared.len());
             Some(Attempt::Prepared(prepared))
         })

@@ -5,7 +5,7 @@ use super::super::redis::batch::Batch;
 use super::*;
 use crate::kv::{Command, Limits};
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
-use crate::replica::{Attempt, CommandId, FEATURE_LEVEL, Machine, Stamp, image_bytes};
+use crate::replica::{Attempt, CommandId, Effects, FEATURE_LEVEL, Machine, Stamp, image_bytes};
 
 const COUNT: &str =
     "local n = (redis.call('get', 'n') or 0) + 1 redis.call('set', 'n', n) return n";
@@ -61,7 +61,7 @@ impl World {
 
 fn scripted(words: &[&str]) -> Bytes {
     let commands = vec![words.iter().map(|word| Bytes::from(word.to_string())).collect()];
-    Batch { commands, ..Batch::default() }.encode_as(SCRIPTED)
+    Batch { commands, ..Batch::default() }.encode_scripted()
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn leader_without_lua_runs_nothing_of_a_pipeline_with_a_script() {
     let mut world = World::new();
     let commands = [&["set", "k", "v"][..], &["eval", COUNT, "0"], &["set", "k", "w"]];
     let commands = commands.map(|words| words.iter().copied().map(Bytes::from).collect()).into();
-    let command = Batch { commands, ..Batch::default() }.encode_as(SCRIPTED);
+    let command = Batch { commands, ..Batch::default() }.encode_scripted();
     let outcome = Outcome::decode(world.apply(&Submission::Once { command }.encode())).unwrap();
     assert_eq!((outcome.end, outcome.replies), (End::Failed(NO_LUA), vec![]));
     assert_eq!(world.run(&["exists", "k"]), ":0");

@@ -4,6 +4,7 @@ use super::timed::{Timed, numbers};
 use super::*;
 use crate::kv::command::Eviction;
 use crate::kv::command::ceiling::Ceiling;
+use crate::kv::table::{PinState, SetCeiling, SetEviction};
 
 /// A store of 200 kB with two queues, which a cache has filled.
 fn full() -> Timed {
@@ -55,7 +56,7 @@ fn space_of_a_deleted_collection_is_usable_immediately() {
     world.redis(&format!("set cached v ex 9; rpush l {}", numbers(0..5_000)));
     let bytes_max = world.usage().state.bytes;
     world.command(&Command::Limits(Limits { bytes_max, ..Limits::default() }));
-    world.apply(&ExtendedCommand::Eviction(Eviction::Expiring).encode().unwrap());
+    world.apply(&SetEviction { eviction: Eviction::Expiring }.request().unwrap());
     let commands = format!("del l; set new {}; exists cached", "v".repeat(90_000));
     assert_eq!(world.redis(&commands), ":1 +OK :1");
 }
@@ -75,7 +76,7 @@ fn eviction_takes_the_oldest_keys_that_have_an_expiry() {
         .split(", ")
         .filter_map(|it| it.strip_prefix("cache")?.strip_suffix("=v")?.parse::<u64>().ok())
         .min();
-    world.apply(&ExtendedCommand::Eviction(Eviction::Expiring).encode().unwrap());
+    world.apply(&SetEviction { eviction: Eviction::Expiring }.request().unwrap());
     world.restore();
     assert_eq!(world.redis("set lock token nx px 900"), "+OK");
     assert_eq!(world.redis(&format!("rpush big {}", numbers(0..500))), ":500");
@@ -91,7 +92,7 @@ fn eviction_takes_the_oldest_keys_that_have_an_expiry() {
 
 fn set_ceiling(world: &mut Timed, bytes: Option<u64>) {
     let ceiling = bytes.map(|bytes| Ceiling { bytes, is_explicit: false });
-    world.apply(&ExtendedCommand::Ceiling(ceiling).encode().unwrap());
+    world.apply(&SetCeiling { ceiling }.request().unwrap());
 }
 
 #[test]
@@ -118,7 +119,7 @@ fn pins_together_hold_no_more_than_the_ceiling() {
     set_ceiling(&mut world, Some(100_000));
     let pinned = [1, 2].map(|id| {
         world.redis("set k v");
-        world.apply(&ExtendedCommand::Pin { id }.encode().unwrap());
+        world.apply(&PinState { id }.request().unwrap());
         let revision = world.machine.revision();
         for _ in 0..30 {
             world.redis(&format!("set k {}", "v".repeat(9_000)));

@@ -5,6 +5,7 @@ use super::*;
 use crate::kv::command::Kind;
 use crate::kv::command::edit::{Shape, Step};
 use crate::kv::layout::member_part;
+use crate::kv::table::{PinState, UnpinState};
 
 #[test]
 fn native_readers_see_one_key_for_a_collection() {
@@ -15,7 +16,7 @@ fn native_readers_see_one_key_for_a_collection() {
     assert_eq!((world.list_at(0).as_str(), world.usage().state.keys), (all, 4));
     let reversed = Selection { is_reverse: true, limit: 3, ..Selection::of(KeyRange::all()) };
     let found = world.ask(&Query::List(reversed));
-    let kinds: Vec<_> = found.attributes(3, || 0).iter().map(|it| it.kind).collect();
+    let kinds: Vec<_> = found.annotations.attributes(3, || 0).iter().map(|it| it.kind).collect();
     assert_eq!(kinds, [Kind::String, Kind::List, Kind::Hash]);
     let then = world.machine.revision();
     let range = KeyRange::between("a", "c");
@@ -251,12 +252,11 @@ fn mirrored_collection_is_read_only_and_expires() {
 fn pinned_revision_outlasts_the_history() {
     let mut world = Timed::new();
     world.redis("set k old");
-    let pinned =
-        Pinned::decode(&world.apply(&ExtendedCommand::Pin { id: 1 }.encode().unwrap())).unwrap();
+    let pinned = PinState::response(&world.apply(&PinState { id: 1 }.request().unwrap())).unwrap();
     world.redis("set k new");
     world.command(&Command::Compact { revision: u64::MAX });
     assert_eq!(world.list_at(pinned.revision), "k=old");
-    world.apply(&ExtendedCommand::Unpin { id: 1 }.encode().unwrap());
+    world.apply(&UnpinState { id: 1 }.request().unwrap());
     let read = Query::Entry { key: "k".into(), revision: pinned.revision };
     assert!(try_ask(&world.machine, &read).is_err());
 }

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use super::super::notifications::messages;
 use super::timed::{Timed, numbers};
+use crate::codec::Row;
 use crate::kv::command::edit::Step;
-use crate::kv::command::extension::ExtendedCommand;
 use crate::kv::command::{Command, Eviction, KeyRange, Limits, Operation};
 use crate::kv::layout::NOTIFICATIONS;
+use crate::kv::table::SetEviction;
 
 fn notifying() -> Timed {
     let mut world = Timed::new();
@@ -69,7 +70,7 @@ fn native_writes_and_expiry_have_events() {
 #[test]
 fn eviction_has_an_event() {
     let mut world = notifying();
-    world.apply(&ExtendedCommand::Eviction(Eviction::Expiring).encode().unwrap());
+    world.apply(&SetEviction { eviction: Eviction::Expiring }.request().unwrap());
     world.redis("set old 1 ex 9");
     let bytes_max = world.usage().state.bytes;
     world.command(&Command::Limits(Limits { bytes_max, ..Limits::default() }));

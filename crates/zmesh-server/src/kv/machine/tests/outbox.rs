@@ -2,32 +2,34 @@
 
 use zmesh_base::feature::LEVEL_MAX;
 
+use crate::codec::Row;
 use crate::kv::KvMachine;
 use crate::kv::command::edit::Edit;
-use crate::kv::command::outbox::{GroupId, Job, OutboxCommand, OutboxResponse, Output};
+use crate::kv::command::outbox::{GroupId, Job, Output, Transacted};
+use crate::kv::table::{ForgetGroup, TransactOutbox};
 use crate::replica::{Effects, Machine, Stamp, image_bytes};
 
 fn group(id: u64) -> GroupId {
     GroupId { topic: "jobs".into(), name: "workers".to_owned(), id }
 }
 
-fn apply(machine: &mut KvMachine, command: &OutboxCommand) -> OutboxResponse {
+fn apply<R: Row>(machine: &mut KvMachine, command: &R) -> R::Response {
     let effects = &mut Effects::at_level(LEVEL_MAX);
     machine.advance(Stamp { time: 1_000, step: None }, effects);
-    let response = machine.apply(machine.revision() + 1, &command.encode().unwrap(), effects);
-    OutboxResponse::decode(&response).unwrap()
+    let response = machine.apply(machine.revision() + 1, &command.request().ok().unwrap(), effects);
+    R::response(&response).unwrap()
 }
 
 /// Acknowledges a record in a transaction.
-fn process(machine: &mut KvMachine, id: u64, offset: u64, checked: u64) -> OutboxResponse {
+fn process(machine: &mut KvMachine, id: u64, offset: u64, checked: u64) -> Transacted {
     let then =
         Output { parcels: Vec::new(), jobs: vec![Job { group: group(id), epoch: 0, offset }] };
     let outputs = [then, Output::default()];
-    apply(machine, &OutboxCommand::Transact { source: 7, checked, edit: Edit::default(), outputs })
+    apply(machine, &TransactOutbox { source: 7, checked, edit: Edit::default(), outputs })
 }
 
 fn was_processed(machine: &mut KvMachine, offset: u64) -> bool {
-    matches!(process(machine, 3, offset, 0), OutboxResponse::Processed { .. })
+    matches!(process(machine, 3, offset, 0), Transacted::Processed { .. })
 }
 
 #[test]
@@ -48,9 +50,9 @@ fn unknown_consumer_group_must_be_checked_once_any_was_forgotten() {
     let mut machine = KvMachine::new();
     process(&mut machine, 3, 0, 0);
     process(&mut machine, 4, 0, 0);
-    apply(&mut machine, &OutboxCommand::Forget { group: group(4) });
+    apply(&mut machine, &ForgetGroup { group: group(4) });
     let revision = machine.revision();
-    assert_eq!(process(&mut machine, 4, 0, revision - 1), OutboxResponse::Unchecked { revision });
+    assert_eq!(process(&mut machine, 4, 0, revision - 1), Transacted::Unchecked { revision });
     assert!(was_processed(&mut machine, 0));
-    assert!(matches!(process(&mut machine, 5, 0, revision), OutboxResponse::Committed { .. }));
+    assert!(matches!(process(&mut machine, 5, 0, revision), Transacted::Committed { .. }));
 }

@@ -5,11 +5,12 @@ use zmesh_base::feature::LEVEL_MAX;
 
 use super::super::KvMachine;
 use super::super::redis::batch::{Batch, End, Outcome};
+use crate::codec::Row;
 use crate::kv::command::edit::{Edit, Step};
-use crate::kv::command::extension::{ExtendedCommand, ExtendedQuery};
 use crate::kv::command::{
-    Annotated, Command, Event, EventQuery, KeyRange, Position, Query, Response, Selection, Usage,
+    Annotations, Command, Event, EventQuery, KeyRange, Position, Query, Response, Selection, Usage,
 };
+use crate::kv::table::{ApplyEdit, GetUsage, Logical};
 use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
 
 pub(super) const NOON: u64 = 1_800_000_000_000;
@@ -19,6 +20,11 @@ pub(super) struct Timed {
     pub(super) index: u64,
     /// The wall clock of the Redis port.
     pub(super) port_time: u64,
+}
+
+pub(super) struct Annotated {
+    pub(super) annotations: Annotations,
+    pub(super) response: Response,
 }
 
 impl Timed {
@@ -69,8 +75,8 @@ impl Timed {
     }
 
     pub(super) fn edit(&mut self, then: impl Into<Vec<Step>>) -> Response {
-        let edit = ExtendedCommand::Edit(Edit { then: then.into(), ..Edit::default() });
-        Response::decode(&self.apply(&edit.encode().unwrap())).unwrap()
+        let edit = ApplyEdit { edit: Edit { then: then.into(), ..Edit::default() } };
+        Response::decode(&self.apply(&edit.request().unwrap())).unwrap()
     }
 
     /// Builds a batch from commands separated by `;`.
@@ -105,8 +111,10 @@ impl Timed {
     }
 
     pub(super) fn ask(&self, query: &Query) -> Annotated {
-        let query = Annotated::query(0, &query.encode().unwrap());
-        Annotated::decode(&self.machine.query(&query, &NoAppliedLog)).unwrap()
+        let query = Logical { as_of: 0, query: query.encode().unwrap() }.request().unwrap();
+        let mut response = self.machine.query(&query, &NoAppliedLog);
+        let annotations = Annotations::detach(&mut response).unwrap();
+        Annotated { annotations, response: Response::decode(&response).unwrap() }
     }
 
     /// The keys and values that a native reader sees at a revision.
@@ -135,8 +143,7 @@ impl Timed {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        Usage::decode(&self.machine.query(&ExtendedQuery::Usage.encode().unwrap(), &NoAppliedLog))
-            .unwrap()
+        Usage::decode(&self.machine.query(&GetUsage {}.request().unwrap(), &NoAppliedLog)).unwrap()
     }
 
     /// Replaces the machine with one restored from its snapshot, which must be equal.

@@ -13,6 +13,7 @@ use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::stream_id::{Id, Reading, interval, numbers, packed};
 use super::stream_progress::Extent;
+use crate::codec::Encoding;
 use crate::kv::command::KeyRange;
 use crate::kv::machine::draft::{Access, STEP};
 
@@ -101,8 +102,10 @@ impl Stream {
 
     /// The fields of an entry, alternating with their values.
     pub(super) fn fields(&self, db: &Db<'_>, id: Id) -> Option<Vec<Bytes>> {
-        let fields =
-            db.draft.get(&self.key(id)).and_then(|fields| batch::words(&mut db.copy(fields)).ok());
+        let fields = db
+            .draft
+            .get(&self.key(id))
+            .and_then(|fields| batch::Words::read(&mut db.copy(fields)).ok());
         fields.filter(|fields| db.draft.spend(fields.len() * STEP))
     }
 

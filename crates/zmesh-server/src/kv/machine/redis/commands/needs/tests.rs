@@ -60,7 +60,7 @@ fn no_command_uses_a_key_that_it_does_not_declare() {
         let [(drafted, one), (_, other)] = stores.each_ref().map(|store| {
             let mut batch = Batch::decode(batch(vec![words.clone()])).unwrap();
             let moment = Moment::new(store.time, None);
-            store.run_batch((&mut batch, None), &moment, true, &mut Scripting::default())
+            store.run_batch(&mut batch, None, &moment, true, &mut Scripting::default())
         });
         let is_written = drafted.changes.keys().any(|it| Row::of(it).key() == Some(&b"secret"[..]));
         assert!(declares(WRITE) || !is_written, "{words:?} writes");

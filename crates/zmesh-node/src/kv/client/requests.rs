@@ -1,0 +1,161 @@
+//! Shell: Sends the rows of the [table](crate::kv::table), and decodes their responses.
+//!
+//! A query is sent in the newest form that the responding replica understands.
+
+use bytes::Bytes;
+
+use super::{Kv, Written};
+use crate::codec::{Encoding, Feature, Row};
+use crate::id::NodeId;
+use crate::kv::command::replies::Done;
+use crate::kv::command::{Annotations, InvalidCommand, Response};
+use crate::kv::error::Error;
+use crate::kv::table::{AtLeast, Logical, StoreCommand, StoreQuery};
+use crate::replica::{Acknowledged, Acks, Applied, ClientError};
+
+/// The replica that answers a query.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Respondent<'a> {
+    Leader,
+    /// Any replica, or the given one, once it has an answer.
+    Waiting(Option<&'a NodeId>),
+    Stale(&'a NodeId),
+}
+
+/// The response to a request that has succeeded.
+#[derive(Debug)]
+pub(super) struct Answered<T> {
+    pub(super) node: NodeId,
+    pub(super) applied: Applied,
+    pub(super) annotations: Annotations,
+    pub(super) found: T,
+}
+
+impl Kv {
+    /// Submits a command once the members have its feature, and waits until it is applied.
+    pub(super) async fn command<R>(&self, row: &R) -> Result<Answered<R::Response>, Error>
+    where
+        R: Row<Table = StoreCommand, Error = InvalidCommand>,
+    {
+        let command = row.request()?;
+        if R::FEATURE != Feature::Initial {
+            Box::pin(self.require(R::FEATURE)).await?;
+        }
+        let acks = if let Acks::All { .. } = self.acks { self.acks } else { Acks::Quorum };
+        match self.client.command_with(command, acks).await? {
+            (node, Acknowledged::Applied(applied)) => decode::<R>(node, applied),
+            (node, _) => Err(unexpected_answer(node)),
+        }
+    }
+
+    /// Submits a command whose only result is its revision, at the handle's acknowledgement level.
+    pub(super) async fn write<R>(&self, row: &R) -> Result<Written, Error>
+    where
+        R: Row<Table = StoreCommand, Error = InvalidCommand, Response: Into<Done>>,
+    {
+        let (node, acknowledged) = self.client.command_with(row.request()?, self.acks).await?;
+        let level = acknowledged.level();
+        let unseen = |index, term| Written { revision: 0, index, term, level, previous: None };
+        match acknowledged {
+            Acknowledged::Applied(applied) => {
+                let Answered { applied, found, .. } = decode::<R>(node, applied)?;
+                Ok(Written::of(found.into().revision, &applied))
+            }
+            Acknowledged::Accepted { index, term, .. } => Ok(unseen(index, term)),
+            Acknowledged::Sent => Ok(unseen(0, 0)),
+        }
+    }
+
+    /// Sends a query to the leader. Returns `None` if that runs a release without it.
+    pub(super) async fn query<R>(&self, row: &R) -> Result<Option<R::Response>, Error>
+    where
+        R: Row<Table = StoreQuery, Error = InvalidCommand>,
+    {
+        let (node, applied) = self.client.query(row.request()?).await?;
+        (!is_unknown(&applied)).then(|| Ok(decode::<R>(node, applied)?.found)).transpose()
+    }
+
+    /// Sends a query of the first release about keys, or about rows if the handle sees those. For
+    /// the last parameters, see [`Logical`] and [`AtLeast`].
+    pub(super) async fn ask<R>(
+        &self,
+        respondent: Respondent<'_>,
+        row: &R,
+        as_of: u64,
+        at_least: Option<u64>,
+    ) -> Result<Answered<R::Response>, Error>
+    where
+        R: Row<Table = StoreQuery, Error = InvalidCommand>,
+    {
+        let mut query = row.request()?;
+        if let Some(revision) = at_least {
+            query = AtLeast { revision, query }.request()?;
+        }
+        let (node, applied) = if self.sees_rows {
+            self.send(respondent, query).await?
+        } else {
+            let logical = Logical { as_of, query };
+            self.send_either(respondent, logical.request()?, logical.query).await?
+        };
+        decode::<R>(node, applied)
+    }
+
+    /// Sends `query`, and then `fallback` if a member of an earlier release refuses it.
+    pub(super) async fn send_either(
+        &self,
+        respondent: Respondent<'_>,
+        query: Bytes,
+        fallback: Bytes,
+    ) -> Result<(NodeId, Applied), Error> {
+        let (node, applied) = self.send(respondent, query).await?;
+        if is_unknown(&applied) {
+            self.send(respondent, fallback).await
+        } else {
+            Ok((node, applied))
+        }
+    }
+
+    pub(super) async fn send(
+        &self,
+        respondent: Respondent<'_>,
+        query: Bytes,
+    ) -> Result<(NodeId, Applied), Error> {
+        // Linearizable reads are the common case, so the others do not enlarge their future.
+        Ok(match respondent {
+            Respondent::Leader => self.client.query(query).await,
+            Respondent::Waiting(None) => Box::pin(self.client.wait(query)).await,
+            Respondent::Waiting(Some(replica)) => {
+                Box::pin(self.client.wait_on(replica, query)).await
+            }
+            Respondent::Stale(replica) => Box::pin(self.client.query_stale(replica, query)).await,
+        }?)
+    }
+}
+
+/// Decodes the response to the row `R`, or else the store's refusal.
+pub(super) fn decode<R: Row>(
+    node: NodeId,
+    applied: Applied,
+) -> Result<Answered<R::Response>, Error> {
+    let mut response = applied.response.clone();
+    let annotations = Annotations::detach(&mut response).ok();
+    match annotations.zip(R::Reply::decode(response).ok()) {
+        Some((annotations, found)) => Ok(Answered { node, applied, annotations, found }),
+        None => Err(refusal(node, &applied)),
+    }
+}
+
+/// The error for a response that does not match the request.
+pub(super) fn unexpected_answer(node: NodeId) -> Error {
+    ClientError::InvalidAnswer { node }.into()
+}
+
+fn refusal(node: NodeId, applied: &Applied) -> Error {
+    let refusal = Response::decode(&applied.response).ok().and_then(|it| it.accepted().err());
+    refusal.unwrap_or_else(|| unexpected_answer(node))
+}
+
+fn is_unknown(applied: &Applied) -> bool {
+    applied.response.len() == 2
+        && Response::decode(&applied.response) == Ok(Response::Refused(InvalidCommand::Unknown))
+}

@@ -1,0 +1,259 @@
+//! The commands and queries of the store, each with its opcode, feature, fields and response.
+//!
+//! To add one, add its row. The compiler then asks for its handler in `kv/machine/commands.rs` or
+//! `queries.rs`, and for its rights in `kv/machine/inspector.rs` of `zmesh-server`. Any row may be
+//! answered with the refusal or the failure of a [`Response`] instead.
+//!
+//! The bytes are specified in `docs/internals/wire-store.md`.
+//!
+//! Pure. Invariant: a released row changes neither its bytes nor the reason for which it refuses
+//! invalid ones, because replicas of all releases store the same responses.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use zmesh_protocol::access::{Definition, Rejected};
+
+use super::command::ceiling::Ceiling;
+use super::command::edit::Edit;
+use super::command::encodings::{AtMost, Checked, Json, OptionalCeiling};
+use super::command::outbox::{
+    BacklogList, Feed, GroupId, Lane, LanePage, OutboxResponse, Output, Transacted, check_group,
+    check_name, check_outputs, check_reason,
+};
+use super::command::policy::PolicyCommand;
+use super::command::replies::{Done, Granted, LeaseList, Lookup, Pinned};
+use super::command::{
+    EventQuery, Events, Eviction, InvalidCommand, Limits, PAGE_LIMIT_MAX, Page, Response,
+    Selection, Settled, State, Transaction, Usage, check_key, check_pair,
+};
+use crate::codec::{Feature, Key, List, Malformed, Plain, Rest, Tagged, Value};
+use crate::log::ValidName;
+use crate::log::relayed::{Parcel, Run};
+
+/// Maximum keys per [`GetEntries`].
+pub const KEYS_MAX: usize = PAGE_LIMIT_MAX as usize;
+
+zmesh_protocol::table! {
+    /// A command of the store.
+    pub enum StoreCommand: InvalidCommand;
+
+    /// Creates or overwrites a key.
+    #[wire(check = |it: &Self| check_pair(&it.key, &it.value))]
+    [1] Initial => SetKey { key: Bytes as Value, value: Bytes as Rest } -> Done;
+    /// Deletes a key.
+    #[wire(check = |it: &Self| check_key(&it.key))]
+    [2] Initial => ClearKey { key: Bytes as Rest } -> Done;
+    /// Applies several operations atomically.
+    #[wire(check = |it: &Self| it.transaction.check())]
+    [3] Initial => Transact { transaction: Transaction as Checked } -> Settled as Tagged<7>;
+    /// Grants a lease, whose id is the revision of this command.
+    [4] Initial => GrantLease { ttl: Duration } -> Granted;
+    /// Renews a lease.
+    [5] Initial => KeepLease { lease: u64 } -> Granted;
+    /// Ends a lease, and deletes its keys.
+    [6] Initial => RevokeLease { lease: u64 } -> Done;
+    /// Ends a lease, unless it was renewed after the revision `kept`.
+    [7] Initial => ExpireLease { lease: u64, kept: u64 } -> Done;
+    /// Discards the history before a revision.
+    [8] Initial => CompactHistory { revision: u64 } -> Done;
+    /// Sets the size limits.
+    [9] Initial => SetLimits { limits: Limits } -> Done;
+
+    /// Runs Redis commands. The server decodes the batch, and encodes its outcome.
+    [10] RedisBatches => RunBatch { batch: Bytes as Rest } -> Bytes as Rest;
+    /// A [`RunBatch`] that has scripts. The leader replaces it with a [`RunPrepared`].
+    [21] Scripts => RunScripted { command: Bytes as Rest } -> Bytes as Rest;
+    /// A [`RunBatch`] in which each script is replaced by the record of its calls.
+    [22] Scripts => RunPrepared { command: Bytes as Rest } -> Bytes as Rest;
+
+    /// Applies several steps atomically.
+    #[wire(check = |it: &Self| it.edit.check())]
+    [12] LogicalKeys => ApplyEdit { edit: Edit as Checked } -> Settled as Tagged<7>;
+    /// Keeps the current state readable, or renews the pin with this id.
+    [13] LogicalKeys => PinState { id: u64 } -> Pinned;
+    /// Releases a pin.
+    [14] LogicalKeys => UnpinState { id: u64 } -> Done;
+    /// Sets what a full store does.
+    [15] LogicalKeys => SetEviction { eviction: Eviction } -> Done;
+    /// Sets how much the smallest member can hold.
+    [16] StoreCeiling => SetCeiling { ceiling: Option<Ceiling> as OptionalCeiling } -> Done;
+
+    /// Applies an edit, and adds the output of the branch that ran to the outbox.
+    ///
+    /// `source` is a random number, which becomes the store's id in the log if it has none yet.
+    /// `checked` is a revision after which the consumer groups of the jobs were seen to exist, or 0.
+    #[wire(check = |it: &Self| check_outputs(&it.outputs).and_then(|()| it.edit.check()))]
+    [17] Outbox => TransactOutbox {
+        source: u64, checked: u64, edit: Edit as Checked, outputs: [Output; 2]
+    } -> Transacted;
+    /// Creates a feed. For `source`, see [`TransactOutbox`].
+    #[wire(check = |it: &Self| it.feed.check())]
+    [18, 0] Outbox => AddFeed { source: u64, feed: Feed } -> OutboxResponse;
+    /// Deletes a feed.
+    #[wire(check = |it: &Self| check_name(&it.name))]
+    [18, 1] Outbox => DeleteFeed {
+        #[wire(invalid = Malformed)] name: Bytes as ValidName
+    } -> OutboxResponse;
+    /// Adds the next current keys of the topic's feeds to the outbox.
+    #[wire(check = |it: &Self| check_name(&it.topic))]
+    [18, 2] Outbox => CopyKeys {
+        #[wire(invalid = Malformed)] topic: Bytes as ValidName
+    } -> OutboxResponse;
+    /// Fails if the feed could not be created, and changes nothing.
+    #[wire(check = |it: &Self| it.feed.check())]
+    [18, 3] Outbox => CheckFeed { feed: Feed } -> OutboxResponse;
+    /// Removes the entries that the log has accepted.
+    #[wire(check = |it: &Self| check_name(&it.lane.topic))]
+    [19, 0] Outbox => ConfirmEntries {
+        lane: Lane, through: u128, settled: Vec<(GroupId, Vec<Run>)> as List<(Plain, Plain)>
+    } -> OutboxResponse;
+    /// Records why the log does not accept the lane's first entry.
+    #[wire(check = |it: &Self| check_reason(&it.reason).and_then(|()| check_name(&it.lane.topic)))]
+    [19, 1] Outbox => BlockLane { lane: Lane, reason: String as Key } -> OutboxResponse;
+    /// Removes some of what a deleted consumer group has processed.
+    #[wire(check = |it: &Self| check_group(&it.group))]
+    [19, 2] Outbox => ForgetGroup { group: GroupId } -> OutboxResponse;
+    /// Removes some of a topic's records up to a revision.
+    #[wire(check = |it: &Self| check_name(&it.topic))]
+    [20, 0] Outbox => DiscardRecords {
+        #[wire(invalid = Malformed)] topic: Bytes as ValidName, revision: u64
+    } -> OutboxResponse;
+    /// Adds the parcel that had this sequence number in the store `origin`, unless it or a later
+    /// one for its topic was added before.
+    #[wire(check = |it: &Self| check_name(&it.parcel.topic))]
+    [20, 1] Outbox => RestoreParcel {
+        source: u64, origin: u64, sequence: u128, parcel: Parcel
+    } -> OutboxResponse;
+    /// Adds what a consumer group has processed in the cluster that it was copied from.
+    #[wire(check = |it: &Self| check_group(&it.group))]
+    [20, 2] Outbox => AddProcessed { group: GroupId, runs: Vec<Run> } -> OutboxResponse;
+
+    /// Changes the access policy, and returns its revision.
+    [24] AccessPolicy => ChangePolicy {
+        command: PolicyCommand as Json
+    } -> Result<u64, Rejected> as Tagged<24, Json>;
+    /// A restriction and another command, which the server separates first.
+    [30] Permissions => RestrictedCommand { rest: Bytes as Rest } -> Bytes as Rest;
+}
+
+zmesh_protocol::table! {
+    /// A query of the store. Queries are not replicated, so a replica answers all that it knows.
+    pub enum StoreQuery: InvalidCommand;
+
+    /// Gets a key's value.
+    #[wire(check = |it: &Self| check_key(&it.key))]
+    [1] Initial => GetValue { key: Bytes as Rest } -> Response;
+    /// Gets a key's entry at a revision, or now for 0.
+    #[wire(check = |it: &Self| check_key(&it.key))]
+    [2] Initial => GetEntry { revision: u64, key: Bytes as Rest } -> Lookup;
+    /// Lists a page of keys.
+    #[wire(check = |it: &Self| it.selection.range.check())]
+    [3] Initial => ListKeys { selection: Selection } -> Page as Tagged<5>;
+    /// Gets a key's changes after a revision.
+    #[wire(check = |it: &Self| check_key(&it.key))]
+    [4] Initial => GetHistory { after: u64, limit: u32, key: Bytes as Rest } -> Events as Tagged<6>;
+    /// Gets changes in order. As a waiting query, it waits for one.
+    #[wire(check = |it: &Self| it.query.range.check())]
+    [5] Initial => GetEvents { query: EventQuery } -> Events as Tagged<6>;
+    /// Runs another query of the first release, except [`GetEvents`], once the replica has reached
+    /// a revision.
+    [6] Initial => AtLeast { revision: u64, query: Bytes as Rest } -> Bytes as Rest;
+    /// Lists the leases with an id higher than `after`.
+    [7] Initial => ListLeases { after: u64, limit: u32 } -> LeaseList;
+    /// Gets the store's size.
+    [8] Initial => GetState {} -> State as Tagged<9>;
+
+    /// Runs Redis commands up to the first that writes.
+    [10] RedisBatches => QueryBatch { batch: Bytes as Rest } -> Bytes as Rest;
+    /// Ends the script that the replica runs, and returns whether there was one.
+    [21] Scripts => KillScript {} -> bool;
+
+    /// Runs a query of the first release on logical keys instead of rows. Its response may follow
+    /// [annotations](super::command::Annotations). Keys that expired before the log time `as_of`
+    /// are absent from a past revision.
+    [12] LogicalKeys => Logical { as_of: u64, query: Bytes as Rest } -> Bytes as Rest;
+    /// Gets the changes of the rows that store the keys in the query's range.
+    #[wire(check = |it: &Self| it.query.range.check())]
+    [13] LogicalKeys => GetRowEvents { query: EventQuery } -> Events as Tagged<6>;
+    /// Gets how much of its capacity the store uses.
+    [14] LogicalKeys => GetUsage {} -> Usage;
+    /// Gets the keys that exist, in the given order, as [`Logical`] and [`AtLeast`] would. If the
+    /// page is full, its next key is the first existing one that it lacks.
+    #[wire(check = GetEntries::check_keys)]
+    [15] LogicalKeys => GetEntries {
+        as_of: u64, at_least: u64, revision: u64, keys: Vec<Bytes> as AtMost<KEYS_MAX, Key>
+    } -> Page as Tagged<5>;
+
+    /// Lists the topics that got work after a revision. As a waiting query, it waits for one.
+    [17] Outbox => ListBacklogs { after: u64 } -> BacklogList;
+    /// Gets the next entries of a lane after a sequence number: as many as one append should hold.
+    [18] Outbox => ReadLane { lane: Lane, after: u128 } -> LanePage;
+    /// Lists the consumer groups that have processed a job.
+    [19, 1] Outbox => ListProcessors {} -> Vec<GroupId> as Tagged<17, Tagged<3>>;
+    /// Lists the feeds.
+    [19] Outbox => ListFeeds {} -> Vec<Feed> as Tagged<17, Tagged<2>>;
+
+    /// Gets the access policy.
+    [24] AccessPolicy => GetPolicy {} -> Definition as Tagged<25, Json>;
+    /// A restriction and another query, which the server separates first.
+    [30] Permissions => RestrictedQuery { rest: Bytes as Rest } -> Bytes as Rest;
+}
+
+impl StoreCommand {
+    /// Decodes a command for a store that `has` certain features.
+    ///
+    /// # Errors
+    ///
+    /// The reason with which the store refuses it.
+    #[inline]
+    pub fn read(bytes: &Bytes, has: impl Fn(Feature) -> bool) -> Result<Self, InvalidCommand> {
+        Self::decode(bytes, &has).unwrap_or_else(|| {
+            let mut known = Self::ROWS.iter().filter(|(_, _, feature)| has(*feature));
+            let is_cut = known.any(|(opcode, ..)| opcode.starts_with(bytes));
+            Err(if is_cut { InvalidCommand::Truncated } else { InvalidCommand::Unknown })
+        })
+    }
+
+    /// The feature of a command, without decoding its fields.
+    #[inline]
+    pub fn feature(bytes: &[u8]) -> Option<Feature> {
+        let (first, mut rows) = (bytes.first()?, Self::ROWS.iter());
+        let row = rows.find(|(opcode, ..)| opcode[0] == *first && bytes.starts_with(opcode));
+        row.map(|(_, _, feature)| *feature)
+    }
+}
+
+impl StoreQuery {
+    /// Decodes a query, if its feature `is_allowed` where it stands.
+    ///
+    /// # Errors
+    ///
+    /// The reason with which the store refuses it. Only the first release's queries have several.
+    #[inline]
+    pub fn read(
+        bytes: &Bytes,
+        is_allowed: impl FnOnce(Feature) -> bool,
+    ) -> Result<Self, InvalidCommand> {
+        let mut has_reasons = false;
+        let decoded = Self::decode(bytes, |feature| {
+            has_reasons = feature == Feature::Initial;
+            is_allowed(feature)
+        });
+        match decoded {
+            Some(Ok(query)) => Ok(query),
+            Some(Err(reason)) if has_reasons => Err(reason),
+            None if bytes.is_empty() => Err(InvalidCommand::Truncated),
+            Some(Err(_)) | None => Err(InvalidCommand::Unknown),
+        }
+    }
+}
+
+impl GetEntries {
+    fn check_keys(&self) -> Result<(), InvalidCommand> {
+        if self.keys.len() > KEYS_MAX {
+            return Err(InvalidCommand::TooMany);
+        }
+        self.keys.iter().try_for_each(check_key)
+    }
+}

@@ -1,0 +1,174 @@
+//! Applies each command of the [table](crate::kv::table).
+//!
+//! Pure.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::draft::Access;
+use super::leases::Timing;
+use super::moment::Moment;
+use super::notifications::GENERIC;
+use super::redis::batch::Batch;
+use super::redis::scripts::{Mode, Scripting};
+use super::{KvMachine, capacity, failed, scripted};
+use crate::codec::{Feature, Row, Wire};
+use crate::kv::command::ceiling::Ceiling;
+use crate::kv::command::replies::{Done, Granted, Pinned};
+use crate::kv::command::{Eviction, InvalidCommand, Limits, Response};
+use crate::kv::table::StoreCommand;
+use crate::replica::Effects;
+
+impl KvMachine {
+    /// Returns the encoded response, or the refusal.
+    pub(super) fn run(
+        &mut self,
+        revision: u64,
+        command: StoreCommand,
+        effects: &mut Effects,
+    ) -> Result<Bytes, Response> {
+        use StoreCommand as C;
+        match command {
+            C::SetKey(it) => {
+                it.answer(|it| self.write_one(revision, it.key, Some(it.value), effects))
+            }
+            C::ClearKey(it) => it.answer(|it| self.write_one(revision, it.key, None, effects)),
+            C::Transact(it) => {
+                it.answer(|it| self.transact(revision, &it.transaction.into(), None, effects))
+            }
+            C::ApplyEdit(it) => it.answer(|it| self.transact(revision, &it.edit, None, effects)),
+
+            C::GrantLease(it) => it.answer(|it| self.grant(revision, it.ttl, effects)),
+            C::KeepLease(it) => it.answer(|it| self.keep(revision, it.lease, effects)),
+            C::RevokeLease(it) => it.answer(|it| self.revoke(revision, it.lease, effects)),
+            C::ExpireLease(it) => it.answer(|it| self.expire_lease(revision, &it, effects)),
+
+            C::CompactHistory(it) => it.answer(|it| Ok(self.compact(it.revision))),
+            C::SetLimits(it) => it.answer(|it| Ok(self.set_limits(it.limits))),
+            C::SetCeiling(it) => it.answer(|it| Ok(self.set_ceiling(it.ceiling))),
+            C::SetEviction(it) => it.answer(|it| Ok(self.set_eviction(it.eviction))),
+            C::PinState(it) => it.answer(|it| Ok(self.pin(it.id))),
+            C::UnpinState(it) => it.answer(|it| Ok(self.unpin(it.id))),
+            C::ChangePolicy(it) => it.answer(|it| Ok(self.change_policy(it.command))),
+
+            C::RunBatch(it) => self.apply_batch(
+                revision,
+                Batch::from_bytes(it.batch),
+                Scripting::default(),
+                effects,
+            ),
+            C::RunPrepared(it) => {
+                let scripting = Scripting::new(Mode::Replay);
+                self.apply_batch(revision, Batch::decode(it.command), scripting, effects)
+            }
+            C::RunScripted(_) => Ok(scripted::unprepared()),
+
+            C::TransactOutbox(it) => it.answer(|it| self.transact_once(revision, &it, effects)),
+            C::AddFeed(it) => it.answer(|it| self.add_feed(revision, &it)),
+            C::DeleteFeed(it) => it.answer(|it| self.delete_feed(revision, &it.name)),
+            C::CopyKeys(it) => it.answer(|it| self.copy_keys(revision, &it.topic)),
+            C::CheckFeed(it) => it.answer(|it| self.check_feed(revision, &it.feed)),
+            C::ConfirmEntries(it) => it.answer(|it| self.confirm(revision, &it)),
+            C::BlockLane(it) => it.answer(|it| self.block(revision, it)),
+            C::ForgetGroup(it) => it.answer(|it| self.forget(revision, &it.group)),
+            C::DiscardRecords(it) => it.answer(|it| self.discard(revision, it)),
+            C::RestoreParcel(it) => it.answer(|it| self.restore_parcel(revision, it)),
+            C::AddProcessed(it) => it.answer(|it| self.add_processed(revision, &it)),
+
+            // The restriction is invalid, or follows another.
+            C::RestrictedCommand(_) => Err(Response::Refused(InvalidCommand::Unknown)),
+        }
+    }
+
+    pub(super) fn done(&self) -> Done {
+        Done { revision: self.revision() }
+    }
+
+    fn grant(
+        &mut self,
+        revision: u64,
+        ttl: Duration,
+        effects: &mut Effects,
+    ) -> Result<Granted, Response> {
+        let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+        let owner = self.restriction.as_ref().map_or(0, |it| it.owner);
+        let lease = self.leases.grant(revision, owner, ttl, timing).map_err(failed)?;
+        Ok(Granted { revision: self.revision(), lease })
+    }
+
+    fn keep(
+        &mut self,
+        revision: u64,
+        lease: u64,
+        effects: &mut Effects,
+    ) -> Result<Granted, Response> {
+        self.check_lease(lease)?;
+        let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+        let lease = self.leases.keep(revision, lease, timing).map_err(failed)?;
+        Ok(Granted { revision: self.revision(), lease })
+    }
+
+    fn revoke(
+        &mut self,
+        revision: u64,
+        lease: u64,
+        effects: &mut Effects,
+    ) -> Result<Done, Response> {
+        self.check_lease(lease)?;
+        self.end_lease(revision, lease, effects)
+    }
+
+    pub(super) fn end_lease(
+        &mut self,
+        revision: u64,
+        lease: u64,
+        effects: &mut Effects,
+    ) -> Result<Done, Response> {
+        let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+        let attached = self.leases.end(lease, timing).map_err(failed)?;
+        if self.features().has(Feature::LogicalKeys) {
+            let moment = Moment::new(self.time, None);
+            let mut keys = self.keyspace(&moment, Access::Upkeep);
+            keys.delete_leased(&attached, GENERIC, "del");
+            let drafted = keys.draft.finish();
+            self.commit_draft(revision, drafted);
+        } else {
+            let changes = attached.into_iter().map(|key| (key, None)).collect();
+            self.commit_rows(revision, changes, effects);
+        }
+        Ok(self.done())
+    }
+
+    fn compact(&mut self, revision: u64) -> Done {
+        self.store.compact(revision);
+        self.done()
+    }
+
+    fn set_limits(&mut self, limits: Limits) -> Done {
+        self.store.limit(limits, self.store.ceiling);
+        self.done()
+    }
+
+    fn set_ceiling(&mut self, ceiling: Option<Ceiling>) -> Done {
+        self.store.limit(self.store.configured, ceiling);
+        capacity::report_ceiling(&self.store);
+        self.done()
+    }
+
+    fn set_eviction(&mut self, eviction: Eviction) -> Done {
+        self.index.set_eviction(&self.store, eviction);
+        self.gauge.forget_rejection();
+        self.done()
+    }
+
+    fn pin(&mut self, id: u64) -> Pinned {
+        self.pins.pin(id, &self.store, self.time.now);
+        Pinned { revision: self.revision(), time: self.time }
+    }
+
+    fn unpin(&mut self, id: u64) -> Done {
+        self.pins.remove(id);
+        self.done()
+    }
+}
