@@ -15,8 +15,10 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use zmesh_base::feature::Feature;
 
+use crate::codec::Row;
 use crate::consensus::Role;
-use crate::kv::command::outbox::{Backlog, Lane, OutboxQuery, OutboxResponse};
+use crate::kv::command::outbox::{Backlog, BacklogList, Lane};
+use crate::kv::table::ListBacklogs;
 use crate::log::{group_of, service};
 use crate::node::Node;
 use crate::replica::{Client, Replica};
@@ -135,9 +137,11 @@ async fn dispatch(ends: &Ends) {
 /// Waits for topics that got work after a revision, and returns them with the store's revision.
 async fn backlogs(store: &Replica, after: u64) -> (u64, Vec<Backlog>) {
     loop {
-        let answer = store.wait(OutboxQuery::Backlogs { after }.encode(), LONG_POLL).await;
-        match answer.map(|applied| OutboxResponse::decode(&applied.response)) {
-            Ok(Ok(OutboxResponse::Backlogs { revision, backlogs })) => return (revision, backlogs),
+        let answer = store
+            .wait(ListBacklogs { after }.request().expect("the query has no limits"), LONG_POLL)
+            .await;
+        match answer.map(|applied| ListBacklogs::response(&applied.response)) {
+            Ok(Some(BacklogList { revision, backlogs })) => return (revision, backlogs),
             Ok(_) | Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }

@@ -7,10 +7,11 @@ use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::Feature;
 
 use super::{Ends, TIMEOUT};
+use crate::codec::Row;
 use crate::error::Effect;
-use crate::kv::command::outbox::{
-    Entry, GroupId, Item, Lane, OutboxCommand, OutboxQuery, OutboxResponse, REASON_BYTES_MAX,
-};
+use crate::kv::InvalidCommand;
+use crate::kv::command::outbox::{GroupId, Lane, LaneEntry, LaneItem, LanePage, REASON_BYTES_MAX};
+use crate::kv::table::{BlockLane, ConfirmEntries, CopyKeys, ReadLane};
 use crate::log::relayed::{Intake, ProcessedJobs, Run, revision_of};
 use crate::log::table::{AcknowledgeJobs, GetIntake, RelayedAppend};
 use crate::log::{self, Append, request};
@@ -69,10 +70,11 @@ pub(super) async fn drain(ends: Ends, lane: Lane) -> Lane {
 impl Sender {
     /// Relays the first entries. Returns false if there is nothing to do.
     async fn step(&mut self) -> Result<bool, Failure> {
-        let query = OutboxQuery::Entries { lane: self.lane.clone(), after: 0 };
-        let found =
-            OutboxResponse::decode(&self.ends.store.read_stale(query.encode()).await?.response);
-        let Ok(OutboxResponse::Entries { source, is_copying, reason, entries }) = found else {
+        let query = ReadLane { lane: self.lane.clone(), after: 0 }
+            .request()
+            .expect("the query has no limits");
+        let found = ReadLane::response(&self.ends.store.read_stale(query).await?.response);
+        let Some(LanePage { source, is_copying, reason, entries }) = found else {
             return Ok(false);
         };
         self.reason = reason;
@@ -93,20 +95,20 @@ impl Sender {
         }
         // One step per append: the copy neither outruns the topic nor starves behind other changes.
         if is_copying {
-            self.propose(&OutboxCommand::CopyKeys { topic: self.lane.topic.clone() }).await?;
+            self.propose(&CopyKeys { topic: self.lane.topic.clone() }).await?;
         }
         Ok(true)
     }
 
     async fn confirm(&self, through: u128, settled: Settled) -> Result<(), Failure> {
-        self.propose(&OutboxCommand::Confirm { lane: self.lane.clone(), through, settled }).await
+        self.propose(&ConfirmEntries { lane: self.lane.clone(), through, settled }).await
     }
 
     /// Appends some of the entries, and returns the last sequence number that the topic has.
     async fn append(
         &mut self,
         source: u64,
-        mut entries: &[(u128, Entry)],
+        mut entries: &[(u128, LaneEntry)],
     ) -> Result<u128, Failure> {
         let client = self.client()?;
         if self.was_refused {
@@ -125,11 +127,11 @@ impl Sender {
     }
 
     /// Acknowledges the jobs, and returns what their consumer groups have settled.
-    async fn acknowledge(&self, entries: Vec<(u128, Entry)>) -> Result<Settled, Failure> {
+    async fn acknowledge(&self, entries: Vec<(u128, LaneEntry)>) -> Result<Settled, Failure> {
         let (client, mut settled) = (self.client()?, Vec::new());
         let mut groups = BTreeMap::<GroupId, Vec<(u64, u64)>>::new();
         for (_, entry) in entries {
-            if let Item::Ack(job) = entry.item {
+            if let LaneItem::Ack(job) = entry.item {
                 groups.entry(job.group).or_default().push((job.epoch, job.offset));
             }
         }
@@ -161,7 +163,7 @@ impl Sender {
             let topic = self.lane.topic.escape_ascii();
             tracing::warn!(%topic, reason, "the outbox cannot deliver: see `zmesh kv outbox`");
             // The next failure repeats this.
-            drop(self.propose(&OutboxCommand::Block { lane: self.lane.clone(), reason }).await);
+            drop(self.propose(&BlockLane { lane: self.lane.clone(), reason }).await);
         }
     }
 
@@ -174,8 +176,11 @@ impl Sender {
         is_ready.then(|| client.clone()).ok_or(Failure::Outdated)
     }
 
-    async fn propose(&self, command: &OutboxCommand) -> Result<(), Failure> {
-        let command = command.encode().expect("names from the state machine are valid");
+    async fn propose(
+        &self,
+        command: &(impl Row<Error = InvalidCommand> + Sync),
+    ) -> Result<(), Failure> {
+        let command = command.request().expect("names from the state machine are valid");
         Ok(self.ends.store.propose(command, TIMEOUT).await.map(drop)?)
     }
 }
@@ -183,9 +188,9 @@ impl Sender {
 /// The entries before the first that the topic would refuse, or why it refuses the very first.
 fn accepted<'a>(
     intake: &Intake,
-    entries: &'a [(u128, Entry)],
-) -> Result<&'a [(u128, Entry)], log::Refusal> {
-    let refusal = |(number, (_, entry)): (usize, &(u128, Entry))| {
+    entries: &'a [(u128, LaneEntry)],
+) -> Result<&'a [(u128, LaneEntry)], log::Refusal> {
+    let refusal = |(number, (_, entry)): (usize, &(u128, LaneEntry))| {
         Some((number, intake.check(entry.parcel()?).err()?))
     };
     match entries.iter().enumerate().find_map(refusal) {
@@ -196,10 +201,10 @@ fn accepted<'a>(
 }
 
 /// Joins entries into one append.
-fn batch(lane: &Lane, source: u64, timestamp: u64, entries: &[(u128, Entry)]) -> RelayedAppend {
+fn batch(lane: &Lane, source: u64, timestamp: u64, entries: &[(u128, LaneEntry)]) -> RelayedAppend {
     let (mut records, mut count, mut transactions) = (BytesMut::new(), 0, Vec::new());
     for (sequence, entry) in entries {
-        if let Item::Records(_) = entry.item {
+        if let LaneItem::Records(_) = entry.item {
             transactions.push((revision_of(*sequence), u64::from(count)));
         }
         if let Some(parcel) = entry.parcel() {

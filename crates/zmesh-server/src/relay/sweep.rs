@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use super::{Ends, TIMEOUT};
-use crate::kv::command::outbox::{GroupId, OutboxCommand, OutboxQuery, OutboxResponse};
+use crate::codec::Row;
+use crate::kv::command::outbox::GroupId;
+use crate::kv::table::{ForgetGroup, ListProcessors};
 use crate::log::request;
 use crate::log::table::FindGroup;
 
@@ -17,8 +19,14 @@ const INTERVAL: Duration = Duration::from_secs(60);
 pub(super) async fn run(ends: &Ends) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let Ok(found) = ends.store.read_stale(OutboxQuery::Groups.encode()).await else { continue };
-        let Ok(OutboxResponse::Groups(groups)) = OutboxResponse::decode(&found.response) else {
+        let Ok(found) = ends
+            .store
+            .read_stale(ListProcessors {}.request().expect("the query has no limits"))
+            .await
+        else {
+            continue;
+        };
+        let Some(groups) = ListProcessors::response(&found.response) else {
             continue;
         };
         for group in groups {
@@ -36,8 +44,7 @@ async fn is_deleted(ends: &Ends, GroupId { topic, name, id }: &GroupId) -> Optio
 
 /// Returns the number of rows that were removed.
 async fn forget(ends: &Ends, group: &GroupId) -> Option<u64> {
-    let command = OutboxCommand::Forget { group: group.clone() }.encode().ok()?;
+    let command = ForgetGroup { group: group.clone() }.request().ok()?;
     let applied = ends.store.propose(command, TIMEOUT).await.ok()?;
-    let response = OutboxResponse::decode(&applied.response).ok()?;
-    if let OutboxResponse::Removed(rows) = response { Some(rows) } else { None }
+    Some(ForgetGroup::response(&applied.response)?.removed)
 }

@@ -7,10 +7,10 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Malformed, Reader, Wire, Writer};
+use crate::codec::Wire;
 
 /// A consumer group, and the epochs of its records.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize, Wire)]
@@ -55,18 +55,6 @@ impl Lineage {
 
     pub fn write(&self, out: &mut BytesMut) {
         Wire::write(self, out);
-    }
-}
-
-impl Run {
-    pub fn write_all(out: &mut BytesMut, runs: &[Self]) {
-        out.put_list(runs, |out, Self { epoch, offsets }| {
-            [*epoch, offsets.start, offsets.end].into_iter().for_each(|it| out.put_u64_le(it));
-        });
-    }
-
-    pub fn read_all(input: &mut impl Reader) -> Result<Vec<Self>, Malformed> {
-        input.list(|it| Ok(Self { epoch: it.u64()?, offsets: it.u64()?..it.u64()? }))
     }
 }
 
