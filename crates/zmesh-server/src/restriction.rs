@@ -27,12 +27,12 @@ pub(crate) struct Restriction {
     pub(crate) readable: Ranges,
     pub(crate) writable: Ranges,
     pub(crate) topics: Ranges,
-    pub(crate) quotas: Vec<Allowance>,
+    pub(crate) quotas: Vec<ByteAllowance>,
 }
 
 /// A quota of bytes.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Allowance {
+pub(crate) struct ByteAllowance {
     pub(crate) keys: Ranges,
     pub(crate) bytes_max: u64,
 }
@@ -73,13 +73,13 @@ impl Restriction {
             writable: read_ranges(&mut input)?,
             topics: read_ranges(&mut input)?,
             quotas: input
-                .list(|it| Ok(Allowance { bytes_max: it.u64()?, keys: read_ranges(it)? }))?,
+                .list(|it| Ok(ByteAllowance { bytes_max: it.u64()?, keys: read_ranges(it)? }))?,
         };
         input.end().map(|()| restriction)
     }
 }
 
-impl From<&ByteQuota> for Allowance {
+impl From<&ByteQuota> for ByteAllowance {
     fn from(quota: &ByteQuota) -> Self {
         Self { keys: Ranges::new(quota.spans.clone()), bytes_max: quota.bytes_max }
     }

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use zmesh_base::watch;
 
 use super::error::Error;
-use super::follower::Follower;
+use super::follower::DocumentFollower;
 use super::holder::{Change, Holder};
 use crate::node::lifecycle::Phase;
 use crate::pending::Pending;
@@ -21,7 +21,7 @@ use crate::pending::Pending;
 /// stream ends when the node stops, or after it has reported that the document may not be read.
 #[derive(Clone, Debug)]
 pub struct Changes {
-    follower: Arc<Follower>,
+    follower: Arc<DocumentFollower>,
     updates: watch::Receiver<u64>,
     /// The sequence number of the last change returned.
     number: u64,
@@ -32,7 +32,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    pub(super) fn new(follower: &Arc<Follower>) -> Self {
+    pub(super) fn new(follower: &Arc<DocumentFollower>) -> Self {
         let (updates, number) = (follower.updates(), follower.with_holder(Holder::last));
         let waiting = Pending::default();
         Self {

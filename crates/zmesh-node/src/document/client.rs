@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use super::changes::Changes;
 use super::difference::edited;
 use super::error::Error;
-use super::follower::Follower;
+use super::follower::DocumentFollower;
 use super::holder::{Holder, View};
 use super::json;
 use super::patch::{read, replacing};
@@ -46,7 +46,7 @@ pub struct Documents {
 /// it. Dropping the last clone discards the local copy; the document remains in the mesh.
 #[derive(Clone, Debug)]
 pub struct Document {
-    follower: Arc<Follower>,
+    follower: Arc<DocumentFollower>,
 }
 
 /// An entry in a list of documents.
@@ -73,7 +73,7 @@ pub struct Listed {
 #[derive(Clone, Debug)]
 #[must_use = "nothing is changed unless it is awaited"]
 pub struct Edit {
-    follower: Arc<Follower>,
+    follower: Arc<DocumentFollower>,
     patch: Result<Patch, Error>,
     on: Option<u64>,
 }
@@ -110,7 +110,7 @@ impl Documents {
         check(name)?;
         let permit = Arc::clone(&self.slots).try_acquire_owned();
         let permit = permit.map_err(|_| Error::TooMany { documents_max: DOCUMENTS_MAX })?;
-        let follower = Follower::start(&self.kv, name, permit).await?;
+        let follower = DocumentFollower::start(&self.kv, name, permit).await?;
         Ok(Document { follower: Arc::new(follower) })
     }
 

@@ -51,18 +51,18 @@ pub(super) fn decode<T: DeserializeOwned>(document: &Value) -> Result<T, Error> 
 /// Returns the patch from `before` to `after`. The patch applies to `document`, which may have
 /// fields that `before` lacks.
 fn difference(document: &Value, before: &Value, after: &Value) -> Patch {
-    let mut comparison = Comparison { document, path: PointerBuf::root(), found: Vec::new() };
+    let mut comparison = Differ { document, path: PointerBuf::root(), found: Vec::new() };
     comparison.values(before, after, false);
     Patch(comparison.found)
 }
 
-struct Comparison<'a> {
+struct Differ<'a> {
     document: &'a Value,
     path: PointerBuf,
     found: Vec<PatchOperation>,
 }
 
-impl Comparison<'_> {
+impl Differ<'_> {
     fn values(&mut self, before: &Value, after: &Value, is_element: bool) {
         match (before, after) {
             (Value::Object(before), Value::Object(after)) => self.objects(before, after),
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[derive(Deserialize, Serialize)]
-    struct Task {
+    struct DiffTask {
         name: String,
         #[serde(default)]
         done: bool,
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn unknown_fields_are_preserved() {
         let document = json!([{ "name": "x", "colour": "red" }]);
-        let mut finish = |tasks: &mut Vec<Task>| tasks[0].done = true;
+        let mut finish = |tasks: &mut Vec<DiffTask>| tasks[0].done = true;
         let patch = to_json(&edited(&document, &mut finish).unwrap());
         assert_eq!(patch, json!([{ "op": "add", "path": "/0/done", "value": true }]));
         assert!(matches!(edited(&json!(1), &mut finish), Err(Error::Type { .. })));
@@ -209,12 +209,12 @@ mod tests {
     fn edit_of_a_reordered_array_is_applied_correctly() {
         let names: Vec<String> = (0..9).map(|number| format!("t{number}")).collect();
         let document = json!([{ "name": "x", "tags": names }]);
-        let mut untag = |tasks: &mut Vec<Task>| assert!(tasks[0].tags.remove("t4"));
+        let mut untag = |tasks: &mut Vec<DiffTask>| assert!(tasks[0].tags.remove("t4"));
         let patch = edited(&document, &mut untag).unwrap();
         let (patched, _) = apply(&document, &patch, 10_000, &mut Places::default()).unwrap();
         let mut left: HashSet<String> = names.into_iter().collect();
         left.remove("t4");
-        assert_eq!(decode::<Vec<Task>>(&patched).unwrap()[0].tags, left);
+        assert_eq!(decode::<Vec<DiffTask>>(&patched).unwrap()[0].tags, left);
     }
 
     fn any_json() -> impl Strategy<Value = Value> {

@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 use zmesh_base::watch;
 
 use super::error::Error;
-use super::holder::{Draft, Gap, Holder};
+use super::holder::{DraftChange, Gap, Holder};
 use super::record;
 use crate::error::ErrorCode;
 use crate::kv::{self, Kv, StepResult, Txn};
@@ -32,17 +32,17 @@ const LOADED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// An open document. Dropping it aborts the background task.
 #[derive(Debug)]
-pub(super) struct Follower {
-    shared: Arc<Shared>,
+pub(super) struct DocumentFollower {
+    shared: Arc<SharedDocument>,
     task: AbortHandle,
     _permit: OwnedSemaphorePermit,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SharedDocument {
     /// A store handle that is not pinned to a cluster.
     kv: Kv,
-    state: Mutex<State>,
+    state: Mutex<FollowerState>,
     /// The sequence number of the last change.
     updates: watch::Sender<u64>,
     /// Held while a change is written, so that one program's changes do not race each other.
@@ -52,19 +52,19 @@ struct Shared {
 }
 
 #[derive(Debug)]
-struct State {
+struct FollowerState {
     holder: Holder,
     /// A store handle pinned to the cluster that the holder was loaded from.
     kv: Kv,
 }
 
-impl Drop for Follower {
+impl Drop for DocumentFollower {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Follower {
+impl DocumentFollower {
     /// Loads the document and starts watching it.
     pub(super) async fn start(
         kv: &Kv,
@@ -73,9 +73,9 @@ impl Follower {
     ) -> Result<Self, Error> {
         let node = kv.client().node();
         let holder = Holder::new(name, node.id().as_str(), node.random_nonzero());
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedDocument {
             kv: kv.clone(),
-            state: Mutex::new(State { holder, kv: kv.clone() }),
+            state: Mutex::new(FollowerState { holder, kv: kv.clone() }),
             updates: watch::Sender::new(0),
             write_lock: tokio::sync::Mutex::default(),
             denial: OnceLock::new(),
@@ -117,7 +117,7 @@ impl Follower {
     /// wins. Returns the version that contains the change.
     pub(super) async fn commit(
         &self,
-        mut draft: impl FnMut(&Holder) -> Result<Option<Draft>, Error>,
+        mut draft: impl FnMut(&Holder) -> Result<Option<DraftChange>, Error>,
     ) -> Result<u64, Error> {
         self.check_running()?;
         let (shared, clock) = (&self.shared, self.node().clock());
@@ -146,7 +146,7 @@ impl Follower {
     }
 }
 
-impl Shared {
+impl SharedDocument {
     /// Updates the copy with a response from `kv`, unless `kv` is pinned to a different cluster.
     fn update(
         &self,
@@ -188,7 +188,7 @@ impl Shared {
 
     async fn catch_up(&self) -> Result<(), Error> {
         let (kv, head) = {
-            let State { kv, holder, .. } = &*self.state.lock();
+            let FollowerState { kv, holder, .. } = &*self.state.lock();
             (kv.clone(), record::head_key(holder.name()))
         };
         match kv.get(head).await {
@@ -199,7 +199,7 @@ impl Shared {
     }
 
     /// Writes a change. Returns the new version, or `None` if another writer won.
-    async fn write(&self, draft: Draft) -> Result<Option<u64>, Error> {
+    async fn write(&self, draft: DraftChange) -> Result<Option<u64>, Error> {
         let (kv, version, on) = (self.state.lock().kv.clone(), draft.version, draft.on);
         let settled = match Txn::from((&kv, draft.transaction.clone())).await {
             Err(error) if is_another_cluster(&error) => {
@@ -254,7 +254,7 @@ impl Shared {
     /// Applies watched changes until a gap forces a reload.
     async fn watch(&self) -> Result<(), Error> {
         let (kv, changes, seen) = {
-            let State { kv, holder, .. } = &*self.state.lock();
+            let FollowerState { kv, holder, .. } = &*self.state.lock();
             (kv.clone(), record::changes(holder.name()), holder.seen())
         };
         // Whatever the operation timeout is, a partitioned replica must be abandoned quickly.

@@ -22,7 +22,7 @@ use super::error::{Conflict, Error};
 use super::json::{self, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX};
 use super::patch::{Refusal, apply, replacement, replacing, to_json};
 use super::places::Places;
-use super::record::{self, Record};
+use super::record::{self, ChangeRecord};
 use crate::kv::{Entry, Event, Page, Transaction};
 use crate::protocol::json::parse;
 
@@ -80,12 +80,12 @@ pub(super) struct Gap;
 
 /// A change that is ready to be written.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct DraftChange {
     pub(super) version: u64,
     pub(super) transaction: Transaction,
     /// The base version.
     pub(super) on: u64,
-    record: Record,
+    record: ChangeRecord,
 }
 
 /// The local copy of a document and its recent changes.
@@ -105,7 +105,7 @@ pub(super) struct Holder {
     damage: Option<String>,
     /// Every change up to this store revision has been applied.
     seen: u64,
-    recent: VecDeque<Recent>,
+    recent: VecDeque<RecentChange>,
     /// The sequence number of the last change in `recent`, or of a later gap. `last_of_others` is
     /// the same, but ignores this copy's own changes.
     last: u64,
@@ -117,7 +117,7 @@ pub(super) struct Holder {
 }
 
 #[derive(Debug)]
-struct Recent {
+struct RecentChange {
     /// The previous version, or 0 for the first known change.
     on: u64,
     version: u64,
@@ -258,7 +258,7 @@ impl Holder {
     }
 
     /// Applies a draft that was committed.
-    pub(super) fn apply_committed(&mut self, draft: Draft, revision: u64) -> Result<(), Gap> {
+    pub(super) fn apply_committed(&mut self, draft: DraftChange, revision: u64) -> Result<(), Gap> {
         if revision <= self.seen || self.view.version >= draft.version {
             return Ok(());
         }
@@ -272,7 +272,11 @@ impl Holder {
 
     /// Drafts a change to the current document, or returns `None` for a no-op. If a base version
     /// `on` is given, fails when a later change has touched the same parts.
-    pub(super) fn draft(&self, patch: &Patch, on: Option<u64>) -> Result<Option<Draft>, Error> {
+    pub(super) fn draft(
+        &self,
+        patch: &Patch,
+        on: Option<u64>,
+    ) -> Result<Option<DraftChange>, Error> {
         self.view()?;
         let whole = replacement(patch);
         let mut places = Places::default();
@@ -301,7 +305,7 @@ impl Holder {
             || whole.is_some()
             || changes + 1 >= SNAPSHOT_INTERVAL
             || since + change > bytes.max(SNAPSHOT_BYTES_MIN);
-        let record = Record {
+        let record = ChangeRecord {
             from: self.from.clone(),
             origin: self.origin.clone(),
             life: match present {
@@ -315,7 +319,7 @@ impl Holder {
         let kept_from = is_snapshot.then_some(self.snapshot_version).filter(|first| *first != 0);
         let transaction =
             record::write(&self.name, present, &self.incarnation, version, &record, kept_from);
-        Ok(Some(Draft { version, transaction, on: present, record }))
+        Ok(Some(DraftChange { version, transaction, on: present, record }))
     }
 
     /// Checks that a change based on version `on` does not conflict with later changes.
@@ -384,17 +388,17 @@ impl Holder {
     }
 
     /// Whether this is the last change that the copy has applied.
-    fn is_last(&self, version: u64, record: &Record) -> bool {
+    fn is_last(&self, version: u64, record: &ChangeRecord) -> bool {
         (version, &record.life, &record.origin)
             == (self.view.version, &self.incarnation, &self.last_origin)
     }
 
-    fn add(&mut self, version: u64, record: Record) -> Result<(), Gap> {
+    fn add(&mut self, version: u64, record: ChangeRecord) -> Result<(), Gap> {
         if self.is_last(version, &record) {
             // A restarted watch may deliver the last change again.
             return Ok(());
         }
-        let Record { from, origin, life, patch, document } = record;
+        let ChangeRecord { from, origin, life, patch, document } = record;
         let present = self.view.version;
         let is_next = version == present + 1 && life == self.incarnation && self.damage.is_none();
         if document.is_none() && self.damage.is_some() {
@@ -434,7 +438,7 @@ impl Holder {
         } else {
             (self.snapshot_version, (changes + 1, since + bytes))
         };
-        self.push(Recent { on: present, version, from, is_own, patch, places, bytes });
+        self.push(RecentChange { on: present, version, from, is_own, patch, places, bytes });
         Ok(())
     }
 
@@ -444,7 +448,7 @@ impl Holder {
         (self.snapshot_version, self.since_snapshot, self.incarnation) = (0, (0, 0), String::new());
         let (patch, places) = (replacing(Value::Null), Places::everything());
         let from = String::new();
-        self.push(Recent { on, version: 0, from, is_own: false, patch, places, bytes: 0 });
+        self.push(RecentChange { on, version: 0, from, is_own: false, patch, places, bytes: 0 });
     }
 
     /// Marks the document as damaged from `version` on, until a snapshot is written.
@@ -461,13 +465,14 @@ impl Holder {
         self.last_of_others = self.last;
     }
 
-    fn push(&mut self, recent: Recent) {
+    fn push(&mut self, recent: RecentChange) {
         self.last += 1;
         if !recent.is_own {
             self.last_of_others = self.last;
         }
         self.recent.push_back(recent);
-        let bytes = |recent: &VecDeque<Recent>| recent.iter().map(|it| it.bytes).sum::<usize>();
+        let bytes =
+            |recent: &VecDeque<RecentChange>| recent.iter().map(|it| it.bytes).sum::<usize>();
         while self.recent.len() > CHANGES_KEPT
             || self.recent.len() > 1 && bytes(&self.recent) > KEPT_BYTES_MAX
         {

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[derive(Serialize)]
-    struct Reading {
+    struct JsonReading {
         level: Option<f32>,
         #[serde(flatten)]
         more: BTreeMap<&'static str, f64>,
@@ -258,7 +258,8 @@ mod tests {
 
     #[test]
     fn value_that_would_change_is_rejected() {
-        let reading = |level, name, more| Reading { level, more: BTreeMap::from([(name, more)]) };
+        let reading =
+            |level, name, more| JsonReading { level, more: BTreeMap::from([(name, more)]) };
         assert_eq!(value_of(&reading(None, "a", 1.0)), Ok(json!({ "level": null, "a": 1.0 })));
         assert_eq!(value_of(&[u128::from(u64::MAX)]), Ok(json!([u64::MAX])));
         for refused in [

@@ -10,10 +10,10 @@ use serde_json::Error;
 
 /// Checks that every number in `value` is a finite float or fits in a 64-bit integer.
 pub(super) fn check(value: &impl Serialize) -> Result<(), Error> {
-    value.serialize(Numbers)
+    value.serialize(NumberScan)
 }
 
-struct Numbers;
+struct NumberScan;
 
 /// Implements the methods that have nothing to check, given their parameter types and their result.
 macro_rules! accept {
@@ -24,7 +24,7 @@ macro_rules! accept {
     };
 }
 
-impl Serializer for Numbers {
+impl Serializer for NumberScan {
     type Ok = ();
     type Error = Error;
     type SerializeMap = Self;
@@ -117,7 +117,7 @@ fn too_wide(value: impl std::fmt::Display) -> Error {
     Error::custom(format!("{value} does not fit in a 64-bit integer"))
 }
 
-impl ser::SerializeMap for Numbers {
+impl ser::SerializeMap for NumberScan {
     type Ok = ();
     type Error = Error;
 
@@ -138,7 +138,7 @@ impl ser::SerializeMap for Numbers {
 /// Implements serde's container traits. Those with named fields add the name to an error.
 macro_rules! containers {
     ($($container:ident: $method:ident($($name:ident)?),)*) => {
-        $(impl ser::$container for Numbers {
+        $(impl ser::$container for NumberScan {
             type Ok = ();
             type Error = Error;
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 /// A part of a document.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Place {
+pub(super) enum DocumentPlace {
     /// The end of an array, where elements are appended.
     End(PointerBuf),
     /// The elements of an array from this index on.
@@ -24,12 +24,12 @@ pub(super) enum Place {
 /// The parts of a document that a patch touches.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Places {
-    changed: Vec<Place>,
+    changed: Vec<DocumentPlace>,
     /// The parts that the patch reads or depends on.
-    read: Vec<Place>,
+    read: Vec<DocumentPlace>,
 }
 
-impl Place {
+impl DocumentPlace {
     /// Returns the location as a JSON Pointer.
     pub(super) fn path(&self) -> &str {
         match self {
@@ -74,7 +74,7 @@ fn is_moved(path: &Pointer, array: &Pointer, first: usize) -> bool {
 impl Places {
     /// Returns the places of a patch that replaces the whole document.
     pub(super) fn everything() -> Self {
-        Self { changed: vec![Place::Value(PointerBuf::root())], read: Vec::new() }
+        Self { changed: vec![DocumentPlace::Value(PointerBuf::root())], read: Vec::new() }
     }
 
     /// Adds the parts touched by an operation that is about to be applied to `before`.
@@ -84,7 +84,7 @@ impl Places {
             PatchOperation::Add(add) => self.changed.push(added(before, &add.path)),
             PatchOperation::Copy(copy) => {
                 self.depend_on_length(&copy.from);
-                self.read.push(Place::Value(copy.from.clone()));
+                self.read.push(DocumentPlace::Value(copy.from.clone()));
                 self.changed.push(added(before, &copy.path));
             }
             PatchOperation::Move(it) => {
@@ -93,43 +93,44 @@ impl Places {
                 self.changed.push(added(before, &it.path));
             }
             PatchOperation::Remove(remove) => self.changed.push(removed(before, &remove.path)),
-            PatchOperation::Replace(it) => self.changed.push(Place::Value(it.path.clone())),
-            PatchOperation::Test(test) => self.read.push(Place::Value(test.path.clone())),
+            PatchOperation::Replace(it) => self.changed.push(DocumentPlace::Value(it.path.clone())),
+            PatchOperation::Test(test) => self.read.push(DocumentPlace::Value(test.path.clone())),
         }
     }
 
     /// A patch that appends to an array and then indexes into it depends on the array's length.
     fn depend_on_length(&mut self, path: &Pointer) {
         let ends = self.changed.iter().filter_map(|place| match place {
-            Place::End(array) if is_moved(path, array, 0) => Some(array),
-            Place::End(_) | Place::From(..) | Place::Value(_) => None,
+            DocumentPlace::End(array) if is_moved(path, array, 0) => Some(array),
+            DocumentPlace::End(_) | DocumentPlace::From(..) | DocumentPlace::Value(_) => None,
         });
         let is_named = path.last().is_some_and(|last| !last.is_next());
-        let relied_on: Vec<_> = ends.filter(|_| is_named).cloned().map(Place::Value).collect();
+        let relied_on: Vec<_> =
+            ends.filter(|_| is_named).cloned().map(DocumentPlace::Value).collect();
         self.read.extend(relied_on);
     }
 
     /// Returns the first part that this patch touches and `other` has changed.
-    pub(super) fn conflict(&self, other: &Self) -> Option<&Place> {
+    pub(super) fn conflict(&self, other: &Self) -> Option<&DocumentPlace> {
         let own = self.changed.iter().chain(&self.read);
         own.into_iter().find(|own| other.changed.iter().any(|changed| own.overlaps(changed)))
     }
 }
 
 /// Returns the place affected by adding a value at `path`.
-fn added(before: &Value, path: &PointerBuf) -> Place {
+fn added(before: &Value, path: &PointerBuf) -> DocumentPlace {
     match array(before, path) {
-        Some((array, items, Some(index))) if index < items => Place::From(array, index),
-        Some((array, ..)) => Place::End(array),
-        None => Place::Value(path.clone()),
+        Some((array, items, Some(index))) if index < items => DocumentPlace::From(array, index),
+        Some((array, ..)) => DocumentPlace::End(array),
+        None => DocumentPlace::Value(path.clone()),
     }
 }
 
 /// Returns the place affected by removing the value at `path`.
-fn removed(before: &Value, path: &PointerBuf) -> Place {
+fn removed(before: &Value, path: &PointerBuf) -> DocumentPlace {
     match array(before, path) {
-        Some((array, _, index)) => Place::From(array, index.unwrap_or(0)),
-        None => Place::Value(path.clone()),
+        Some((array, _, index)) => DocumentPlace::From(array, index.unwrap_or(0)),
+        None => DocumentPlace::Value(path.clone()),
     }
 }
 

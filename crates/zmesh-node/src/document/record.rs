@@ -24,7 +24,7 @@ const CHANGES: &str = "_document.changes/";
 
 /// A change in its stored form.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-pub(super) struct Record {
+pub(super) struct ChangeRecord {
     /// The node that made the change.
     pub(super) from: String,
     /// A random id of the open copy that made the change. A copy uses it to recognize its own
@@ -89,7 +89,7 @@ pub(super) fn write(
     last: u64,
     life: &str,
     version: u64,
-    record: &Record,
+    record: &ChangeRecord,
     kept_from: Option<u64>,
 ) -> Transaction {
     let key = head_key(name);
@@ -131,10 +131,10 @@ mod tests {
         assert_eq!(version(&change_key("a.b", u64::MAX)), Some(u64::MAX));
         assert_eq!(version(b"_document/plan"), None);
         let text = r#"{"from":"ada","origin":"01","life":"02","patch":[{"op":"remove","path":"/a"}],"document":null}"#;
-        let record: Record = serde_json::from_str(text).unwrap();
+        let record: ChangeRecord = serde_json::from_str(text).unwrap();
         assert_eq!(record.document, Some(json!(null)), "null is a document");
         assert_eq!(serde_json::to_string(&record).unwrap(), text);
-        let short: Record =
+        let short: ChangeRecord =
             serde_json::from_str(r#"{"from":"a","origin":"b","life":"c","new":1}"#).unwrap();
         assert_eq!((short.patch, short.document), (None, None));
     }

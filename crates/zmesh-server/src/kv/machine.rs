@@ -83,12 +83,12 @@ pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
 pub use scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::Gauge;
-use draft::{Access, Changes, Draft, Drafted};
+use draft::{Changes, Draft, DraftAccess, Drafted};
 use features::Features;
-use index::Index;
+use index::StoreIndex;
 use keyspace::Keyspace;
-use leases::Leases;
-use meter::Meter;
+use leases::LeaseTable;
+use meter::QuotaMeter;
 use moment::Moment;
 use outbox::Outputs;
 use pins::Pins;
@@ -96,16 +96,16 @@ use queries::Unwrapped;
 use store::{NewValue, Store};
 use transaction::Transactor;
 use version::cost;
-use view::View;
+use view::KeyView;
 
 /// The replicated map. Clones share unchanged data.
 #[derive(Clone, Debug, Default)]
 pub struct KvMachine {
     store: Store,
-    leases: Leases,
+    leases: LeaseTable,
     /// The last stamp.
     time: LogTime,
-    index: Index,
+    index: StoreIndex,
     policy: Arc<PolicyTable>,
     /// Converts log indexes to revisions for waiting queries. This and the following fields are not
     /// part of the replicated state.
@@ -113,7 +113,7 @@ pub struct KvMachine {
     pins: Pins,
     policy_observer: policy::Observer,
     gauge: Gauge,
-    meter: Meter,
+    meter: QuotaMeter,
     /// That of the command that is being applied.
     restriction: Option<Restriction>,
     /// Whether the stamp of the entry that is being applied has started the clock.
@@ -227,8 +227,8 @@ impl KvMachine {
         let features =
             if edit.names_reserved_row() { Features::default() } else { self.features() };
         let is_logical = features.has(Feature::LogicalKeys);
-        let before = if is_logical { self.view(&moment) } else { View::rows(&self.store) };
-        let draft = Draft::new(&self.store, &self.index, features, Access::Native);
+        let before = if is_logical { self.view(&moment) } else { KeyView::rows(&self.store) };
+        let draft = Draft::new(&self.store, &self.index, features, DraftAccess::Native);
         let transactor =
             Transactor::new(Keyspace::new(draft, &moment), before, &self.leases, revision);
         let (drafted, mut settled) =
@@ -247,7 +247,7 @@ impl KvMachine {
         Ok(settled)
     }
 
-    fn keyspace<'a>(&'a self, moment: &'a Moment, access: Access) -> Keyspace<'a> {
+    fn keyspace<'a>(&'a self, moment: &'a Moment, access: DraftAccess) -> Keyspace<'a> {
         Keyspace::new(Draft::new(&self.store, &self.index, self.features(), access), moment)
     }
 

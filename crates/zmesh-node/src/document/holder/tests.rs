@@ -67,7 +67,7 @@ impl Store {
     }
 
     /// Writes a draft as a client would. Returns false if another writer won.
-    fn write(&mut self, holder: &mut Holder, draft: Draft) -> bool {
+    fn write(&mut self, holder: &mut Holder, draft: DraftChange) -> bool {
         let (on, settled) = (draft.on, self.apply(draft.transaction.clone()));
         if settled.unmet.is_none() {
             holder.apply_committed(draft, settled.revision).unwrap();

@@ -38,7 +38,7 @@ pub struct GetMany {
 }
 
 /// The results for the first keys of a request.
-struct Part {
+struct KeysRead {
     revision: u64,
     /// The log time of the response, or 0 if it has none.
     time: u64,
@@ -188,7 +188,7 @@ impl GetMany {
         }
     }
 
-    async fn read_page(&self, keys: &[Bytes]) -> Result<Part, Error> {
+    async fn read_page(&self, keys: &[Bytes]) -> Result<KeysRead, Error> {
         let (as_of, at_least, revision) = (self.as_of, self.at_least.unwrap_or(0), self.revision);
         let query = GetEntries { as_of, at_least, revision, keys: keys.to_vec() }.request()?;
         let (node, applied) = self.kv.send(self.respondent(), query).await?;
@@ -197,14 +197,14 @@ impl GetMany {
         let (page, attributes) = self.kv.page(answer);
         let revision = page.revision;
         let found = align(keys, page, attributes).ok_or_else(|| unexpected_answer(node))?;
-        Ok(Part { revision, time, found })
+        Ok(KeysRead { revision, time, found })
     }
 
-    async fn read_one(&self, key: Bytes) -> Result<Part, Error> {
+    async fn read_one(&self, key: Bytes) -> Result<KeysRead, Error> {
         let query = GetEntry { key, revision: self.revision };
         let answer = self.kv.ask(self.respondent(), &query, 0, self.at_least).await?;
         let (Lookup::Absent { revision } | Lookup::Found { revision, .. }) = answer.found;
-        Ok(Part { revision, time: 0, found: vec![self.kv.entry(answer)] })
+        Ok(KeysRead { revision, time: 0, found: vec![self.kv.entry(answer)] })
     }
 }
 

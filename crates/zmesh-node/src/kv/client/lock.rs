@@ -32,7 +32,7 @@ mod keeper;
 mod kept;
 mod leased;
 
-use keeper::Keeper;
+use keeper::LeaseKeeper;
 pub use kept::KeptLease;
 
 /// The key prefix for locks.
@@ -74,7 +74,7 @@ pub struct Guard {
     kv: Kv,
     name: String,
     fence: Fence,
-    keeper: Keeper,
+    keeper: LeaseKeeper,
 }
 
 impl Kv {
@@ -266,7 +266,7 @@ impl Kv {
         let clock = Clock::start();
         let requested_at = clock.now();
         let lease = kv.grant(ttl).await?;
-        let keeper = Keeper::start(&kv, lease, clock, requested_at);
+        let keeper = LeaseKeeper::start(&kv, lease, clock, requested_at);
         let number = kv.client.node().random_nonzero();
         let key = key_of(name, number);
         let lease = Some(lease.id);

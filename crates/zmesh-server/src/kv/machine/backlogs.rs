@@ -18,10 +18,10 @@ const IN_TRANSIT_BYTES: u64 = 1 << 20;
 
 /// The lanes that have entries.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Backlogs(BTreeMap<Lane, Size>);
+pub(super) struct Backlogs(BTreeMap<Lane, LaneSize>);
 
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-struct Size {
+struct LaneSize {
     /// Records or acknowledgements.
     count: u64,
     bytes: u64,

@@ -12,12 +12,12 @@
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::draft::{Access, Draft, Drafted};
+use super::draft::{Draft, DraftAccess, Drafted};
 use super::keyspace::Keyspace;
 use super::moment::Moment;
 use super::redis::batch::{Batch, End, Outcome};
 use super::redis::restricted::exceed_quota;
-use super::redis::scripts::{Mode, Scripting};
+use super::redis::scripts::{ScriptMode, Scripting};
 use super::redis::{REPLIES_BYTES, REPLIES_BYTES_MAX, commands};
 use super::{KvMachine, redis};
 use crate::codec::{Malformed, Wire};
@@ -92,10 +92,10 @@ impl KvMachine {
         let features = moment.features();
         let moment = if features.has(Feature::LogTime) { moment } else { &of_port };
         loop {
-            let mut draft = Draft::new(&self.store, &self.index, features, Access::Redis);
+            let mut draft = Draft::new(&self.store, &self.index, features, DraftAccess::Redis);
             draft.restriction = restriction;
             let mut keyspace = Keyspace::new(draft, moment);
-            if matches!(scripting.mode, Mode::Replay) {
+            if matches!(scripting.mode, ScriptMode::Replay) {
                 // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
                 keyspace.now = keyspace.now.min(batch.now);
             }

@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::draft::Access;
+use super::draft::DraftAccess;
 use super::keyspace::Keyspace;
 use super::notifications::EVICTED;
 use super::store::Store;
@@ -24,7 +24,7 @@ const RECLAIMED_ROWS: usize = 64;
 
 /// How much of the reserve a write may use, in quarters.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Priority {
+pub(super) enum SpacePriority {
     #[default]
     Ordinary = 0,
     /// Redis locks, and new expiry times.
@@ -101,7 +101,7 @@ pub(super) fn reserve(limits: Limits) -> u64 {
 impl Keyspace<'_> {
     /// Whether the changes since `mark` fit, after reclaiming garbage, and evicting keys if the
     /// policy allows that.
-    pub(super) fn make_fit(&mut self, mark: usize, priority: Priority) -> bool {
+    pub(super) fn make_fit(&mut self, mark: usize, priority: SpacePriority) -> bool {
         if self.draft.fits_easily() {
             return true;
         }
@@ -119,7 +119,7 @@ impl Keyspace<'_> {
     /// Reclaims garbage and expired keys ahead of the ticks, until they add up to `needed` bytes.
     /// Returns their size.
     fn reclaim_bytes(&mut self, needed: i128) -> i128 {
-        let access = std::mem::replace(&mut self.draft.access, Access::Upkeep);
+        let access = std::mem::replace(&mut self.draft.access, DraftAccess::Upkeep);
         let (mut expired, mut freed) = (self.draft.index.expired(self.moment), 0);
         while freed < needed {
             let mark = self.draft.mark();

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::draft::Access;
+use super::draft::DraftAccess;
 use super::leases::Timing;
 use super::moment::Moment;
 use super::notifications::GENERIC;
 use super::redis::batch::Batch;
-use super::redis::scripts::{Mode, Scripting};
+use super::redis::scripts::{ScriptMode, Scripting};
 use super::{KvMachine, capacity, failed, scripted};
 use crate::codec::{Feature, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
@@ -59,7 +59,7 @@ impl KvMachine {
                 effects,
             ),
             C::RunPrepared(it) => {
-                let scripting = Scripting::new(Mode::Replay);
+                let scripting = Scripting::new(ScriptMode::Replay);
                 self.apply_batch(revision, Batch::decode(it.command), scripting, effects)
             }
             C::RunScripted(_) => Ok(scripted::unprepared()),
@@ -129,7 +129,7 @@ impl KvMachine {
         let attached = self.leases.end(lease, timing).map_err(failed)?;
         if self.features().has(Feature::LogicalKeys) {
             let moment = Moment::new(self.time, None);
-            let mut keys = self.keyspace(&moment, Access::Upkeep);
+            let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
             keys.delete_leased(&attached, GENERIC, "del");
             let drafted = keys.draft.finish();
             self.commit_draft(revision, drafted);

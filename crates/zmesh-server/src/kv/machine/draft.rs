@@ -20,7 +20,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::features::Features;
-use super::index::{Index, is_garbage};
+use super::index::{StoreIndex, is_garbage};
 use super::key::Key;
 use super::merge::{directed, merged};
 use super::mirrors;
@@ -53,9 +53,9 @@ pub(super) type Changes = BTreeMap<Bytes, Option<NewValue>>;
 /// The store with uncommitted changes, an undo log and a work budget.
 pub(super) struct Draft<'a> {
     pub(super) store: &'a Store,
-    pub(super) index: &'a Index,
+    pub(super) index: &'a StoreIndex,
     features: Features,
-    pub(super) access: Access,
+    pub(super) access: DraftAccess,
     /// Limits the keys that Redis commands find by themselves, and the calls of scripts.
     pub(super) restriction: Option<&'a Restriction>,
     /// The selected Redis database.
@@ -69,7 +69,7 @@ pub(super) struct Draft<'a> {
     work: Cell<usize>,
     /// The work that does not count against the budget.
     free_work: Cell<usize>,
-    limit: OnceCell<Limit>,
+    limit: OnceCell<DraftLimit>,
     has_trims: bool,
     /// The rows of keys that have expired or were evicted. A write to one starts a new key.
     pub(super) ended: BTreeSet<Bytes>,
@@ -85,7 +85,7 @@ pub(super) struct Draft<'a> {
 
 /// On whose behalf the draft is used.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Access {
+pub(super) enum DraftAccess {
     /// A Redis command, to which all limits apply.
     Redis,
     /// A Redis command that deletes data. It has no work budget, so that it works at any size.
@@ -98,7 +98,7 @@ pub(super) enum Access {
 
 /// Why a Redis command cannot complete.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Limit {
+pub(super) enum DraftLimit {
     BlockedSize,
     Full,
     KeySize,
@@ -135,9 +135,9 @@ struct Undo {
 impl<'a> Draft<'a> {
     pub(super) fn new(
         store: &'a Store,
-        index: &'a Index,
+        index: &'a StoreIndex,
         features: Features,
-        access: Access,
+        access: DraftAccess,
     ) -> Self {
         Self {
             store,
@@ -168,10 +168,10 @@ impl<'a> Draft<'a> {
 
     /// Counts work, and returns whether the command may continue.
     pub(super) fn spend(&self, work: usize) -> bool {
-        let total = if self.access == Access::Redis { &self.work } else { &self.free_work };
+        let total = if self.access == DraftAccess::Redis { &self.work } else { &self.free_work };
         total.set(total.get().saturating_add(work));
         if self.work.get() > WORK_MAX {
-            self.fail(Limit::Work);
+            self.fail(DraftLimit::Work);
         }
         self.limit.get().is_none()
     }
@@ -199,14 +199,14 @@ impl<'a> Draft<'a> {
     }
 
     /// Ends a Redis command. Other commands are not affected.
-    pub(super) fn fail(&self, limit: Limit) {
-        if matches!(self.access, Access::Redis | Access::Shrinking) {
+    pub(super) fn fail(&self, limit: DraftLimit) {
+        if matches!(self.access, DraftAccess::Redis | DraftAccess::Shrinking) {
             self.limit.get_or_init(|| limit);
         }
     }
 
     /// The first limit that was reached.
-    pub(super) fn limit(&self) -> Option<Limit> {
+    pub(super) fn limit(&self) -> Option<DraftLimit> {
         self.limit.get().copied()
     }
 
@@ -225,8 +225,8 @@ impl<'a> Draft<'a> {
     /// By how many bytes the changes since `mark` grow the store, with the records of feeds. Rows
     /// that mark garbage and the records of deletions do not count, so that a deletion always fits.
     pub(super) fn growth_since(&self, mark: usize) -> i128 {
-        let pays_feeds =
-            self.supports(Feature::Outbox) && matches!(self.access, Access::Native | Access::Redis);
+        let pays_feeds = self.supports(Feature::Outbox)
+            && matches!(self.access, DraftAccess::Native | DraftAccess::Redis);
         let mut seen = BTreeSet::new();
         let first =
             self.undo[mark..].iter().filter(|it| !is_garbage(&it.row) && seen.insert(&it.row));
@@ -332,9 +332,9 @@ impl<'a> Draft<'a> {
         // Feature level 3 accepted a collection without a name. An existing one stays writable.
         let is_unnamed = name.is_empty() && self.store.get(&row).is_none();
         if is_unnamed || name.len() > bytes_max {
-            self.fail(Limit::KeySize);
+            self.fail(DraftLimit::KeySize);
         } else if value.len() > VALUE_BYTES_MAX {
-            self.fail(Limit::ValueSize);
+            self.fail(DraftLimit::ValueSize);
         }
         self.written += charge(&row, value.len());
         self.spend(value.len());
@@ -373,11 +373,11 @@ impl<'a> Draft<'a> {
     pub(super) fn change(&mut self, row: Bytes, new: Option<NewValue>) {
         let row = self.scoped(row);
         if self.index.has_mirrors && self.is_row_mirrored(&row) {
-            self.fail(Limit::Mirrored);
+            self.fail(DraftLimit::Mirrored);
         }
         if self.spend(CHANGE + row.len()) {
             let before = self.changes.insert(row.clone(), new);
-            self.undo.push(Undo { row, before, is_upkeep: self.access == Access::Upkeep });
+            self.undo.push(Undo { row, before, is_upkeep: self.access == DraftAccess::Upkeep });
         }
     }
 
@@ -415,7 +415,7 @@ impl<'a> Draft<'a> {
 
     pub(super) fn finish(mut self) -> Drafted {
         self.write_notices();
-        let was_rejected = self.limit() == Some(Limit::Full);
+        let was_rejected = self.limit() == Some(DraftLimit::Full);
         let evicted = self.evicted.len() as u64;
         let is_ended = |row: &&Bytes| {
             matches!(Row::of(row), Row::Header { .. }) && self.changes.contains_key(*row)

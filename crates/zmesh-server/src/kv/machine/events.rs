@@ -15,7 +15,7 @@ use super::super::command::{
 use super::history;
 use super::pages::{ENTRY_BYTES, limits};
 use super::store::Store;
-use super::view::Found;
+use super::view::FoundKey;
 use crate::kv::layout::{Header, Row, header_row, header_rows};
 
 /// Maximum changes scanned for a page of events.
@@ -33,7 +33,7 @@ pub(super) enum Lens {
 }
 
 /// A key after and before a change.
-type Change<'a> = (&'a [u8], Option<Found<'a>>, Option<Found<'a>>);
+type Change<'a> = (&'a [u8], Option<FoundKey<'a>>, Option<FoundKey<'a>>);
 
 impl Store {
     /// Reads a page of changes, starting at the query's position, of the rows that are shown.
@@ -123,8 +123,8 @@ impl Store {
                 Some(event) if lens == Lens::Keys => self.key_change(event),
                 Some(event) => row_change(event),
                 // The version is older than the history.
-                None if row.key() == key => Some((key, Some(Found::plain(row)), None)),
-                None => Found::collection(row).map(|found| (key, Some(found), None)),
+                None if row.key() == key => Some((key, Some(FoundKey::plain(row)), None)),
+                None => FoundKey::collection(row).map(|found| (key, Some(found), None)),
             };
             let Some((key, now, _)) = change else { continue };
             bytes += key.len() + row.value().len() + ENTRY_BYTES;
@@ -140,15 +140,15 @@ impl Store {
 
     /// The change of a logical key for which this change of a row stands. If a key's string and its
     /// header change together, the row that holds the key afterwards stands for both.
-    fn key_change<'a>(&'a self, event: &'a history::Event) -> Option<Change<'a>> {
+    fn key_change<'a>(&'a self, event: &'a history::HistoryEvent) -> Option<Change<'a>> {
         let (revision, row) = (event.revision(), Row::of(event.key()));
         let key = row.key()?;
         let collection =
-            |revision| self.get_at(&header_row(key), revision).and_then(Found::collection);
-        let string = |revision| self.get_at(key, revision).map(Found::plain);
+            |revision| self.get_at(&header_row(key), revision).and_then(FoundKey::collection);
+        let string = |revision| self.get_at(key, revision).map(FoundKey::plain);
         if let Row::Header { .. } = row {
-            let now = Found::collection(&event.now);
-            let before = event.replaced().and_then(Found::collection);
+            let now = FoundKey::collection(&event.now);
+            let before = event.replaced().and_then(FoundKey::collection);
             let is_replaced = || string(revision).is_some_and(|it| it.row.revision == revision);
             let stands = now.is_some() || (before.is_some() && !is_replaced());
             return stands.then(|| (key, now, before.or_else(|| string(revision - 1))));
@@ -164,7 +164,7 @@ impl Store {
     /// collection changed in the same revision. `owners` caches the ids of those for one revision.
     fn is_owned(
         &self,
-        event: &history::Event,
+        event: &history::HistoryEvent,
         range: &KeyRange,
         owners: &mut (u64, BTreeSet<u64>),
     ) -> bool {
@@ -231,9 +231,9 @@ impl Lens {
 }
 
 /// The change of a row, unless the row exists neither before nor after it.
-fn row_change(event: &history::Event) -> Option<Change<'_>> {
-    let now = Some(&event.now).filter(|now| !now.is_clear()).map(Found::plain);
-    let before = event.replaced().map(Found::plain);
+fn row_change(event: &history::HistoryEvent) -> Option<Change<'_>> {
+    let now = Some(&event.now).filter(|now| !now.is_clear()).map(FoundKey::plain);
+    let before = event.replaced().map(FoundKey::plain);
     (now.is_some() || before.is_some()).then_some((event.key(), now, before))
 }
 

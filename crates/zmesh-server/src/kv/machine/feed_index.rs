@@ -17,10 +17,10 @@ const ENTRY_BYTES: usize = 100;
 
 /// The feeds by row.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Feeds(BTreeMap<Bytes, Running>);
+pub(super) struct Feeds(BTreeMap<Bytes, RunningFeed>);
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-struct Running {
+struct RunningFeed {
     feed: Feed,
     /// The revision of the feed's creation.
     created: u64,
@@ -36,7 +36,7 @@ impl Feeds {
         if let Some(row) = after
             && let Ok(feed) = Feed::read(&mut Bytes::copy_from_slice(row.value()))
         {
-            self.0.insert(Bytes::copy_from_slice(name), Running { feed, created: row.created });
+            self.0.insert(Bytes::copy_from_slice(name), RunningFeed { feed, created: row.created });
         }
     }
 

@@ -12,10 +12,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::KvMachine;
 use super::draft::{Changes, Draft};
-use super::outbox::Stamp;
+use super::outbox::EntryStamp;
 use super::store::NewValue;
 use super::version::Version;
-use super::view::View;
+use super::view::KeyView;
 use crate::kv::command::outbox::{FEEDS_MAX, Feed, Lane, LaneItem, OUTPUTS_MAX};
 use crate::kv::command::{Failure, KeyRange, Kind};
 use crate::kv::layout::{Header, Row, header_row};
@@ -33,16 +33,16 @@ const COPIED_BYTES: usize = 1 << 20;
 
 /// What happened to a key.
 #[derive(Clone, Copy, Debug)]
-struct Change<'a> {
+struct FedChange<'a> {
     key: &'a [u8],
     revision: u64,
     kind: &'static str,
     /// `None` if the key was deleted.
-    content: Option<Content<'a>>,
+    content: Option<FedContent<'a>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Content<'a> {
+enum FedContent<'a> {
     String(&'a [u8]),
     Collection(Header),
 }
@@ -77,7 +77,7 @@ impl Draft<'_> {
 
     /// Runs one step of the initial copy. It needs no free space, because the relay asks for the
     /// next only when the topic has accepted a batch.
-    pub(super) fn copy_keys(&mut self, view: View<'_>, stamp: Stamp, topic: &[u8]) {
+    pub(super) fn copy_keys(&mut self, view: KeyView<'_>, stamp: EntryStamp, topic: &[u8]) {
         let index = self.index;
         let Some((feed, created)) = index.feeds.copying(topic) else { return };
         let mut rest = KeyRange::prefix(feed.prefix.clone());
@@ -94,9 +94,10 @@ impl Draft<'_> {
             else {
                 continue;
             };
-            let content = found.value().map_or(Content::Collection(found.header), Content::String);
+            let content =
+                found.value().map_or(FedContent::Collection(found.header), FedContent::String);
             let revision = found.row.revision;
-            let change = Change { key, revision, kind: "initial", content: Some(content) };
+            let change = FedChange { key, revision, kind: "initial", content: Some(content) };
             bytes += key.len() + found.row.value().len();
             if let Some(item) = change.item(&feed) {
                 self.enqueue(stamp, FIRST_ORDINAL + number as u64, item);
@@ -115,7 +116,7 @@ impl Draft<'_> {
 impl KvMachine {
     /// Adds the entries for the keys that `changes` are about to change.
     pub(super) fn feed(&self, revision: u64, changes: &mut Changes) {
-        let (feeds, stamp) = (&self.index.feeds, Stamp::new(revision, self.time));
+        let (feeds, stamp) = (&self.index.feeds, EntryStamp::new(revision, self.time));
         let keys = changes.keys().filter_map(|row| Row::of(row).key());
         let keys = BTreeSet::from_iter(keys.filter(|key| feeds.of(key).next().is_some()));
         let (mut ordinals, mut entries) = (BTreeMap::new(), Vec::new());
@@ -145,7 +146,7 @@ impl KvMachine {
         revision: u64,
         key: &'a [u8],
         changes: &'a Changes,
-    ) -> Option<Change<'a>> {
+    ) -> Option<FedChange<'a>> {
         let stored = |row: &[u8]| self.store.get(row).map(Version::value);
         let after = |row: &[u8]| match changes.get(row) {
             Some(new) => new.as_ref().map(|new| &new.value[..]),
@@ -155,9 +156,9 @@ impl KvMachine {
             .map(|value| Header::decode(value?).ok());
         let was_collection = former.is_some_and(|former| former.is_collection());
         let (kind, content) = match (header.filter(Header::is_collection), after(key)) {
-            (Some(header), _) => ("set", Some(Content::Collection(header))),
+            (Some(header), _) => ("set", Some(FedContent::Collection(header))),
             (None, Some(value)) if changes.contains_key(key) || was_collection => {
-                ("set", Some(Content::String(value)))
+                ("set", Some(FedContent::String(value)))
             }
             (None, None) if was_collection || stored(key).is_some() => {
                 let expiry = former.and_then(|former| former.expiry);
@@ -166,11 +167,11 @@ impl KvMachine {
             }
             (None, _) => return None,
         };
-        Some(Change { key, revision, kind, content })
+        Some(FedChange { key, revision, kind, content })
     }
 }
 
-impl Change<'_> {
+impl FedChange<'_> {
     /// The entry for a feed. Only a collection without a name, from an earlier release, has none.
     fn item(&self, feed: &Feed) -> Option<LaneItem> {
         let revision = self.revision.to_string();
@@ -182,13 +183,15 @@ impl Change<'_> {
         match self.content {
             None => {}
             // An empty value would be a tombstone.
-            Some(Content::String(value))
+            Some(FedContent::String(value))
                 if !value.is_empty() && record.bytes() + value.len() <= limit =>
             {
                 record.record.value = Bytes::copy_from_slice(value);
             }
-            Some(Content::String(value)) => describe(&mut record, Kind::String, value.len())?,
-            Some(Content::Collection(header)) => describe(&mut record, header.kind, header.length)?,
+            Some(FedContent::String(value)) => describe(&mut record, Kind::String, value.len())?,
+            Some(FedContent::Collection(header)) => {
+                describe(&mut record, header.kind, header.length)?
+            }
         }
         Parcel::new(feed.topic.clone().into(), true, &[record]).ok().map(LaneItem::Change)
     }

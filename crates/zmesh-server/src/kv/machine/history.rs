@@ -25,7 +25,7 @@ const PREFETCHED: usize = 32;
 
 /// A change in the history.
 #[derive(Clone, Debug)]
-pub(super) struct Event {
+pub(super) struct HistoryEvent {
     pub(super) now: Version,
     /// The previous version, which may be a tombstone.
     before: Option<Version>,
@@ -35,7 +35,7 @@ pub(super) struct Event {
     mark: u32,
 }
 
-impl Event {
+impl HistoryEvent {
     pub(super) fn revision(&self) -> u64 {
         self.now.revision
     }
@@ -52,7 +52,7 @@ impl Event {
 
 /// A key's latest version and the heads of its history chains. Changes are numbered from 1.
 #[derive(Clone, Debug)]
-pub(super) struct Latest {
+pub(super) struct LatestChange {
     pub(super) version: Version,
     /// The number of the change that created this version, or 0 if it was never in the history.
     number: u64,
@@ -60,20 +60,20 @@ pub(super) struct Latest {
     mark: u64,
 }
 
-impl Latest {
+impl LatestChange {
     /// Wraps a version whose change is not in the history.
     pub(super) fn given(version: Version) -> Self {
         Self { version, number: 0, mark: 0 }
     }
 
     /// Creates a key's first known version and the corresponding change.
-    pub(super) fn first(version: Version, number: u64) -> (Self, Event) {
-        let event = Event { now: version.clone(), before: None, previous: 0, mark: 0 };
+    pub(super) fn first(version: Version, number: u64) -> (Self, HistoryEvent) {
+        let event = HistoryEvent { now: version.clone(), before: None, previous: 0, mark: 0 };
         (Self { version, number, mark: 0 }, event)
     }
 
     /// Replaces the version and returns the change.
-    pub(super) fn change(&mut self, now: Version, number: u64) -> Event {
+    pub(super) fn change(&mut self, now: Version, number: u64) -> HistoryEvent {
         let before = Some(std::mem::replace(&mut self.version, now.clone()));
         let previous = distance(std::mem::replace(&mut self.number, number), number);
         let mark = if number / BLOCK == self.mark / BLOCK {
@@ -81,7 +81,7 @@ impl Latest {
         } else {
             distance(std::mem::replace(&mut self.mark, number), number)
         };
-        Event { now, before, previous, mark }
+        HistoryEvent { now, before, previous, mark }
     }
 }
 
@@ -92,13 +92,13 @@ fn distance(from: u64, to: u64) -> u32 {
 
 /// The retained changes, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct History {
-    events: Queue<Event>,
+pub(super) struct RowHistory {
+    events: Queue<HistoryEvent>,
     /// The number of changes already dropped.
     forgotten: u64,
 }
 
-impl History {
+impl RowHistory {
     pub(super) fn len(&self) -> usize {
         self.events.len()
     }
@@ -108,16 +108,16 @@ impl History {
         self.forgotten + self.events.len() as u64 + 1
     }
 
-    pub(super) fn push(&mut self, event: Event) {
+    pub(super) fn push(&mut self, event: HistoryEvent) {
         self.events.push_back(event);
     }
 
-    pub(super) fn oldest(&self) -> Option<&Event> {
+    pub(super) fn oldest(&self) -> Option<&HistoryEvent> {
         self.events.get(0)
     }
 
     /// Drops and returns the oldest change if it is at or before `revision`.
-    pub(super) fn forget(&mut self, revision: u64) -> Option<Event> {
+    pub(super) fn forget(&mut self, revision: u64) -> Option<HistoryEvent> {
         self.oldest().filter(|event| event.revision() <= revision)?;
         if self.forgotten.is_multiple_of(PREFETCHED as u64) {
             for event in self.events.range(0..PREFETCHED) {
@@ -129,7 +129,7 @@ impl History {
     }
 
     /// The retained change at a zero-based position.
-    pub(super) fn get(&self, position: usize) -> Option<&Event> {
+    pub(super) fn get(&self, position: usize) -> Option<&HistoryEvent> {
         self.events.get(position)
     }
 
@@ -138,12 +138,12 @@ impl History {
         &self,
         start: usize,
         end: usize,
-    ) -> impl DoubleEndedIterator<Item = &Event> {
+    ) -> impl DoubleEndedIterator<Item = &HistoryEvent> {
         self.events.range(start..end)
     }
 
     /// Iterates from newest to oldest.
-    pub(super) fn newest(&self) -> impl Iterator<Item = &Event> {
+    pub(super) fn newest(&self) -> impl Iterator<Item = &HistoryEvent> {
         self.events.iter().rev()
     }
 
@@ -153,13 +153,17 @@ impl History {
     }
 
     /// The changes of one revision, starting at a key.
-    pub(super) fn of_revision(&self, revision: u64, from: &[u8]) -> impl Iterator<Item = &Event> {
+    pub(super) fn of_revision(
+        &self,
+        revision: u64,
+        from: &[u8],
+    ) -> impl Iterator<Item = &HistoryEvent> {
         let start = self.events.partition_point(|it| (it.revision(), it.key()) < (revision, from));
         self.range(start, self.len()).take_while(move |event| event.revision() == revision)
     }
 
     /// The newest version at or before `revision`, which may be a tombstone.
-    pub(super) fn at<'a>(&'a self, latest: &'a Latest, revision: u64) -> Option<&'a Version> {
+    pub(super) fn at<'a>(&'a self, latest: &'a LatestChange, revision: u64) -> Option<&'a Version> {
         if latest.version.revision <= revision {
             return Some(&latest.version);
         }
@@ -177,7 +181,7 @@ impl History {
     /// lazy: it visits a block only when a version from that block is consumed.
     pub(super) fn versions<'a>(
         &'a self,
-        latest: &'a Latest,
+        latest: &'a LatestChange,
         after: u64,
     ) -> impl Iterator<Item = &'a Version> {
         let heads: Vec<u64> = self.heads(latest, after).collect();
@@ -192,7 +196,7 @@ impl History {
     }
 
     /// The numbers of a key's last change and of its marked changes after a revision, newest first.
-    fn heads(&self, latest: &Latest, after: u64) -> impl Iterator<Item = u64> {
+    fn heads(&self, latest: &LatestChange, after: u64) -> impl Iterator<Item = u64> {
         let marks = successors(Some(latest.mark), |mark| {
             Some(mark - u64::from(self.numbered(*mark)?.mark)).filter(|before| before < mark)
         });
@@ -204,7 +208,7 @@ impl History {
 
     /// Follows a key's chain backwards from change `number`, yielding the changes after a revision
     /// with their numbers.
-    fn back_from(&self, number: u64, after: u64) -> impl Iterator<Item = (u64, &Event)> {
+    fn back_from(&self, number: u64, after: u64) -> impl Iterator<Item = (u64, &HistoryEvent)> {
         let find = move |number: u64| {
             let event = self.numbered(number).filter(|event| event.revision() > after)?;
             Some((number, event))
@@ -215,7 +219,7 @@ impl History {
         })
     }
 
-    fn numbered(&self, number: u64) -> Option<&Event> {
+    fn numbered(&self, number: u64) -> Option<&HistoryEvent> {
         self.get(usize::try_from(number.checked_sub(self.forgotten + 1)?).ok()?)
     }
 }
@@ -231,7 +235,7 @@ pub(super) struct Chains<'a> {
 
 impl<'a> Chains<'a> {
     /// Appends all retained versions of a key, newest first.
-    pub(super) fn collect(&self, latest: &'a Latest, versions: &mut Vec<&'a Version>) {
+    pub(super) fn collect(&self, latest: &'a LatestChange, versions: &mut Vec<&'a Version>) {
         versions.push(&latest.version);
         let mut number = latest.number;
         while let Some((previous, before)) = self.link(number) {
@@ -249,18 +253,18 @@ impl<'a> Chains<'a> {
 #[cfg(test)]
 mod tests {
     use super::super::key::Key;
-    use super::super::version::Numbers;
+    use super::super::version::VersionNumbers;
     use super::*;
 
     fn set(key: &[u8], revision: u64) -> Version {
-        let numbers = Numbers { revision, created: 1, version: revision, lease: 0 };
+        let numbers = VersionNumbers { revision, created: 1, version: revision, lease: 0 };
         Version::new(Key::new(key), b"value", numbers)
     }
 
     /// A history of two alternately changing keys, and the latest version of the first.
-    fn filled(changes: u64) -> (History, Latest) {
-        let mut history = History::default();
-        let mut keys = [b"a", b"b"].map(|key| Latest::given(set(key, 1)));
+    fn filled(changes: u64) -> (RowHistory, LatestChange) {
+        let mut history = RowHistory::default();
+        let mut keys = [b"a", b"b"].map(|key| LatestChange::given(set(key, 1)));
         for revision in 2..=changes {
             let latest = &mut keys[usize::from(revision % 2 == 1)];
             let now = set(latest.version.key(), revision);
@@ -311,8 +315,8 @@ mod tests {
 
     #[test]
     fn changes_of_one_revision_are_distinguished() {
-        let mut history = History::default();
-        let mut keys: Vec<_> = (0..9).map(|key| Latest::given(set(&[key], 1))).collect();
+        let mut history = RowHistory::default();
+        let mut keys: Vec<_> = (0..9).map(|key| LatestChange::given(set(&[key], 1))).collect();
         for revision in 2..5 {
             for latest in &mut keys {
                 let now = set(latest.version.key(), revision);

@@ -10,7 +10,7 @@ use super::moment::Moment;
 use super::notifications::Flags;
 use super::scan_order::ScanOrder;
 use super::store::Store;
-use super::timers::{Timer, Timers};
+use super::timers::{ExpiryTimer, ExpiryTimers};
 use super::version::Version;
 use crate::cow::Set;
 use crate::kv::command::{Eviction, KeyRange, RESERVED, is_internal};
@@ -21,7 +21,7 @@ use crate::kv::outbox::OUTBOX;
 
 /// Counts and orders of the rows with the reserved prefix.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Index {
+pub(super) struct StoreIndex {
     /// Whether any [mirror marks](super::mirrors) exist.
     pub(super) has_mirrors: bool,
     /// The number of [inner](is_inner) rows.
@@ -32,11 +32,11 @@ pub(super) struct Index {
     pub(super) garbage: usize,
     /// The number of keys outside Redis database 0.
     pub(super) foreign_keys: usize,
-    pub(super) databases: [Tally; DATABASE_COUNT as usize],
+    pub(super) databases: [DatabaseTally; DATABASE_COUNT as usize],
     /// Which keyspace notifications are on.
     pub(super) notified: Flags,
     pub(super) scan_order: ScanOrder,
-    pub(super) timers: Timers,
+    pub(super) timers: ExpiryTimers,
     pub(super) backlogs: Backlogs,
     pub(super) feeds: Feeds,
     /// If eviction is on, the keys that have an expiry, by the revision of their header.
@@ -45,7 +45,7 @@ pub(super) struct Index {
 
 /// The totals of one Redis database, including expired keys that no tick has deleted yet.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Tally {
+pub(super) struct DatabaseTally {
     /// Not counted for database 0, whose strings bypass the index.
     pub(super) keys: usize,
     /// The number of keys that have an expiry, and the sum of those times.
@@ -53,7 +53,7 @@ pub(super) struct Tally {
     pub(super) expiries: u128,
 }
 
-impl Index {
+impl StoreIndex {
     /// Builds the index of the rows. The timers of leases are not included.
     pub(super) fn of(store: &Store, eviction: Eviction) -> Self {
         let mut index = Self { has_mirrors: super::mirrors::any(store), ..Self::default() };
@@ -102,7 +102,7 @@ impl Index {
                 tally.expiring -= 1;
                 tally.expiries -= u128::from(time);
             }
-            self.timers.remove(time, Timer::Key(key));
+            self.timers.remove(time, ExpiryTimer::Key(key));
         }
         if let Some((row, (time, key))) = after.and_then(|row| Some((row, expiry(row)?))) {
             self.evictable.iter_mut().for_each(|keys| keys.insert((row.revision, key.clone())));
@@ -110,11 +110,11 @@ impl Index {
                 tally.expiring += 1;
                 tally.expiries += u128::from(time);
             }
-            self.timers.insert(time, Timer::Key(key));
+            self.timers.insert(time, ExpiryTimer::Key(key));
         }
     }
 
-    fn tally(&mut self, key: &[u8]) -> Option<&mut Tally> {
+    fn tally(&mut self, key: &[u8]) -> Option<&mut DatabaseTally> {
         self.databases.get_mut(usize::from(split_key(key)?.0))
     }
 

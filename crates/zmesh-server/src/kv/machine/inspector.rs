@@ -21,13 +21,13 @@ use crate::kv::command::{Failure, KeyRange, Operation, Response, is_internal};
 use crate::kv::mirror::MARKS;
 use crate::kv::table::{AddFeed, ChangePolicy, CheckFeed, ClearKey, SetKey, StoreCommand};
 use crate::replica::{Checked, Inspection, Inspector};
-use crate::restriction::{self, Allowance, Restriction};
+use crate::restriction::{self, ByteAllowance, Restriction};
 
 /// The checks of the store.
 pub(super) struct StoreInspector;
 
 /// The check of one command or query.
-struct Check<'a, 'r> {
+struct RightsCheck<'a, 'r> {
     inspection: &'a mut Inspection<'r>,
     /// What the state machine must know, if anything.
     restriction: Option<Restriction>,
@@ -41,13 +41,13 @@ impl Inspector for StoreInspector {
         {
             return Ok(None);
         }
-        let mut check = Check { inspection, restriction: None };
+        let mut check = RightsCheck { inspection, restriction: None };
         let replaced = check.command(command)?;
         Ok(check.finish(command, replaced))
     }
 
     fn query(&self, inspection: &mut Inspection<'_>, query: &Bytes) -> Checked {
-        let mut check = Check { inspection, restriction: None };
+        let mut check = RightsCheck { inspection, restriction: None };
         let replaced = check.query(query)?;
         Ok(check.finish(query, replaced))
     }
@@ -76,7 +76,7 @@ impl Inspector for StoreInspector {
     }
 }
 
-impl Check<'_, '_> {
+impl RightsCheck<'_, '_> {
     fn command(&mut self, bytes: &Bytes) -> Checked {
         use StoreCommand as C;
         let Ok(command) = StoreCommand::read(bytes, |_| true) else {
@@ -223,7 +223,7 @@ impl Check<'_, '_> {
     }
 }
 
-impl<'r> Check<'_, 'r> {
+impl<'r> RightsCheck<'_, 'r> {
     fn rights(&self) -> &'r Rights {
         self.inspection.rights()
     }
@@ -268,7 +268,7 @@ impl<'r> Check<'_, 'r> {
     }
 
     /// Applies a quota to keys, and to the outbox's records for the caller's topics.
-    fn limit(&mut self, quota: Allowance) {
+    fn limit(&mut self, quota: ByteAllowance) {
         let rights = self.rights();
         let Restriction { quotas, topics, .. } = self.restrict();
         if quotas.is_empty() {

@@ -10,7 +10,7 @@ use std::ops::{Deref, DerefMut};
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::draft::{Access, Draft, Limit};
+use super::draft::{Draft, DraftAccess, DraftLimit};
 use super::moment::Moment;
 use super::notifications::{EXPIRED, Flags};
 use crate::kv::command::{KeyRange, Kind, RESERVED};
@@ -81,7 +81,7 @@ impl<'a> Keyspace<'a> {
     /// Reads a key's header, and deletes the key if it has expired.
     pub(super) fn header(&mut self, key: &Bytes) -> Option<Object> {
         if is_reserved(key) && (self.draft.database == 0 || key.starts_with(RESERVED)) {
-            self.draft.fail(Limit::Reserved);
+            self.draft.fail(DraftLimit::Reserved);
         }
         let object = self.stored_header(key)?;
         if self.moment.is_past(object.expiry) {
@@ -162,7 +162,7 @@ impl<'a> Keyspace<'a> {
             // slower clock cannot see the key again.
             return self.remove(object);
         }
-        let access = std::mem::replace(&mut self.draft.access, Access::Upkeep);
+        let access = std::mem::replace(&mut self.draft.access, DraftAccess::Upkeep);
         self.remove(object);
         let key = self.draft.scoped(object.key.clone());
         self.draft.ended.extend([header_row(&key), key]);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::super::command::edit::Expiry;
 use super::super::command::{Failure, Lease};
 use super::key::Key;
-use super::timers::{Timer, Timers};
+use super::timers::{ExpiryTimer, ExpiryTimers};
 use super::version::Version;
 use crate::cow::Map;
 use crate::replica::Effects;
@@ -32,15 +32,15 @@ pub const LEASE_KEYS_MAX: usize = 65_536;
 
 /// The active leases.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Leases {
+pub(super) struct LeaseTable {
     /// Shares its nodes with snapshots in progress.
-    pub(super) open: Map<u64, Terms>,
+    pub(super) open: Map<u64, LeaseTerms>,
     attached: BTreeMap<u64, BTreeSet<Key>>,
 }
 
 /// A lease's TTL and last renewal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Terms {
+pub(super) struct LeaseTerms {
     /// That of the [restriction](crate::restriction::Restriction) under which it was granted, or 0.
     pub(super) owner: u64,
     pub(super) ttl: Duration,
@@ -54,13 +54,13 @@ pub(super) struct Terms {
 pub(super) struct Timing<'a> {
     /// Log time, or 0 while the store has no clock.
     pub(super) now: u64,
-    pub(super) timers: &'a mut Timers,
+    pub(super) timers: &'a mut ExpiryTimers,
     pub(super) effects: &'a mut Effects,
 }
 
 impl Timing<'_> {
     /// Starts or restarts the TTL of a lease.
-    fn start(&mut self, lease: u64, terms: &mut Terms) {
+    fn start(&mut self, lease: u64, terms: &mut LeaseTerms) {
         if self.now == 0 {
             return self.effects.set_alarm(terms.alarm(lease));
         }
@@ -68,18 +68,18 @@ impl Timing<'_> {
             self.stop(lease, *terms);
         }
         terms.deadline = self.now + Expiry::millis(terms.ttl);
-        self.timers.insert(terms.deadline, Timer::Lease(lease));
+        self.timers.insert(terms.deadline, ExpiryTimer::Lease(lease));
     }
 
-    fn stop(&mut self, lease: u64, terms: Terms) {
+    fn stop(&mut self, lease: u64, terms: LeaseTerms) {
         match terms.deadline {
             0 => self.effects.clear_alarm(lease),
-            deadline => self.timers.remove(deadline, Timer::Lease(lease)),
+            deadline => self.timers.remove(deadline, ExpiryTimer::Lease(lease)),
         }
     }
 }
 
-impl Leases {
+impl LeaseTable {
     pub(super) fn grant(
         &mut self,
         index: u64,
@@ -91,7 +91,7 @@ impl Leases {
             return Err(Failure::LeaseFull);
         }
         let ttl = ttl.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX);
-        let mut terms = Terms { owner, ttl, kept: index, deadline: 0 };
+        let mut terms = LeaseTerms { owner, ttl, kept: index, deadline: 0 };
         timing.start(index, &mut terms);
         self.open.insert(index, terms);
         Ok(self.describe(index, terms))
@@ -173,7 +173,7 @@ impl Leases {
             .map(|(id, terms)| self.describe(*id, *terms))
     }
 
-    fn describe(&self, id: u64, terms: Terms) -> Lease {
+    fn describe(&self, id: u64, terms: LeaseTerms) -> Lease {
         Lease { id, ttl: terms.ttl, keys: self.keys(id) as u64 }
     }
 
@@ -182,11 +182,11 @@ impl Leases {
     }
 }
 
-impl PartialEq for Leases {
+impl PartialEq for LeaseTable {
     fn eq(&self, other: &Self) -> bool {
         // The attached keys are derived from the store.
         self.open.iter().eq(other.open.iter())
     }
 }
 
-impl Eq for Leases {}
+impl Eq for LeaseTable {}

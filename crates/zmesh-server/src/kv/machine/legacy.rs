@@ -11,11 +11,11 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::KvMachine;
-use super::draft::{Access, Changes, Draft, LOOKUP, size};
+use super::draft::{Changes, Draft, DraftAccess, LOOKUP, size};
 use super::keyspace::{Keyspace, Object};
-use super::leases::{Leases, Terms};
+use super::leases::{LeaseTable, LeaseTerms};
 use super::moment::Moment;
-use super::view::Found;
+use super::view::FoundKey;
 use crate::codec::Row;
 use crate::kv::command::replies::Done;
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, Response};
@@ -62,8 +62,9 @@ impl KvMachine {
     /// name, and the string moves under [`SHADOWED`].
     pub(super) fn separate_shadowed(&mut self, revision: u64) {
         let moment = Moment::new(self.time, None);
-        let mut keys = self.keyspace(&moment, Access::Upkeep);
-        for collection in self.store.range(&KeyRange::prefix(HEADERS)).filter_map(Found::collection)
+        let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
+        for collection in
+            self.store.range(&KeyRange::prefix(HEADERS)).filter_map(FoundKey::collection)
         {
             let Some(string) = self.store.get(collection.key) else { continue };
             let name = [SHADOWED, collection.key].concat();
@@ -102,14 +103,14 @@ impl Keyspace<'_> {
     }
 }
 
-impl Leases {
+impl LeaseTable {
     pub(super) fn alarms(&self) -> Vec<Alarm> {
         let untimed = self.open.iter().filter(|(_, terms)| terms.deadline == 0);
         untimed.map(|(id, terms)| terms.alarm(*id)).collect()
     }
 }
 
-impl Terms {
+impl LeaseTerms {
     pub(super) fn alarm(self, lease: u64) -> Alarm {
         let command = ExpireLease { lease, kept: self.kept }.request();
         let command = command.expect("an expiry command is always valid");

@@ -21,11 +21,11 @@ use crate::kv::layout::{
     DATABASE_COUNT, ELEMENTS, HEADERS, Header, Row, header_row, header_rows, split_key, stored_key,
     string_rows,
 };
-use crate::restriction::Allowance;
+use crate::restriction::ByteAllowance;
 
 /// The sizes. It is empty, and costs one branch per change, until a command has a quota.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Meter {
+pub(super) struct QuotaMeter {
     /// A partition of all names: the start of each segment, and its size if that is known.
     segments: BTreeMap<Bytes, Option<i128>>,
     /// The size of the elements with each id.
@@ -34,9 +34,9 @@ pub(super) struct Meter {
     collections: BTreeSet<(u64, Bytes)>,
 }
 
-impl Meter {
+impl QuotaMeter {
     /// Measures the keys of the quotas, unless their size is known.
-    pub(super) fn track(&mut self, store: &Store, quotas: &[Allowance]) {
+    pub(super) fn track(&mut self, store: &Store, quotas: &[ByteAllowance]) {
         if self.segments.is_empty() && !quotas.is_empty() {
             self.segments.insert(Bytes::new(), None);
             for prefix in [ELEMENTS, HEADERS] {
@@ -97,9 +97,9 @@ impl Meter {
     pub(super) fn exceeded<'a>(
         &self,
         store: &Store,
-        quotas: &'a [Allowance],
+        quotas: &'a [ByteAllowance],
         changes: &Changes,
-    ) -> Option<&'a Allowance> {
+    ) -> Option<&'a ByteAllowance> {
         if quotas.is_empty() {
             return None;
         }

@@ -10,8 +10,8 @@ pub(super) mod processed;
 
 use bytes::Bytes;
 
-use super::capacity::Priority;
-use super::draft::{Access, Draft};
+use super::capacity::SpacePriority;
+use super::draft::{Draft, DraftAccess};
 use super::moment::Moment;
 use super::restricted::denied;
 use super::{KvMachine, failed};
@@ -48,7 +48,12 @@ pub(super) struct Outputs<'a> {
 
 impl Outputs<'_> {
     /// Writes the entries of the branch that ran, and returns how much of the reserve they may use.
-    pub(super) fn write(self, draft: &mut Draft<'_>, stamp: Stamp, is_met: bool) -> Priority {
+    pub(super) fn write(
+        self,
+        draft: &mut Draft<'_>,
+        stamp: EntryStamp,
+        is_met: bool,
+    ) -> SpacePriority {
         let Output { parcels, jobs } = &self.branches[usize::from(!is_met)];
         for (ordinal, parcel) in (0..).zip(parcels) {
             draft.adopt_source(self.source);
@@ -59,18 +64,18 @@ impl Outputs<'_> {
             processed::insert(draft, &job.group, &run);
             draft.enqueue(stamp, ordinal, LaneItem::Ack(job.clone()));
         }
-        if parcels.is_empty() { Priority::Consumer } else { Priority::Ordinary }
+        if parcels.is_empty() { SpacePriority::Consumer } else { SpacePriority::Ordinary }
     }
 }
 
 /// The revision of a command, and its time in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stamp {
+pub(super) struct EntryStamp {
     revision: u64,
     time: u64,
 }
 
-impl Stamp {
+impl EntryStamp {
     pub(super) fn new(revision: u64, time: LogTime) -> Self {
         Self { revision, time: time.to_wall(time.now) }
     }
@@ -96,7 +101,7 @@ impl Draft<'_> {
         }
     }
 
-    pub(super) fn enqueue(&mut self, stamp: Stamp, ordinal: u64, item: LaneItem) {
+    pub(super) fn enqueue(&mut self, stamp: EntryStamp, ordinal: u64, item: LaneItem) {
         let (row, value) = stamp.entry(ordinal, item);
         self.put(row, value);
     }
@@ -133,7 +138,7 @@ impl KvMachine {
     }
 
     pub(super) fn copy_keys(&mut self, revision: u64, topic: &[u8]) -> Maintained {
-        let (stamp, moment) = (Stamp::new(revision, self.time), Moment::new(self.time, None));
+        let (stamp, moment) = (EntryStamp::new(revision, self.time), Moment::new(self.time, None));
         self.maintain(revision, |machine, draft| {
             draft.copy_keys(machine.view(&moment), stamp, topic);
             Ok(0)
@@ -175,7 +180,7 @@ impl KvMachine {
 
     pub(super) fn restore_parcel(&mut self, revision: u64, command: RestoreParcel) -> Maintained {
         let RestoreParcel { source, origin, sequence, parcel } = command;
-        let stamp = Stamp::new(revision, self.time);
+        let stamp = EntryStamp::new(revision, self.time);
         let row = Bytes::from([RESTORED, &origin.to_be_bytes(), &parcel.topic[..]].concat());
         self.maintain(revision, |_, draft| {
             let last = draft.get(&row).and_then(|it| it.try_into().ok()).map(u128::from_le_bytes);
@@ -210,7 +215,7 @@ impl KvMachine {
         revision: u64,
         change: impl FnOnce(&Self, &mut Draft<'_>) -> Result<u64, Failure>,
     ) -> Maintained {
-        let mut draft = Draft::new(&self.store, &self.index, self.features(), Access::Upkeep);
+        let mut draft = Draft::new(&self.store, &self.index, self.features(), DraftAccess::Upkeep);
         let removed = change(self, &mut draft);
         let drafted = draft.finish();
         self.commit_draft(revision, drafted);
@@ -237,12 +242,12 @@ impl KvMachine {
             return Ok(Transacted::Committed { source: self.source(), settled });
         }
         // A recovery of the log may have lost the first acknowledgement.
-        let (stamp, moment) = (Stamp::new(revision, self.time), Moment::new(self.time, None));
-        let mut keys = self.keyspace(&moment, Access::Native);
+        let (stamp, moment) = (EntryStamp::new(revision, self.time), Moment::new(self.time, None));
+        let mut keys = self.keyspace(&moment, DraftAccess::Native);
         for (position, job) in &repeated {
             keys.draft.enqueue(stamp, u64::from(*position), LaneItem::Ack((*job).clone()));
         }
-        if keys.make_fit(0, Priority::Consumer) {
+        if keys.make_fit(0, SpacePriority::Consumer) {
             let drafted = keys.draft.finish();
             self.commit_draft(revision, drafted);
         }

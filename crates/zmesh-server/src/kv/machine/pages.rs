@@ -8,7 +8,7 @@ use super::super::command::{
     Annotation, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Selection,
 };
 use super::merge::directed;
-use super::view::{Found, View};
+use super::view::{FoundKey, KeyView};
 
 /// Maximum keys scanned for a page at a past revision.
 const SCANNED_MAX: usize = 4_096;
@@ -17,7 +17,7 @@ const COUNTED_MAX: usize = 65_536;
 /// The response size of an entry, excluding its key and value.
 pub(super) const ENTRY_BYTES: usize = 40;
 
-impl View<'_> {
+impl KeyView<'_> {
     /// Reads a page of keys, and the attributes of its entries.
     pub(super) fn page(self, selection: &Selection) -> (Page, Vec<Annotation>) {
         self.page_of(selection, std::slice::from_ref(&selection.range))
@@ -60,7 +60,7 @@ struct PageBuilder<'a> {
 
 impl PageBuilder<'_> {
     /// Adds the next key, or returns false if the page is full.
-    fn take(&mut self, found: Found<'_>) -> bool {
+    fn take(&mut self, found: FoundKey<'_>) -> bool {
         let page = &mut self.page;
         let size = if self.selection.keys_only {
             found.key.len() + ENTRY_BYTES

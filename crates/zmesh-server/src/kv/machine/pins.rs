@@ -11,10 +11,10 @@ const PINS_MAX: usize = 16;
 
 /// The pins, least recently renewed first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pins(Vec<Pin>);
+pub(super) struct Pins(Vec<PinnedStore>);
 
 #[derive(Clone, Debug)]
-struct Pin {
+struct PinnedStore {
     id: u64,
     expiry: u64,
     store: Store,
@@ -27,7 +27,7 @@ impl Pins {
         if self.0.len() == PINS_MAX {
             self.0.remove(0);
         }
-        self.0.push(Pin { id, expiry: now + TTL, store });
+        self.0.push(PinnedStore { id, expiry: now + TTL, store });
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<Store> {

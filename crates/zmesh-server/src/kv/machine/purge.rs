@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use super::draft::{Access, Purge};
+use super::draft::{DraftAccess, Purge};
 use super::moment::Moment;
 use super::store::Store;
 use super::{KvMachine, mirrors};
@@ -46,7 +46,7 @@ impl KvMachine {
             let part: Vec<Bytes> = part.take(PART_KEYS).map(Bytes::copy_from_slice).collect();
             let Some(last) = part.last() else { return };
             rest.start = last.clone();
-            let mut keys = self.keyspace(&moment, Access::Upkeep);
+            let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
             for key in &part {
                 keys.delete(key);
             }

@@ -9,7 +9,7 @@ use super::moment::Moment;
 use super::outbox::processed;
 use super::pages::ENTRY_BYTES;
 use super::restricted::{listed, notified, shows_feed};
-use super::view::View;
+use super::view::KeyView;
 use super::{KvMachine, capacity, failed};
 use crate::codec::{Encoding, Feature, Row};
 use crate::kv::command::outbox::{BacklogList, Feed};
@@ -119,11 +119,11 @@ impl KvMachine {
     }
 
     /// The current keys.
-    pub(super) fn view<'a>(&'a self, moment: &'a Moment) -> View<'a> {
-        View {
+    pub(super) fn view<'a>(&'a self, moment: &'a Moment) -> KeyView<'a> {
+        KeyView {
             moment: Some(moment),
             has_headers: self.index.headers > 0,
-            ..View::rows(&self.store)
+            ..KeyView::rows(&self.store)
         }
     }
 
@@ -257,20 +257,20 @@ impl KeyReader<'_> {
         Moment::new(LogTime { now: self.as_of, ahead: 0 }, None)
     }
 
-    fn view<'a>(&'a self, revision: u64, then: &'a Moment) -> Result<View<'a>, Failure> {
+    fn view<'a>(&'a self, revision: u64, then: &'a Moment) -> Result<KeyView<'a>, Failure> {
         let KvMachine { store: current, pins, .. } = self.machine;
         let view = if revision == 0 || (revision == current.revision && self.as_of == 0) {
             self.machine.view(self.moment)
         } else {
             let store = pins.reader(current, revision);
-            View {
+            KeyView {
                 store,
                 revision: store.readable(revision)?,
                 moment: Some(then),
                 has_headers: true,
             }
         };
-        Ok(View { moment: view.moment.filter(|_| self.lens == Lens::Keys), ..view })
+        Ok(KeyView { moment: view.moment.filter(|_| self.lens == Lens::Keys), ..view })
     }
 
     /// Whether the current row of a string has expired, which hides it from readers of rows too.

@@ -22,8 +22,8 @@ mod watch;
 use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::Feature;
 
-use super::capacity::Priority;
-use super::draft::{self, Access, Drafted, Limit, Purge};
+use super::capacity::SpacePriority;
+use super::draft::{self, DraftAccess, DraftLimit, Drafted, Purge};
 use super::keyspace::Keyspace;
 use crate::kv::command::VALUE_BYTES_MAX;
 use args::Args;
@@ -135,7 +135,7 @@ fn transaction(
             replies.push(&call(db, words, Some(scripting))?)?;
             match (db.end == End::Again, db.draft.supports(Feature::ExtendedRedis)) {
                 (false, _) => Ok(()),
-                (true, false) => Err(Limit::Work.error()),
+                (true, false) => Err(DraftLimit::Work.error()),
                 (true, true) => Err(FLUSH_TOO_LARGE),
             }
         })
@@ -155,11 +155,12 @@ fn call(
     scripting: Option<&mut Scripting>,
 ) -> Result<Reply, Error> {
     let mark = db.draft.mark();
-    (db.end, db.priority) = (End::Done, Priority::Ordinary);
+    (db.end, db.priority) = (End::Done, SpacePriority::Ordinary);
     let reply = commands::find(words).and_then(|command| {
         if db.draft.supports(Feature::ExtendedRedis) {
             db.priority = command.priority;
-            db.draft.access = if command.shrinks { Access::Shrinking } else { Access::Redis };
+            db.draft.access =
+                if command.shrinks { DraftAccess::Shrinking } else { DraftAccess::Redis };
         } else if command.is_extended {
             return Err(commands::unknown(words));
         }

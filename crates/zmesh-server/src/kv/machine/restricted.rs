@@ -12,13 +12,13 @@ use super::draft::Changes;
 use super::events::Lens;
 use super::meter::{collection, name};
 use super::notifications;
-use super::view::View;
+use super::view::KeyView;
 use crate::kv::command::edit::{Edit, Step};
 use crate::kv::command::outbox::Feed;
 use crate::kv::command::{EventQuery, Events, Failure, KeyRange, Operation, Response};
 use crate::kv::layout::{ELEMENTS, NOTIFICATIONS, Row, TRIMS, element_row, header_rows, trim_row};
 use crate::kv::outbox::entry_of;
-use crate::restriction::{Allowance, Restriction, within};
+use crate::restriction::{ByteAllowance, Restriction, within};
 
 /// In a failure, the number of an operation that no command has. It marks a denial.
 pub(super) const DENIED: u8 = u8::MAX;
@@ -73,7 +73,7 @@ impl KvMachine {
         &self,
         Restriction { topics, quotas, .. }: &'a Restriction,
         changes: &Changes,
-    ) -> Option<&'a Allowance> {
+    ) -> Option<&'a ByteAllowance> {
         let is_fed = |key| self.index.feeds.of(key).any(|it| topics.contains(it.topic.as_bytes()));
         let mut written = changes.iter().filter(|(_, new)| new.is_some()).map(|(row, _)| row);
         let adds_records = !quotas.is_empty()
@@ -97,7 +97,7 @@ impl KvMachine {
         };
         let mut found = self.store.events(query, lens, |row| match lens {
             Lens::Keys => Row::of(row).key().is_some_and(|key| readable.contains(key)),
-            Lens::Rows | Lens::RowsOfKeys => shows_row(View::rows(&self.store), readable, row),
+            Lens::Rows | Lens::RowsOfKeys => shows_row(KeyView::rows(&self.store), readable, row),
         })?;
         let events = found.events.iter_mut().filter(|it| it.key.starts_with(NOTIFICATIONS));
         for entry in events.flat_map(|event| [&mut event.entry, &mut event.previous]).flatten() {
@@ -117,7 +117,7 @@ impl KvMachine {
 
 /// The parts of a list's range that the caller sees. In a range of elements or trims, those are the
 /// rows of the collections that it may read.
-pub(super) fn listed(view: View<'_>, readable: &Ranges, range: &KeyRange) -> Vec<KeyRange> {
+pub(super) fn listed(view: KeyView<'_>, readable: &Ranges, range: &KeyRange) -> Vec<KeyRange> {
     let row = match &range.start {
         _ if view.moment.is_some() || readable.covers(b"", b"") => return within(readable, range),
         start if start.starts_with(ELEMENTS) => element_row,
@@ -140,7 +140,7 @@ pub(super) fn listed(view: View<'_>, readable: &Ranges, range: &KeyRange) -> Vec
 
 /// Whether a reader of rows sees the changes of this one. The other elements of a collection change
 /// together with its header, which tells whose they are.
-fn shows_row(view: View<'_>, readable: &Ranges, row: &[u8]) -> bool {
+fn shows_row(view: KeyView<'_>, readable: &Ranges, row: &[u8]) -> bool {
     match Row::of(row) {
         Row::Header { key } | Row::String { key } => {
             readable.contains(key) || readable.contains(name(key))
@@ -165,7 +165,7 @@ pub(super) fn shows_feed(restriction: &Restriction, feed: &Feed) -> bool {
 }
 
 /// The ids of the collections among `keys`, in a view of rows.
-fn collections<'a>(view: View<'a>, keys: &'a Ranges) -> impl Iterator<Item = u64> + 'a {
+fn collections<'a>(view: KeyView<'a>, keys: &'a Ranges) -> impl Iterator<Item = u64> + 'a {
     let ranges = keys.spans().iter().map(|it| KeyRange::between(it.start.clone(), it.end.clone()));
     let rows =
         ranges.flat_map(move |it| view.store.range_at(&header_rows(&it), view.revision, false));

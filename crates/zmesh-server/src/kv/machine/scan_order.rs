@@ -23,19 +23,19 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// The index. Queries extend it, hence the lock.
 #[derive(Debug)]
-pub(super) struct ScanOrder(Mutex<State>);
+pub(super) struct ScanOrder(Mutex<ScanState>);
 
 #[derive(Clone, Debug)]
-struct State {
+struct ScanState {
     /// The row that stands for each key.
-    rows: Map<(Place, Key), ()>,
+    rows: Map<(ScanPlace, Key), ()>,
     /// The first row that has not been indexed, or `None` if the index is complete.
     unread: Option<Bytes>,
 }
 
 /// Where a scan finds a key.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct Place {
+pub(super) struct ScanPlace {
     pub(super) database: u8,
     /// Never 0, which starts and ends a scan.
     pub(super) cursor: u32,
@@ -70,7 +70,7 @@ impl ScanOrder {
     /// Keys that are not shown affect neither.
     pub(super) fn page(
         &self,
-        from: Place,
+        from: ScanPlace,
         count: usize,
         is_shown: impl Fn(&[u8]) -> bool,
     ) -> (Vec<Bytes>, Option<u32>) {
@@ -78,7 +78,7 @@ impl ScanOrder {
         let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
         let rows = state.rows.range((from, Key::new(b""))..).map(|(entry, ())| entry);
         for (place, row) in rows.take_while(|(place, _)| place.database == from.database) {
-            let Some((_, key)) = Place::of(row.bytes()).filter(|(_, key)| is_shown(key)) else {
+            let Some((_, key)) = ScanPlace::of(row.bytes()).filter(|(_, key)| is_shown(key)) else {
                 continue;
             };
             // A cursor cannot point between keys with the same hash.
@@ -91,14 +91,14 @@ impl ScanOrder {
         (keys, None)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ScanState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl ScanState {
     fn update(&mut self, row: &Version) {
-        let Some((place, _)) = Place::of(row.key()) else { return };
+        let Some((place, _)) = ScanPlace::of(row.key()) else { return };
         let entry = (place, row.key.clone());
         if row.is_clear() || is_inner(row.key(), row.value()) {
             self.rows.remove(&entry);
@@ -108,7 +108,7 @@ impl State {
     }
 }
 
-impl Place {
+impl ScanPlace {
     /// The place of the key whose string or header this row is, and its name in its database.
     pub(super) fn of(row: &[u8]) -> Option<(Self, &[u8])> {
         let (database, key) = split_key(Row::of(row).key()?)?;
@@ -117,7 +117,7 @@ impl Place {
     }
 }
 
-impl SortKey for Place {
+impl SortKey for ScanPlace {
     fn sort_bytes(&self) -> impl AsRef<[u8]> {
         let [a, b, c, d] = self.cursor.to_be_bytes();
         [self.database, a, b, c, d]
@@ -132,7 +132,7 @@ impl Clone for ScanOrder {
 
 impl Default for ScanOrder {
     fn default() -> Self {
-        Self(Mutex::new(State { rows: Map::default(), unread: Some(Bytes::new()) }))
+        Self(Mutex::new(ScanState { rows: Map::default(), unread: Some(Bytes::new()) }))
     }
 }
 

@@ -27,12 +27,12 @@ use std::time::Duration;
 
 use super::super::command::ceiling::Ceiling;
 use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, VALUE_BYTES_MAX};
-use super::index::Index;
+use super::index::StoreIndex;
 use super::key::Key;
-use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, Leases, Terms};
+use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, LeaseTable, LeaseTerms};
 use super::store::Store;
-use super::timers::Timer;
-use super::version::{Change, Numbers, Version};
+use super::timers::ExpiryTimer;
+use super::version::{Version, VersionMetadata, VersionNumbers};
 use super::{KvMachine, policy};
 use crate::cow::Map;
 use crate::kv::layout::ROW_BYTES_MAX;
@@ -61,7 +61,7 @@ pub(super) fn image(machine: &KvMachine) -> Image {
 
 fn write(
     store: &Store,
-    leases: &Map<u64, Terms>,
+    leases: &Map<u64, LeaseTerms>,
     time: LogTime,
     eviction: Eviction,
     flags: u8,
@@ -91,7 +91,7 @@ fn write(
 }
 
 fn write_version(out: &mut dyn Write, version: &Version) -> io::Result<()> {
-    let Change { revision, created, version: number, lease, .. } = &**version;
+    let VersionMetadata { revision, created, version: number, lease, .. } = &**version;
     let bytes = |slice: &[u8]| u32::try_from(slice.len()).expect("keys and values are checked");
     let mut head = [0; 40];
     head[..4].copy_from_slice(&bytes(version.key()).to_le_bytes());
@@ -140,9 +140,9 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
         machine.policy = Arc::new(policy::read(input)?);
     }
     ensure(input.read(&mut [0])? == 0, "trailing bytes")?;
-    machine.index = Index::of(&machine.store, eviction);
+    machine.index = StoreIndex::of(&machine.store, eviction);
     for (id, terms) in machine.leases.open.iter().filter(|_| is_timed) {
-        machine.index.timers.insert(terms.deadline, Timer::Lease(*id));
+        machine.index.timers.insert(terms.deadline, ExpiryTimer::Lease(*id));
     }
     Ok(machine)
 }
@@ -158,8 +158,8 @@ fn read_leases(
     input: &mut dyn Read,
     is_timed: bool,
     has_owners: bool,
-) -> Result<Leases, InvalidSnapshot> {
-    let mut leases = Leases::default();
+) -> Result<LeaseTable, InvalidSnapshot> {
+    let mut leases = LeaseTable::default();
     for _ in 0..number(input)? {
         let (id, ttl, kept) = (number(input)?, number(input)?, number(input)?);
         let (ttl, deadline) =
@@ -168,7 +168,7 @@ fn read_leases(
         let last = leases.open.iter().next_back().map_or(0, |(last, _)| *last);
         ensure(is_valid && id > last && is_timed == (deadline > 0), "invalid lease")?;
         let owner = if has_owners { number(input)? } else { 0 };
-        leases.open.insert(id, Terms { owner, ttl, kept, deadline });
+        leases.open.insert(id, LeaseTerms { owner, ttl, kept, deadline });
     }
     ensure(has_owners == leases.open.values().any(|it| it.owner != 0), "no lease has an owner")?;
     Ok(leases)
@@ -202,7 +202,7 @@ fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), In
 }
 
 /// Attaches a key to the lease of its last version.
-fn attach(leases: &mut Leases, last: &Version) -> Result<(), InvalidSnapshot> {
+fn attach(leases: &mut LeaseTable, last: &Version) -> Result<(), InvalidSnapshot> {
     if !last.is_clear() {
         // An earlier version's lease may have expired, but the last version's must exist.
         let is_attached = last.lease == 0 || leases.open.contains_key(&last.lease);
@@ -224,7 +224,7 @@ fn read_version(input: &mut dyn Read, key_bytes_max: usize) -> Result<Version, I
     };
     ensure(is_valid, "invalid version metadata")?;
     let (key, value) = (bytes(input, key_bytes)?, bytes(input, value_bytes)?);
-    Ok(Version::new(Key::new(&key), &value, Numbers { revision, created, version, lease }))
+    Ok(Version::new(Key::new(&key), &value, VersionNumbers { revision, created, version, lease }))
 }
 
 fn number(input: &mut dyn Read) -> Result<u64, InvalidSnapshot> {

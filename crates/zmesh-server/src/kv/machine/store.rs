@@ -1,7 +1,7 @@
 //! The multi-version key store.
 //!
 //! Every change creates a [`Version`]. A key's newest version is in `live`, or in `cleared` if it
-//! is a tombstone that is still in the history. Older versions are in the [`History`]. All of these
+//! is a tombstone that is still in the history. Older versions are in the [`RowHistory`]. All of these
 //! share their nodes with snapshots in progress, so taking a snapshot costs nothing.
 //!
 //! Compacting to a revision drops the changes up to it and all versions that they replaced. Every
@@ -16,10 +16,10 @@ use bytes::Bytes;
 
 use super::super::command::ceiling::Ceiling;
 use super::super::command::{Failure, KeyRange, Limits, State};
-use super::history::{Event, History, Latest};
+use super::history::{HistoryEvent, LatestChange, RowHistory};
 use super::key::Key;
 use super::merge::{directed, merged};
-use super::version::{Numbers, Version};
+use super::version::{Version, VersionNumbers};
 use crate::cow::Map;
 
 /// Maximum history changes that one command drops, unless the store exceeds its ceiling. This keeps
@@ -32,9 +32,9 @@ const PREFETCH_FROM: usize = 4_096;
 /// The current keys, their history and the size accounting.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
-    pub(super) live: Map<Key, Latest>,
-    pub(super) cleared: Map<Key, Latest>,
-    pub(super) events: History,
+    pub(super) live: Map<Key, LatestChange>,
+    pub(super) cleared: Map<Key, LatestChange>,
+    pub(super) events: RowHistory,
     /// The latest revision.
     pub(super) revision: u64,
     /// The oldest readable revision.
@@ -110,7 +110,7 @@ impl Store {
         found.filter(|version| !version.is_clear())
     }
 
-    fn latest(&self, key: &[u8]) -> Option<&Latest> {
+    fn latest(&self, key: &[u8]) -> Option<&LatestChange> {
         self.live.get(key).or_else(|| self.cleared.get(key))
     }
 
@@ -130,7 +130,7 @@ impl Store {
         let mut next = live.next();
         while next.is_some() || cleared.peek().is_some() {
             let cleared_first = cleared.next_if(|latest| {
-                next.is_none_or(|next: &Latest| latest.version.key() < next.version.key())
+                next.is_none_or(|next: &LatestChange| latest.version.key() < next.version.key())
             });
             let latest = cleared_first.or_else(|| std::mem::replace(&mut next, live.next()));
             latest.into_iter().for_each(|latest| chains.collect(latest, &mut versions));
@@ -172,10 +172,10 @@ impl Store {
         revision: u64,
         is_reverse: bool,
     ) -> impl Iterator<Item = (&'a [u8], Option<&'a Version>)> + use<'a> {
-        let at = move |(key, latest): &'a (Key, Latest)| {
+        let at = move |(key, latest): &'a (Key, LatestChange)| {
             (key.bytes(), self.events.at(latest, revision).filter(|it| !it.is_clear()))
         };
-        let of = |map: &'a Map<Key, Latest>, is_wanted: bool| {
+        let of = |map: &'a Map<Key, LatestChange>, is_wanted: bool| {
             let rows = (is_wanted && !range.is_empty()).then(|| map.range::<[u8]>(bounds(range)));
             directed(rows.into_iter().flatten(), is_reverse).map(at)
         };
@@ -213,7 +213,7 @@ impl Store {
     }
 
     /// Stores a new version of a key, built by `make` from the current one.
-    fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) -> Event {
+    fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) -> HistoryEvent {
         let number = self.events.next();
         if let Some(latest) = self.live.get_mut(key) {
             let now = make(Some(&latest.version));
@@ -225,14 +225,18 @@ impl Store {
                 let event = latest.change(now, number);
                 (latest, event)
             }
-            None => Latest::first(now, number),
+            None => LatestChange::first(now, number),
         };
         self.live.insert(latest.version.key.clone(), latest);
         event
     }
 
     /// Deletes a key, if it exists.
-    fn clear(&mut self, key: &[u8], make: impl FnOnce(&Version) -> Version) -> Option<Event> {
+    fn clear(
+        &mut self,
+        key: &[u8],
+        make: impl FnOnce(&Version) -> Version,
+    ) -> Option<HistoryEvent> {
         let (key, mut latest) = self.live.remove(key)?;
         let event = latest.change(make(&latest.version), self.events.next());
         self.cleared.insert(key, latest);
@@ -240,17 +244,17 @@ impl Store {
     }
 
     /// Stores a tombstone for a key that does not exist.
-    fn trace(&mut self, tombstone: Version) -> Event {
+    fn trace(&mut self, tombstone: Version) -> HistoryEvent {
         let number = self.events.next();
         if let Some(latest) = self.cleared.get_mut(tombstone.key()) {
             return latest.change(tombstone, number);
         }
-        let (latest, event) = Latest::first(tombstone, number);
+        let (latest, event) = LatestChange::first(tombstone, number);
         self.cleared.insert(latest.version.key.clone(), latest);
         event
     }
 
-    fn record(&mut self, event: Event) {
+    fn record(&mut self, event: HistoryEvent) {
         if let Some(before) = event.replaced() {
             self.live_bytes -= before.charge();
             self.count_past(before);
@@ -275,7 +279,7 @@ impl Store {
             event.replaced().into_iter().for_each(|before| self.uncount_past(before));
             if event.now.is_clear() {
                 self.uncount_past(&event.now);
-                let is_last = |latest: &Latest| latest.version.revision == event.revision();
+                let is_last = |latest: &LatestChange| latest.version.revision == event.revision();
                 if self.cleared.get(event.key()).is_some_and(is_last) {
                     self.cleared.remove(event.key());
                 }
@@ -344,7 +348,7 @@ impl Store {
     /// any changes are replayed.
     pub(super) fn restore_base(&mut self, version: Version) {
         self.live_bytes += version.charge();
-        self.live.insert(version.key.clone(), Latest::given(version));
+        self.live.insert(version.key.clone(), LatestChange::given(version));
     }
 
     /// Replays the next change from a snapshot. Returns false if it deletes a key that does not
@@ -369,14 +373,14 @@ fn next(revision: u64, key: &[u8], before: Option<&Version>, new: &NewValue) -> 
         Some(before) => (before.key.clone(), before.created, before.version + 1),
         None => (Key::new(key), revision, 1),
     };
-    Version::new(key, &new.value, Numbers { revision, created, version, lease: new.lease })
+    Version::new(key, &new.value, VersionNumbers { revision, created, version, lease: new.lease })
 }
 
 /// Compares logical state only, because changes are renumbered when a snapshot is restored.
 impl PartialEq for Store {
     fn eq(&self, other: &Self) -> bool {
         let keys = |store: &Self| Vec::from_iter(store.live.values().map(|it| it.version.clone()));
-        let changes = |event: &Event| (event.now.clone(), event.replaced().cloned());
+        let changes = |event: &HistoryEvent| (event.now.clone(), event.replaced().cloned());
         self.state() == other.state()
             && (self.configured, self.ceiling) == (other.configured, other.ceiling)
             && keys(self) == keys(other)

@@ -7,30 +7,30 @@ use crate::cow::Set;
 
 /// What ends when a timer fires.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Timer {
+pub(super) enum ExpiryTimer {
     Lease(u64),
     Key(Key),
 }
 
 /// The timers, each with the last log time at which its key or lease exists.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Timers {
-    keys: Set<(u64, Timer)>,
+pub(super) struct ExpiryTimers {
+    keys: Set<(u64, ExpiryTimer)>,
     /// Kept apart, so that a lease does not wait behind a million keys that expire together.
-    leases: Set<(u64, Timer)>,
+    leases: Set<(u64, ExpiryTimer)>,
 }
 
-impl Timers {
-    pub(super) fn insert(&mut self, expiry: u64, timer: Timer) {
+impl ExpiryTimers {
+    pub(super) fn insert(&mut self, expiry: u64, timer: ExpiryTimer) {
         self.lane(&timer).insert((expiry, timer));
     }
 
-    pub(super) fn remove(&mut self, expiry: u64, timer: Timer) {
+    pub(super) fn remove(&mut self, expiry: u64, timer: ExpiryTimer) {
         self.lane(&timer).remove(&(expiry, timer));
     }
 
     /// The timers that are due at `now`: leases first, then keys, each in order of expiry.
-    pub(super) fn due(&self, now: u64) -> impl Iterator<Item = &(u64, Timer)> {
+    pub(super) fn due(&self, now: u64) -> impl Iterator<Item = &(u64, ExpiryTimer)> {
         let lanes = [&self.leases, &self.keys].into_iter();
         lanes.flat_map(move |lane| lane.iter().take_while(move |(expiry, _)| *expiry < now))
     }
@@ -38,15 +38,15 @@ impl Timers {
     /// The keys that are due at `now`, with their expiry.
     pub(super) fn due_keys(&self, now: u64) -> impl Iterator<Item = (u64, &[u8])> {
         self.due(now).filter_map(|(expiry, timer)| match timer {
-            Timer::Key(key) => Some((*expiry, key.bytes())),
-            Timer::Lease(_) => None,
+            ExpiryTimer::Key(key) => Some((*expiry, key.bytes())),
+            ExpiryTimer::Lease(_) => None,
         })
     }
 
     /// The first time later than `after` at which a timer becomes due.
     pub(super) fn next(&self, after: u64) -> Option<u64> {
         let lanes = [&self.leases, &self.keys].into_iter();
-        let firsts = lanes.filter_map(|lane| lane.range((after, Timer::Lease(0))..).next());
+        let firsts = lanes.filter_map(|lane| lane.range((after, ExpiryTimer::Lease(0))..).next());
         firsts.map(|(expiry, _)| expiry.saturating_add(1)).min()
     }
 
@@ -55,10 +55,10 @@ impl Timers {
         self.keys.len()
     }
 
-    fn lane(&mut self, timer: &Timer) -> &mut Set<(u64, Timer)> {
+    fn lane(&mut self, timer: &ExpiryTimer) -> &mut Set<(u64, ExpiryTimer)> {
         match timer {
-            Timer::Lease(_) => &mut self.leases,
-            Timer::Key(_) => &mut self.keys,
+            ExpiryTimer::Lease(_) => &mut self.leases,
+            ExpiryTimer::Key(_) => &mut self.keys,
         }
     }
 }

@@ -13,12 +13,12 @@ use super::super::command::{
     Condition, Entry, Failure, Field, KeyRange, Operation, Page, Response, Selection, Settled,
     StepResult, Unmet, VALUE_BYTES_MAX,
 };
-use super::capacity::Priority;
+use super::capacity::SpacePriority;
 use super::draft::{Drafted, Purge};
 use super::keyspace::{Keyspace, Object};
-use super::leases::Leases;
-use super::outbox::{Outputs, Stamp};
-use super::view::{Found, View};
+use super::leases::LeaseTable;
+use super::outbox::{EntryStamp, Outputs};
+use super::view::{FoundKey, KeyView};
 use super::{fence, mirrors, purge};
 use crate::kv::layout::{Row, header_row};
 use crate::kv::mirror::{is_note, is_of_system};
@@ -38,8 +38,8 @@ const EXPIRY_MAX: u64 = 1 << 62;
 pub(super) struct Transactor<'a> {
     keys: Keyspace<'a>,
     /// The state before the transaction.
-    before: View<'a>,
-    leases: &'a Leases,
+    before: KeyView<'a>,
+    leases: &'a LeaseTable,
     revision: u64,
     /// The keys that the operations have written or deleted.
     named: Vec<Bytes>,
@@ -50,8 +50,8 @@ pub(super) struct Transactor<'a> {
 impl<'a> Transactor<'a> {
     pub(super) fn new(
         keys: Keyspace<'a>,
-        before: View<'a>,
-        leases: &'a Leases,
+        before: KeyView<'a>,
+        leases: &'a LeaseTable,
         revision: u64,
     ) -> Self {
         Self { keys, before, leases, revision, named: Vec::new(), result_bytes: 0 }
@@ -74,7 +74,8 @@ impl<'a> Transactor<'a> {
         for (number, step) in steps.iter().enumerate() {
             results.push(self.step(number, step).map_err(|failure| failed(number, failure))?);
         }
-        let (store, stamp) = (self.before.store, Stamp::new(self.revision, self.keys.moment.time));
+        let (store, stamp) =
+            (self.before.store, EntryStamp::new(self.revision, self.keys.moment.time));
         let of_outputs = outputs.map(|it| it.write(&mut self.keys.draft, stamp, unmet.is_none()));
         let priority = steps.iter().map(priority).chain(of_outputs).min().unwrap_or_default();
         let fits = if self.is_logical() {
@@ -293,7 +294,7 @@ impl<'a> Transactor<'a> {
             return Some(Entry {
                 key: key.clone(),
                 value,
-                ..Found::plain(stored?).entry_without_value()
+                ..FoundKey::plain(stored?).entry_without_value()
             });
         };
         let stored = stored.filter(|_| !new.is_new);
@@ -311,26 +312,26 @@ impl<'a> Transactor<'a> {
 }
 
 /// How much of the reserve a step may use. Steps that take no space do not restrict the others.
-fn priority(step: &Step) -> Priority {
+fn priority(step: &Step) -> SpacePriority {
     match step {
         Step::Operation(Operation::Set { key, value, lease, .. }) => {
             let is_note = is_note(key);
             if !is_note && is_of_system(key) {
-                Priority::Lock
+                SpacePriority::Lock
             } else if (is_note || lease.is_some()) && value.len() <= LEASED_BYTES_MAX {
-                Priority::Leased
+                SpacePriority::Leased
             } else {
-                Priority::Ordinary
+                SpacePriority::Ordinary
             }
         }
-        Step::Expire { .. } => Priority::Transient,
+        Step::Expire { .. } => SpacePriority::Transient,
         Step::Operation(Operation::Add { .. }) | Step::Patch { .. } | Step::Stage { .. } => {
-            Priority::Ordinary
+            SpacePriority::Ordinary
         }
         Step::Operation(_)
         | Step::ClearAll { .. }
         | Step::Discard { .. }
-        | Step::Publish { .. } => Priority::Lock,
+        | Step::Publish { .. } => SpacePriority::Lock,
     }
 }
 
@@ -340,7 +341,7 @@ fn failed(operation: usize, failure: Failure) -> Response {
 }
 
 /// Returns the first failed condition, if any. A failed fence rejects the whole transaction.
-fn check(view: View<'_>, conditions: &[Condition]) -> Result<Option<Unmet>, Response> {
+fn check(view: KeyView<'_>, conditions: &[Condition]) -> Result<Option<Unmet>, Response> {
     let mut unmet = None;
     for (number, condition) in conditions.iter().enumerate() {
         let present = view.get(condition.key());
@@ -357,7 +358,7 @@ fn check(view: View<'_>, conditions: &[Condition]) -> Result<Option<Unmet>, Resp
     Ok(unmet)
 }
 
-fn holds(present: Option<Found<'_>>, condition: &Condition) -> bool {
+fn holds(present: Option<FoundKey<'_>>, condition: &Condition) -> bool {
     let row = present.map(|found| found.row);
     match condition {
         Condition::Absent { .. } => row.is_none(),

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::KvMachine;
-use super::draft::Access;
+use super::draft::DraftAccess;
 use super::leases::Timing;
 use super::moment::Moment;
 use super::notifications::EXPIRED;
-use super::timers::Timer;
+use super::timers::ExpiryTimer;
 use crate::kv::layout::header_row;
 use crate::replica::{Effects, Stamp};
 
@@ -55,17 +55,17 @@ impl KvMachine {
         let (mut leased, mut expired) = (Vec::new(), Vec::new());
         for timer in Vec::from_iter(due.map(|(_, timer)| timer.clone())) {
             match timer {
-                Timer::Lease(_) if leased.len() >= TICK_ROWS => break,
-                Timer::Lease(lease) => {
+                ExpiryTimer::Lease(_) if leased.len() >= TICK_ROWS => break,
+                ExpiryTimer::Lease(lease) => {
                     let timing =
                         Timing { now: self.time.now, timers: &mut self.index.timers, effects };
                     leased.extend(self.leases.end(lease, timing).unwrap_or_default());
                 }
-                Timer::Key(key) => expired.push(Bytes::copy_from_slice(key.bytes())),
+                ExpiryTimer::Key(key) => expired.push(Bytes::copy_from_slice(key.bytes())),
             }
         }
         let moment = Moment::new(self.time, None);
-        let mut keys = self.keyspace(&moment, Access::Upkeep);
+        let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
         keys.delete_leased(&leased, EXPIRED, "expired");
         self.store.prefetch(expired.iter().flat_map(|key| [key.clone(), header_row(key)]));
         for key in &expired {

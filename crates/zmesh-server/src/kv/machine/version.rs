@@ -17,11 +17,11 @@ const OVERHEAD: u64 = 100;
 /// reference-counted allocation, so clones are cheap. The value is copied, because a slice of the
 /// command would keep a whole frame alive.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Version(ThinArc<Change, u8>);
+pub(super) struct Version(ThinArc<VersionMetadata, u8>);
 
 /// The metadata of a version.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Change {
+pub(super) struct VersionMetadata {
     /// The revision of the change.
     pub(super) revision: u64,
     /// The key's creation revision; 0 for a tombstone.
@@ -34,15 +34,15 @@ pub(super) struct Change {
 }
 
 impl Version {
-    pub(super) fn new(key: Key, value: &[u8], numbers: Numbers) -> Self {
-        let Numbers { revision, created, version, lease } = numbers;
-        let change = Change { revision, created, version, lease, key };
+    pub(super) fn new(key: Key, value: &[u8], numbers: VersionNumbers) -> Self {
+        let VersionNumbers { revision, created, version, lease } = numbers;
+        let change = VersionMetadata { revision, created, version, lease, key };
         Self(ThinArc::from_header_and_slice(change, value))
     }
 
     /// Creates a tombstone.
     pub(super) fn cleared(key: Key, revision: u64) -> Self {
-        Self::new(key, &[], Numbers { revision, created: 0, version: 0, lease: 0 })
+        Self::new(key, &[], VersionNumbers { revision, created: 0, version: 0, lease: 0 })
     }
 
     pub(super) fn key(&self) -> &[u8] {
@@ -76,9 +76,9 @@ impl Version {
 }
 
 impl Deref for Version {
-    type Target = Change;
+    type Target = VersionMetadata;
 
-    fn deref(&self) -> &Change {
+    fn deref(&self) -> &VersionMetadata {
         &self.0.header.header
     }
 }
@@ -96,7 +96,7 @@ pub(super) fn charge(row: &[u8], value_bytes: usize) -> u64 {
 
 /// The numeric metadata of a version.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Numbers {
+pub(super) struct VersionNumbers {
     pub(super) revision: u64,
     pub(super) created: u64,
     pub(super) version: u64,

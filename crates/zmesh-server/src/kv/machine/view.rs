@@ -13,7 +13,7 @@ use crate::kv::layout::{Header, Row, header_row, header_rows, string_rows};
 
 /// A read-only view of the store.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct View<'a> {
+pub(super) struct KeyView<'a> {
     pub(super) store: &'a Store,
     pub(super) revision: u64,
     /// The time that decides which keys have expired, or `None` for a view of rows.
@@ -24,26 +24,26 @@ pub(super) struct View<'a> {
 
 /// A key, with the row that holds its revision: its value, or the header of a collection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Found<'a> {
+pub(super) struct FoundKey<'a> {
     pub(super) key: &'a [u8],
     pub(super) row: &'a Version,
     pub(super) header: Header,
 }
 
-impl<'a> View<'a> {
+impl<'a> KeyView<'a> {
     /// The current rows.
     pub(super) fn rows(store: &'a Store) -> Self {
         Self { store, revision: store.revision, moment: None, has_headers: true }
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<Found<'a>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<FoundKey<'a>> {
         if self.moment.is_some() && is_internal(key) {
             return None;
         }
         let has_header = self.moment.is_some() && self.has_headers;
         match has_header.then(|| self.row(&header_row(key))).flatten() {
             Some(header) => self.with_header(header),
-            None => self.row(key).map(Found::plain),
+            None => self.row(key).map(FoundKey::plain),
         }
     }
 
@@ -52,7 +52,7 @@ impl<'a> View<'a> {
         self,
         range: &KeyRange,
         is_reverse: bool,
-    ) -> impl Iterator<Item = (&'a [u8], Option<Found<'a>>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], Option<FoundKey<'a>>)> + use<'a> {
         let nothing = || KeyRange::between("1", "0");
         let (mut strings, headers) = match self.moment {
             Some(_) => (string_rows(range), header_rows(range)),
@@ -63,12 +63,12 @@ impl<'a> View<'a> {
         }
         let rows = move |range: KeyRange| self.store.range_at(&range, self.revision, is_reverse);
         let strings =
-            strings.into_iter().flat_map(rows).map(|(key, it)| (key, it.map(Found::plain)));
+            strings.into_iter().flat_map(rows).map(|(key, it)| (key, it.map(FoundKey::plain)));
         let headers = rows(headers).filter_map(move |(name, row)| {
             let key = Row::of(name).key()?;
             Some((
                 key,
-                row.map_or_else(|| self.row(key).map(Found::plain), |it| self.with_header(it)),
+                row.map_or_else(|| self.row(key).map(FoundKey::plain), |it| self.with_header(it)),
             ))
         });
         merged(headers, strings, is_reverse)
@@ -87,17 +87,17 @@ impl<'a> View<'a> {
         }
     }
 
-    fn with_header(&self, row: &'a Version) -> Option<Found<'a>> {
+    fn with_header(&self, row: &'a Version) -> Option<FoundKey<'a>> {
         let (key, header) =
             (Row::of(row.key()).key()?, Header::decode(row.value()).unwrap_or_default());
         if self.moment.is_some_and(|moment| moment.is_past(header.expiry)) {
             return None;
         }
-        Found::collection(row).or_else(|| Some(Found { key, row: self.row(key)?, header }))
+        FoundKey::collection(row).or_else(|| Some(FoundKey { key, row: self.row(key)?, header }))
     }
 }
 
-impl<'a> Found<'a> {
+impl<'a> FoundKey<'a> {
     /// A row as a key without attributes.
     pub(super) fn plain(row: &'a Version) -> Self {
         Self { key: row.key(), row, header: Header::default() }

@@ -33,8 +33,8 @@ pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
 /// Owns the tasks that renew and monitor a lock. Dropping it releases the lock in the background.
 #[derive(Debug)]
-pub(super) struct Keeper {
-    claim: Arc<Claim>,
+pub(super) struct LeaseKeeper {
+    claim: Arc<LockClaim>,
     clock: Clock,
     tasks: JoinSet<()>,
     /// Makes a drain wait for the release of a lock.
@@ -43,23 +43,23 @@ pub(super) struct Keeper {
 
 /// The lease of a lock, which a drain revokes.
 #[derive(Debug)]
-struct Claim {
+struct LockClaim {
     kv: Kv,
     lease: Lease,
-    held: Held,
+    held: HeldLock,
     /// Whether the lease is revoked, or the task that revokes it has been started.
     is_revoked: AtomicBool,
 }
 
 /// The time until which the lock is held; [`Time::ZERO`] if it is definitely lost.
 #[derive(Debug)]
-struct Held(watch::Sender<Time>);
+struct HeldLock(watch::Sender<Time>);
 
-impl Keeper {
+impl LeaseKeeper {
     /// Starts renewing `lease`, which was requested at `requested_at`.
     pub(super) fn start(kv: &Kv, lease: Lease, clock: Clock, requested_at: Time) -> Self {
-        let held = Held(watch::Sender::new(requested_at + lease.ttl));
-        let claim = Arc::new(Claim { kv: kv.clone(), lease, held, is_revoked: false.into() });
+        let held = HeldLock(watch::Sender::new(requested_at + lease.ttl));
+        let claim = Arc::new(LockClaim { kv: kv.clone(), lease, held, is_revoked: false.into() });
         let node = claim.node();
         node.take_part(&claim);
         let counted = Some(node.hold(Item::Guard));
@@ -154,7 +154,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for LeaseKeeper {
     fn drop(&mut self) {
         if !self.claim.is_revoked.load(Ordering::SeqCst) {
             drop(self.release());
@@ -162,7 +162,7 @@ impl Drop for Keeper {
     }
 }
 
-impl Claim {
+impl LockClaim {
     fn node(&self) -> &Node {
         self.kv.client.node()
     }
@@ -177,7 +177,7 @@ impl Claim {
     }
 }
 
-impl Participant for Claim {
+impl Participant for LockClaim {
     fn drain(self: Arc<Self>, stage: Stage) -> Draining {
         Box::pin(async move {
             if stage == Stage::Claims && !self.is_revoked.load(Ordering::SeqCst) {
@@ -187,7 +187,7 @@ impl Participant for Claim {
     }
 }
 
-impl Held {
+impl HeldLock {
     fn until(&self) -> Time {
         *self.0.borrow()
     }
@@ -207,7 +207,7 @@ impl Held {
 ///
 /// Renewals are idempotent, so a slow request is hedged with another to the next replica. Otherwise
 /// a hung leader could use up all the time in which a new leader could renew the lease.
-async fn keep(claim: Arc<Claim>, clock: Clock, requested_at: Time) {
+async fn keep(claim: Arc<LockClaim>, clock: Clock, requested_at: Time) {
     let (kv, lease, held) = (&claim.kv, claim.lease, &claim.held);
     let pause = lease.ttl / RENEWALS_PER_TTL;
     let hedge_delay = (lease.ttl / HEDGE_DELAY_DIVISOR).min(HEDGE_DELAY_MAX);
@@ -241,7 +241,7 @@ async fn keep(claim: Arc<Claim>, clock: Clock, requested_at: Time) {
 }
 
 /// Like [`keep`], but resumes if the lease turns out to have survived a gap in the renewals.
-async fn keep_despite_gaps(claim: Arc<Claim>, clock: Clock, mut requested_at: Time) {
+async fn keep_despite_gaps(claim: Arc<LockClaim>, clock: Clock, mut requested_at: Time) {
     loop {
         keep(Arc::clone(&claim), clock, requested_at).await;
         if claim.held.until() == Time::ZERO {
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn late_response_does_not_restore_lost_lock() {
         let at = |seconds| Time::from_start(Duration::from_secs(seconds));
-        let held = Held(watch::Sender::new(at(10)));
+        let held = HeldLock(watch::Sender::new(at(10)));
         held.extend(at(9), at(15));
         held.extend(at(9), at(12));
         assert_eq!(held.until(), at(15), "responses may arrive in any order");

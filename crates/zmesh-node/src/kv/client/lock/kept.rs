@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::keeper::Keeper;
+use super::keeper::LeaseKeeper;
 use crate::error::Effect;
 use crate::kv::client::{Kv, Revision};
 use crate::kv::error::Error;
@@ -17,7 +17,7 @@ use crate::time::Clock;
 #[derive(Debug)]
 pub struct KeptLease {
     id: Revision,
-    keeper: Keeper,
+    keeper: LeaseKeeper,
 }
 
 impl Kv {
@@ -33,7 +33,7 @@ impl Kv {
                 granted => granted?,
             };
             let id = Revision { cluster: kv.client.cluster(), number: lease.id };
-            let mut keeper = Keeper::start(&kv, lease, clock, requested_at);
+            let mut keeper = LeaseKeeper::start(&kv, lease, clock, requested_at);
             keeper.keep_as_lease(requested_at);
             return Ok(KeptLease { id, keeper });
         }

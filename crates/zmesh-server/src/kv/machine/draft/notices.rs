@@ -12,7 +12,7 @@ use zmesh_base::feature::Feature;
 use super::super::notifications::{Flags, GENERIC, NEW, Notification};
 use super::super::store::NewValue;
 use super::super::version::Version;
-use super::{Access, Draft};
+use super::{Draft, DraftAccess};
 use crate::kv::command::KeyRange;
 use crate::kv::layout::{Header, NOTIFICATIONS, Row, header_row, split_key};
 use crate::kv::mirror::is_of_system;
@@ -105,7 +105,7 @@ impl Draft<'_> {
 
     /// Adds the rows of the notifications to the changes. No limit applies to them.
     pub(super) fn write_notices(&mut self) {
-        if self.access == Access::Native && self.is_notifying() {
+        if self.access == DraftAccess::Native && self.is_notifying() {
             self.key_changes(0).iter().for_each(|change| self.notify_native(change));
         }
         if self.notices.is_empty() {

@@ -1,7 +1,7 @@
 //! Counts the elements of a collection, and finds one by its position, without visiting them.
 //!
 //! The store knows the position of each row. The draft's changes and the trims cut a range into
-//! [`Run`]s, and the work is that of one step per run. It does not depend on the shape of the
+//! [`RowRun`]s, and the work is that of one step per run. It does not depend on the shape of the
 //! store's tree, which differs between replicas.
 //!
 //! Pure. A range must lie within one collection, and hold no member rows of a sorted set, because
@@ -16,13 +16,13 @@ use super::{Draft, STEP};
 use crate::kv::command::KeyRange;
 
 /// Consecutive rows that exist.
-enum Run<'a> {
+enum RowRun<'a> {
     Drafted(&'a [u8]),
     /// Unchanged rows, by their positions in the store. There may be none.
     Stored(Range<usize>),
 }
 
-impl Run<'_> {
+impl RowRun<'_> {
     fn len(&self) -> usize {
         match self {
             Self::Drafted(_) => 1,
@@ -58,9 +58,9 @@ impl<'a> Draft<'a> {
         for run in self.runs(rows, is_reverse) {
             match run {
                 _ if skip >= run.len() => skip -= run.len(),
-                Run::Drafted(row) => return Some(row),
-                Run::Stored(at) if is_reverse => return self.store.key_at(at.end - 1 - skip),
-                Run::Stored(at) => return self.store.key_at(at.start + skip),
+                RowRun::Drafted(row) => return Some(row),
+                RowRun::Stored(at) if is_reverse => return self.store.key_at(at.end - 1 - skip),
+                RowRun::Stored(at) => return self.store.key_at(at.start + skip),
             }
         }
         None
@@ -88,7 +88,7 @@ impl<'a> Draft<'a> {
         &self,
         rows: &KeyRange,
         is_reverse: bool,
-    ) -> impl Iterator<Item = Run<'_>> + use<'_, 'a> {
+    ) -> impl Iterator<Item = RowRun<'_>> + use<'_, 'a> {
         let parts = self.untrimmed(rows, is_reverse).filter(|part| !part.is_empty());
         parts.flat_map(move |part| self.untrimmed_runs(&part, is_reverse))
     }
@@ -98,7 +98,7 @@ impl<'a> Draft<'a> {
         &self,
         rows: &KeyRange,
         is_reverse: bool,
-    ) -> impl Iterator<Item = Run<'_>> + use<'_, 'a> {
+    ) -> impl Iterator<Item = RowRun<'_>> + use<'_, 'a> {
         let (start, end) = (&rows.start[..], &rows.end[..]);
         let position = |row: &[u8]| self.store.key_position(row).unwrap_or_else(identity);
         let mut rest = self.spend(STEP).then(|| position(start)..position(end));
@@ -106,11 +106,11 @@ impl<'a> Draft<'a> {
         let (mut changes, mut drafted) = (directed(changes, is_reverse), None);
         from_fn(move || {
             if let Some(row) = drafted.take() {
-                return Some(Run::Drafted(row));
+                return Some(RowRun::Drafted(row));
             }
             let Range { start, end } = rest.take()?;
             let Some((row, new)) = changes.next().filter(|_| self.spend(STEP)) else {
-                return Some(Run::Stored(start..end));
+                return Some(RowRun::Stored(start..end));
             };
             let (before, after) = match self.store.key_position(row) {
                 Ok(at) => (start..at, at + 1..end),
@@ -118,7 +118,7 @@ impl<'a> Draft<'a> {
             };
             let (next, later) = if is_reverse { (after, before) } else { (before, after) };
             (rest, drafted) = (Some(later), new.as_ref().map(|_| &row[..]));
-            Some(Run::Stored(next))
+            Some(RowRun::Stored(next))
         })
     }
 }

@@ -14,13 +14,13 @@ use crate::kv::layout::{ELEMENTS, Row, TRIMS, around, element_row, score_part, t
 
 /// The parts from `start` up to `end`, exclusive, of the collection `id`.
 #[derive(Clone, Debug)]
-struct Trim {
+struct TrimmedParts {
     id: u64,
     start: Bytes,
     end: Bytes,
 }
 
-impl Trim {
+impl TrimmedParts {
     fn of((row, end): (&[u8], &[u8])) -> Option<Self> {
         let Row::Trim { id, start } = Row::of(row) else { return None };
         Some(Self { id, start: Bytes::copy_from_slice(start), end: Bytes::copy_from_slice(end) })
@@ -70,7 +70,8 @@ impl<'a> Draft<'a> {
         let id = if let Row::Element { id, .. } = Row::of(&rows.start) { Some(id) } else { None };
         let trims = id.filter(|_| self.has_trims).map(|id| KeyRange::prefix(trim_row(id, &[])));
         let trims = trims.map(|trims| self.stored_range(&trims, is_reverse));
-        let mut trims = trims.into_iter().flatten().filter_map(Trim::of).map(|trim| trim.rows());
+        let mut trims =
+            trims.into_iter().flatten().filter_map(TrimmedParts::of).map(|trim| trim.rows());
         let mut rest = Some(rows.clone());
         std::iter::from_fn(move || {
             let rows = rest.take().filter(|rows| !rows.is_empty())?;
@@ -90,9 +91,9 @@ impl<'a> Draft<'a> {
         self.has_trims = true;
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let inside = KeyRange::between(trim_row(id, &start), trim_row(id, &end));
-        let inside = self.stored_range(&inside, false).filter_map(Trim::of);
+        let inside = self.stored_range(&inside, false).filter_map(TrimmedParts::of);
         let overlapping: Vec<_> = self.trim_at(id, &start).into_iter().chain(inside).collect();
-        let mut whole = Trim { id, start, end };
+        let mut whole = TrimmedParts { id, start, end };
         for other in overlapping {
             self.remove(trim_row(id, &other.start));
             (whole.start, whole.end) = (whole.start.min(other.start), whole.end.max(other.end));
@@ -103,7 +104,9 @@ impl<'a> Draft<'a> {
     /// Deletes up to `max` trimmed elements. Returns false if there is no trim.
     pub(in crate::kv::machine) fn reclaim_trim(&mut self, max: usize) -> bool {
         let first = self.stored_range(&KeyRange::prefix(TRIMS), false).next();
-        let Some((row, trim)) = first.map(|it| (Bytes::copy_from_slice(it.0), Trim::of(it))) else {
+        let Some((row, trim)) =
+            first.map(|it| (Bytes::copy_from_slice(it.0), TrimmedParts::of(it)))
+        else {
             return false;
         };
         let rows = trim.iter().flat_map(|trim| self.stored_range(&trim.rows(), false)).take(max);
@@ -129,12 +132,12 @@ impl<'a> Draft<'a> {
         let Row::Element { part, .. } = Row::of(row) else { return };
         let Some(trim) = self.has_trims.then(|| self.trim_over(row)).flatten() else { return };
         self.remove(trim_row(trim.id, &trim.start));
-        self.put_trim(Trim { end: Bytes::copy_from_slice(part), ..trim.clone() });
-        self.put_trim(Trim { start: [part, &[0]].concat().into(), ..trim });
+        self.put_trim(TrimmedParts { end: Bytes::copy_from_slice(part), ..trim.clone() });
+        self.put_trim(TrimmedParts { start: [part, &[0]].concat().into(), ..trim });
     }
 
     /// Writes a trim, which starts at the first element that it covers. Without one it is dropped.
-    fn put_trim(&mut self, trim: Trim) {
+    fn put_trim(&mut self, trim: TrimmedParts) {
         let first = self.stored_range(&trim.rows(), false).next().map(|(row, _)| Row::of(row));
         if let Some(Row::Element { id, part }) = first {
             let row = trim_row(id, part);
@@ -142,18 +145,18 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn trim_over(&self, row: &[u8]) -> Option<Trim> {
+    fn trim_over(&self, row: &[u8]) -> Option<TrimmedParts> {
         let Row::Element { id, part } = Row::of(row) else { return None };
         self.trim_at(id, part)
     }
 
-    fn trim_at(&self, id: u64, part: &[u8]) -> Option<Trim> {
+    fn trim_at(&self, id: u64, part: &[u8]) -> Option<TrimmedParts> {
         let before = KeyRange::between(trim_row(id, &[]), trim_row(id, &[part, &[0]].concat()));
         // Trims are transient, so they must not push a command over its work budget.
         let work = self.work.get();
         let last = self.stored_range(&before, true).next();
         self.work.set(work);
-        Trim::of(last.filter(|(_, end)| part < *end)?)
+        TrimmedParts::of(last.filter(|(_, end)| part < *end)?)
     }
 
     /// Whether the row is a member of a sorted set whose score entry is trimmed.

@@ -13,12 +13,12 @@ use super::super::meter::name;
 use super::super::redis::batch::{Batch, End, Outcome};
 use super::super::redis::commands::needs::{Need, needs};
 use super::super::redis::restricted::{QUOTA, denial_of_script};
-use super::{Check, denial};
+use super::{RightsCheck, denial};
 use crate::codec::Malformed;
 use crate::kv::command::KeyRange;
 use crate::replica::Checked;
 
-impl Check<'_, '_> {
+impl RightsCheck<'_, '_> {
     /// Returns the batch that may run, encoded again.
     pub(super) fn batch(
         &mut self,

@@ -12,7 +12,7 @@ use zmesh_protocol::access::{Denied, Ranges};
 use super::super::events::Lens;
 use super::super::queries::Unwrapped;
 use super::super::redis::batch::Batch;
-use super::Check;
+use super::RightsCheck;
 use crate::codec::Wire;
 use crate::kv::command::{DATABASES, KeyRange, RESERVED};
 use crate::kv::layout::{ELEMENTS, HEADERS, NOTIFICATIONS, Row, TRIMS};
@@ -21,7 +21,7 @@ use crate::kv::table::{GetEntry, GetHistory, GetValue, StoreQuery};
 use crate::replica::Checked;
 use crate::restriction;
 
-impl Check<'_, '_> {
+impl RightsCheck<'_, '_> {
     pub(super) fn query(&mut self, bytes: &Bytes) -> Checked {
         use StoreQuery as Q;
         let Ok(Unwrapped { query, lens, .. }) = Unwrapped::decode(bytes) else {

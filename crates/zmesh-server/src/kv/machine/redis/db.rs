@@ -8,14 +8,14 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 use zmesh_protocol::access::Ranges;
 
-use super::super::capacity::Priority;
-use super::super::draft::{Limit, STEP};
+use super::super::capacity::SpacePriority;
+use super::super::draft::{DraftLimit, STEP};
 pub(super) use super::super::keyspace::Object;
 use super::super::keyspace::{Keyspace, REMOVED_MAX, is_reserved};
 use super::super::merge::merged;
 use super::batch::{Blocked, End, size};
 use super::glob::Glob;
-use super::lookups::Lookups;
+use super::lookups::LookupCounter;
 use super::reply::{Answer, Error, require};
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED};
@@ -37,14 +37,14 @@ pub(crate) struct Db<'a> {
     pub(super) keyspace: Keyspace<'a>,
     pub(super) seed: u64,
     /// How much of the reserve the running command may use.
-    pub(super) priority: Priority,
+    pub(super) priority: SpacePriority,
     pub(super) numbered: Vec<(u64, Bytes)>,
     pub(super) end: End,
     /// Whether only one replica runs the batch.
     pub(super) is_query: bool,
     /// The database of a flush that has ended with [`End::Again`], unless it is of all databases.
     pub(super) flushed: Option<u8>,
-    pub(super) lookups: Lookups,
+    pub(super) lookups: LookupCounter,
 }
 
 impl<'a> Db<'a> {
@@ -52,12 +52,12 @@ impl<'a> Db<'a> {
         Self {
             keyspace,
             seed,
-            priority: Priority::Ordinary,
+            priority: SpacePriority::Ordinary,
             numbered: Vec::new(),
             end: End::Done,
             is_query: false,
             flushed: None,
-            lookups: Lookups::default(),
+            lookups: LookupCounter::default(),
         }
     }
 
@@ -79,7 +79,7 @@ impl<'a> Db<'a> {
             self.draft.fits_quota()
         };
         if !fits {
-            self.draft.fail(Limit::Full);
+            self.draft.fail(DraftLimit::Full);
         }
         self.draft.limit().map_or(Ok(()), |limit| Err(limit.error()))
     }
@@ -103,7 +103,7 @@ impl<'a> Db<'a> {
     /// Blocks the client until one of the keys changes, and then retries `words`.
     pub(super) fn block(&mut self, millis: u64, keys: &[Bytes], words: &[Bytes]) {
         if size(words) > BLOCKED_BYTES_MAX {
-            return self.draft.fail(Limit::BlockedSize);
+            return self.draft.fail(DraftLimit::BlockedSize);
         }
         let keys = keys.iter().map(|key| self.draft.scoped(key.clone())).collect();
         self.end = End::Blocked(Blocked { millis, keys, words: words.to_vec(), index: 0 });
@@ -280,7 +280,7 @@ impl DerefMut for Db<'_> {
     }
 }
 
-impl Limit {
+impl DraftLimit {
     pub(super) const fn error(self) -> Error {
         Error::new(match self {
             Self::BlockedSize => "ERR a command that blocks has at most 1 MiB: name fewer keys",

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// The lookups of one batch.
 #[derive(Debug, Default)]
-pub(super) struct Lookups {
+pub(super) struct LookupCounter {
     /// The hits and the misses.
     pub(super) counts: [u32; 2],
     is_counting: bool,
@@ -14,7 +14,7 @@ pub(super) struct Lookups {
     last: Option<Bytes>,
 }
 
-impl Lookups {
+impl LookupCounter {
     pub(super) fn start(&mut self, name: &str, is_write: bool) {
         self.is_counting = !is_write && name != "scan" && !name.starts_with('_');
         self.last = None;

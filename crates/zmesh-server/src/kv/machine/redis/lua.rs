@@ -28,7 +28,7 @@ use zmesh_base::memory::{Budget, Priority};
 use super::reply::{Answer, Error, require};
 use super::script_cache::{NO_SCRIPT, name_of};
 pub(super) use limits::{INTERRUPTED, Stopwatch};
-use limits::{Run, Switch, run_of};
+use limits::{ScriptRun, Switch, run_of};
 use random::Rand48;
 
 /// The chunk name of a script, as in Redis.
@@ -50,12 +50,12 @@ pub(super) type Call<'a> = dyn FnMut(Vec<Bytes>, bool) -> Answer<Bytes> + 'a;
 /// A Lua state that is created when it is first needed.
 #[derive(Default)]
 pub(in crate::kv::machine) struct Interpreter {
-    state: Mutex<Option<State>>,
+    state: Mutex<Option<LuaState>>,
     switch: Arc<Switch>,
     budget: Option<Budget>,
 }
 
-struct State {
+struct LuaState {
     compiled: HashMap<String, Compiled>,
     /// The function of the sandbox that runs a script.
     run: Function,
@@ -110,7 +110,7 @@ impl Interpreter {
         slot.take_if(|state| state.is_full());
         let state = match &mut *slot {
             Some(state) => state,
-            empty => empty.insert(State::new().map_err(|error| limits::failure(&error))?),
+            empty => empty.insert(LuaState::new().map_err(|error| limits::failure(&error))?),
         };
         let function = load(&state.lua, code, CHUNK).map_err(|error| {
             format!("ERR Error compiling script (new function): {}", limits::message(&error))
@@ -132,11 +132,17 @@ impl Interpreter {
         let mut slot = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let state = slot.take().ok_or(NO_SCRIPT)?;
         let memory = self.budget.as_ref().and_then(|it| it.try_reserve(0, Priority::Reply).ok());
-        state.lua.set_app_data(Run::new(invocation, Arc::clone(&self.switch), memory, &state.lua));
-        state.lua.set_app_data(json::Settings::default());
+        state.lua.set_app_data(ScriptRun::new(
+            invocation,
+            Arc::clone(&self.switch),
+            memory,
+            &state.lua,
+        ));
+        state.lua.set_app_data(json::CjsonSettings::default());
         // mlua panics if a script exhausts its references. That must not stop the replica.
         let reply = catch_unwind(AssertUnwindSafe(|| state.run(script, invocation, call)));
-        let exceeded = state.lua.remove_app_data::<Run>().and_then(|mut run| run.exceeded.take());
+        let exceeded =
+            state.lua.remove_app_data::<ScriptRun>().and_then(|mut run| run.exceeded.take());
         let reply = match (exceeded, reply) {
             (Some(limit), _) => Err(limit),
             (None, Ok(reply)) => reply.map_err(|error| limits::failure(&error)),
@@ -153,7 +159,7 @@ impl fmt::Debug for Interpreter {
     }
 }
 
-impl State {
+impl LuaState {
     fn new() -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::new())?;
         let native = lua.create_table()?;

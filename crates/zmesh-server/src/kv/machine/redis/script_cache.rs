@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::super::draft::Access;
+use super::super::draft::DraftAccess;
 use super::super::version::cost;
 use super::db::Db;
 use super::reply::{Answer, Error};
@@ -21,7 +21,7 @@ const SCRIPTS_MAX: usize = 2_048;
 
 /// A script in the cache.
 #[derive(Debug)]
-pub(super) struct Script {
+pub(super) struct CachedScript {
     /// Whether it came from `SCRIPT LOAD`.
     pub(super) is_loaded: bool,
     pub(super) source: Bytes,
@@ -56,9 +56,9 @@ pub(super) fn usage(db: &Db<'_>) -> (usize, u64) {
 }
 
 /// Adds a script. If that fails, the caller must roll the draft back.
-pub(super) fn insert(db: &mut Db<'_>, script: &Script) -> Answer<()> {
+pub(super) fn insert(db: &mut Db<'_>, script: &CachedScript) -> Answer<()> {
     let (mark, own) = (db.draft.mark(), row(name_of(&script.source).as_bytes()));
-    db.draft.access = Access::Redis;
+    db.draft.access = DraftAccess::Redis;
     let bytes_max = (db.draft.store.limits.bytes_max / 8).clamp(256 << 10, 16 << 20);
     let age = |row| db.draft.store.get(row).map_or(u64::MAX, |version| version.revision);
     let others = db.draft.range(&KeyRange::prefix(SCRIPTS), false).filter(|(row, _)| *row != own);

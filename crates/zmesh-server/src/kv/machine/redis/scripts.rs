@@ -9,15 +9,15 @@
 //! record   reply: value | cached u8 | if so: loaded u8, source: value | list of: words, digest
 //! ```
 //!
-//! Pure and deterministic, except for the `Mode::Record` of a leader.
+//! Pure and deterministic, except for the `ScriptMode::Record` of a leader.
 
 #[cfg(feature = "lua")]
 pub(in crate::kv::machine) mod recorder;
 
 use bytes::{Bytes, BytesMut};
 
-use super::super::capacity::Priority;
-use super::super::draft::{Access, Limit};
+use super::super::capacity::SpacePriority;
+use super::super::draft::{DraftAccess, DraftLimit};
 use super::args::Args;
 use super::batch::{End, Words};
 use super::commands::{Command, RECORD};
@@ -41,7 +41,7 @@ const HASH_BYTES: usize = 20;
 /// The state of the scripts in a batch.
 #[derive(Default)]
 pub(in crate::kv::machine) struct Scripting {
-    pub(in crate::kv::machine) mode: Mode,
+    pub(in crate::kv::machine) mode: ScriptMode,
     /// Whether a record did not match the store.
     pub(in crate::kv::machine) is_stale: bool,
     /// The `PUBLISH` commands that the port runs after the commit.
@@ -50,9 +50,9 @@ pub(in crate::kv::machine) struct Scripting {
 
 /// What happens to the scripts in a batch.
 #[derive(Default)]
-pub(in crate::kv::machine) enum Mode {
+pub(in crate::kv::machine) enum ScriptMode {
     #[cfg(feature = "lua")]
-    Record(Box<recorder::Recorder>),
+    Record(Box<recorder::ScriptRecorder>),
     #[default]
     Refuse,
     Replay,
@@ -60,17 +60,17 @@ pub(in crate::kv::machine) enum Mode {
 
 /// What a script did.
 #[derive(Debug, Default)]
-pub(in crate::kv::machine) struct Record {
+pub(in crate::kv::machine) struct ScriptRecord {
     /// The script's reply, in RESP.
     pub(in crate::kv::machine) reply: Bytes,
     /// The script to add to the cache.
-    cached: Option<cache::Script>,
+    cached: Option<cache::CachedScript>,
     /// The commands, each with the [`digest`] of its reply.
     pub(in crate::kv::machine) calls: Vec<(Vec<Bytes>, Bytes)>,
 }
 
 impl Scripting {
-    pub(in crate::kv::machine) fn new(mode: Mode) -> Self {
+    pub(in crate::kv::machine) fn new(mode: ScriptMode) -> Self {
         Self { mode, ..Self::default() }
     }
 
@@ -79,23 +79,24 @@ impl Scripting {
         let args = &mut Args::new(words);
         match &mut self.mode {
             #[cfg(feature = "lua")]
-            Mode::Record(recorder) if needs_lua(words) => Ok(recorder.record(db, args)),
-            Mode::Replay if command.name == RECORD => self.replay(db, &words[1]),
+            ScriptMode::Record(recorder) if needs_lua(words) => Ok(recorder.record(db, args)),
+            ScriptMode::Replay if command.name == RECORD => self.replay(db, &words[1]),
             // The transaction ended before this script when it was prepared.
-            Mode::Replay if needs_lua(words) => {
+            ScriptMode::Replay if needs_lua(words) => {
                 self.is_stale = true;
                 Err(STALE)
             }
             #[cfg(feature = "lua")]
-            Mode::Record(_) => (command.run)(db, args),
-            Mode::Refuse | Mode::Replay => (command.run)(db, args),
+            ScriptMode::Record(_) => (command.run)(db, args),
+            ScriptMode::Refuse | ScriptMode::Replay => (command.run)(db, args),
         }
     }
 
     /// Repeats what a script did.
     fn replay(&mut self, db: &mut Db<'_>, record: &Bytes) -> Answer {
-        let Record { reply, cached, calls } = Record::decode(record.clone()).map_err(|_| STALE)?;
-        let mut session = Session::begin(db);
+        let ScriptRecord { reply, cached, calls } =
+            ScriptRecord::decode(record.clone()).map_err(|_| STALE)?;
+        let mut session = ScriptCalls::begin(db);
         let is_same = !self.is_stale
             && cached.is_none_or(|script| cache::insert(db, &script).is_ok())
             && calls.iter().all(|(words, expected)| {
@@ -116,17 +117,17 @@ impl Scripting {
     pub(super) fn has_done_enough(&self) -> bool {
         match &self.mode {
             #[cfg(feature = "lua")]
-            Mode::Record(recorder) => recorder.has_done_enough(),
-            Mode::Refuse | Mode::Replay => self.is_stale,
+            ScriptMode::Record(recorder) => recorder.has_done_enough(),
+            ScriptMode::Refuse | ScriptMode::Replay => self.is_stale,
         }
     }
 }
 
-impl Record {
+impl ScriptRecord {
     pub(in crate::kv::machine) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let reply = input.value()?;
         let cached = if input.flag()? {
-            Some(cache::Script { is_loaded: input.flag()?, source: input.value()? })
+            Some(cache::CachedScript { is_loaded: input.flag()?, source: input.value()? })
         } else {
             None
         };
@@ -148,24 +149,24 @@ pub fn needs_lua(words: &[Bytes]) -> bool {
 }
 
 /// The calls of one script. Recording and replaying share this, so that they act alike.
-struct Session {
+struct ScriptCalls {
     /// The seed of `math.random`.
     #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     seed: u64,
     /// The highest priority of any call, by which the script as a whole must fit into the store.
-    priority: Priority,
+    priority: SpacePriority,
     /// The caller's database, which a script's `SELECT` does not change.
     database: u8,
 }
 
-impl Session {
+impl ScriptCalls {
     fn begin(db: &mut Db<'_>) -> Self {
-        Self { seed: db.random(), priority: Priority::Ordinary, database: db.draft.database }
+        Self { seed: db.random(), priority: SpacePriority::Ordinary, database: db.draft.database }
     }
 
     /// Runs a command. Returns its reply, or `Err` if it reached a limit of the store.
     fn call(&mut self, db: &mut Db<'_>, words: &[Bytes]) -> Answer {
-        require(!db.draft.is_exhausted(), Limit::Work.error())?;
+        require(!db.draft.is_exhausted(), DraftLimit::Work.error())?;
         let (name, mark) = (Args::new(words).name(), db.draft.mark());
         if CONNECTION_COMMANDS.contains(&name.as_str()) {
             return Ok(connection_command(db, &name, words).unwrap_or_else(Reply::from));
@@ -179,7 +180,7 @@ impl Session {
     }
 
     fn end(self, db: &mut Db<'_>) {
-        (db.priority, db.draft.access) = (self.priority, Access::Redis);
+        (db.priority, db.draft.access) = (self.priority, DraftAccess::Redis);
         db.draft.database = self.database;
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::super::draft::{Access, Drafted};
+use super::super::draft::{DraftAccess, Drafted};
 use super::super::moment::Moment;
 use super::super::redis::batch::Batch;
-use super::super::redis::scripts::recorder::{ROUND_TIME, Recorder};
-use super::super::redis::scripts::{Mode, Scripting};
+use super::super::redis::scripts::recorder::{ROUND_TIME, ScriptRecorder};
+use super::super::redis::scripts::{ScriptMode, Scripting};
 use super::super::{KvMachine, redis};
 use crate::codec::Row as _;
 use crate::kv::command::LogTime;
@@ -71,17 +71,22 @@ impl KvMachine {
         is_trial: bool,
     ) -> Option<(Drafted, Batch)> {
         batch.now = self.time.now;
-        let recorder =
-            Recorder::new(Arc::clone(&self.interpreter), &batch, started, bytes_max, is_trial);
-        let mut scripting = Scripting::new(Mode::Record(Box::new(recorder)));
+        let recorder = ScriptRecorder::new(
+            Arc::clone(&self.interpreter),
+            &batch,
+            started,
+            bytes_max,
+            is_trial,
+        );
+        let mut scripting = Scripting::new(ScriptMode::Record(Box::new(recorder)));
         let moment = Moment::new(self.time, None);
-        let mut keyspace = self.keyspace(&moment, Access::Redis);
+        let mut keyspace = self.keyspace(&moment, DraftAccess::Redis);
         keyspace.draft.restriction = self.restriction.as_ref();
         let (drafted, outcome) = redis::run(keyspace, &batch, true, &mut scripting);
         if batch.watched.is_none() {
             batch.commands.truncate(outcome.replies.len());
         }
-        if let Mode::Record(recorder) = scripting.mode {
+        if let ScriptMode::Record(recorder) = scripting.mode {
             if recorder.is_interrupted() {
                 return None;
             }

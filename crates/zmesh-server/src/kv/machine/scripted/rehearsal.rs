@@ -29,7 +29,7 @@ pub fn rehearse(batch: Batch) -> Answer<Rehearsal> {
     machine.time.now = batch.now;
     let prepared = machine.prepare(batch, tokio::time::Instant::now(), 1 << 20, false);
     let record = prepared.and_then(|(_, batch)| batch.commands.last()?.get(1).cloned());
-    let record = super::super::redis::scripts::Record::decode(record.unwrap_or_default());
+    let record = super::super::redis::scripts::ScriptRecord::decode(record.unwrap_or_default());
     let record = record.map_err(|_| "ERR the script's keys are too large (nothing was done)")?;
     Ok(Rehearsal { reply: record.reply, calls: record.calls.into_iter().map(|it| it.0).collect() })
 }

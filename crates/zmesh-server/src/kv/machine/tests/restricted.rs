@@ -9,13 +9,13 @@ use zmesh_protocol::access::{Ranges, Span};
 use crate::kv::redis::batch::Batch;
 use crate::kv::{Command, KeyRange, KvMachine};
 use crate::replica::{Effects, Machine, Stamp, image_bytes};
-use crate::restriction::{Allowance, Restriction};
+use crate::restriction::{ByteAllowance, Restriction};
 
 const KEYS: [&str; 5] = ["a/1", "a/2", "a/b/1", "a/b/2", "z"];
 
-fn quota(prefix: &'static str, bytes_max: u64) -> Allowance {
+fn quota(prefix: &'static str, bytes_max: u64) -> ByteAllowance {
     let KeyRange { start, end } = KeyRange::prefix(prefix);
-    Allowance { keys: Ranges::new(vec![Span { start, end }]), bytes_max }
+    ByteAllowance { keys: Ranges::new(vec![Span { start, end }]), bytes_max }
 }
 
 fn random_batch(rng: &mut fastrand::Rng) -> Bytes {

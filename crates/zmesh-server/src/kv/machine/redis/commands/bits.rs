@@ -146,12 +146,12 @@ fn combine(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 /// A `BITFIELD` integer field within a string.
-struct Field {
+struct BitField {
     bits: Range<usize>,
     values: Range<i128>,
 }
 
-impl Field {
+impl BitField {
     fn read(args: &mut Args<'_>) -> Answer<Self> {
         let kind = args
             .word()?
@@ -199,7 +199,7 @@ fn fields(db: &mut Db<'_>, args: &mut Args<'_>, may_write: bool) -> Answer {
                 .ok_or("ERR Invalid OVERFLOW type specified")?;
             continue;
         }
-        let field = Field::read(args)?;
+        let field = BitField::read(args)?;
         let old = field.get(&value);
         if name == "GET" {
             results.push(Some(old));

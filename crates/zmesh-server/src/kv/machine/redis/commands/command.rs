@@ -5,7 +5,7 @@
 use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::Answer;
-use crate::kv::machine::capacity::Priority;
+use crate::kv::machine::capacity::SpacePriority;
 
 type Run = fn(&mut Db<'_>, &mut Args<'_>) -> Answer;
 
@@ -19,7 +19,7 @@ pub struct Command {
     pub is_write: bool,
     /// Whether the command deletes data, and so has no work budget.
     pub(in crate::kv::machine) shrinks: bool,
-    pub(in crate::kv::machine) priority: Priority,
+    pub(in crate::kv::machine) priority: SpacePriority,
     /// Whether the command is unknown without [`ExtendedRedis`](zmesh_base::feature::Feature).
     pub is_extended: bool,
     /// Whether the command may run a script.
@@ -40,7 +40,7 @@ pub(super) const fn read(name: &'static str, arity: i8, run: Run) -> Command {
         arity,
         is_write: false,
         shrinks: false,
-        priority: Priority::Ordinary,
+        priority: SpacePriority::Ordinary,
         is_extended: false,
         is_script: false,
         run,
@@ -63,10 +63,10 @@ pub(super) const fn shrink(name: &'static str, arity: i8, run: Run) -> Command {
 
 /// A write by which a consumer drains a queue.
 pub(super) const fn consume(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { priority: Priority::Consumer, ..write(name, arity, run) }
+    Command { priority: SpacePriority::Consumer, ..write(name, arity, run) }
 }
 
 /// A write that takes a lock or sets an expiry.
 pub(super) const fn transient(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { priority: Priority::Transient, ..write(name, arity, run) }
+    Command { priority: SpacePriority::Transient, ..write(name, arity, run) }
 }

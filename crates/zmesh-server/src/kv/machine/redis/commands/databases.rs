@@ -13,7 +13,7 @@ use super::command::{Command, read, shrink, write};
 use super::keys::{SAME_KEY, database, relocate, visible};
 use super::legacy;
 use crate::kv::layout::{DATABASE_COUNT, split_key};
-use crate::kv::machine::index::Tally;
+use crate::kv::machine::index::DatabaseTally;
 use crate::kv::machine::purge;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -142,8 +142,8 @@ fn describe(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
 }
 
 /// The expiry times of the keys that the caller may read.
-fn tally_readable(db: &Db<'_>) -> Tally {
+fn tally_readable(db: &Db<'_>) -> DatabaseTally {
     let expiries = Vec::from_iter(visible(db).filter_map(|key| db.stored_header(&key)?.expiry));
     let sum = expiries.iter().copied().map(u128::from).sum();
-    Tally { expiring: expiries.len(), expiries: sum, ..Tally::default() }
+    DatabaseTally { expiring: expiries.len(), expiries: sum, ..DatabaseTally::default() }
 }

@@ -8,9 +8,9 @@ use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, OK, Reply, require};
 use super::command::{Command, read, write};
-use super::groups::{Group, Pending};
-use super::rdb::{self, Value};
-use super::scores::Selection;
+use super::groups::{PendingEntry, StreamGroup};
+use super::rdb::{self, RdbValue};
+use super::scores::ScoreRange;
 use super::stream_id::numbers;
 use super::streams::{Stream, admit_name};
 use super::{lists, members, scores};
@@ -23,39 +23,42 @@ fn dump(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let key = args.word()?;
     let Some(object) = db.find(key) else { return Ok(Reply::Null) };
     let value = match object.kind {
-        Kind::Hash => Value::Hash(members::all(db, &object).into_iter().collect()),
-        Kind::List => Value::List(lists::all(db, &object)),
-        Kind::Set => Value::Set(members::all(db, &object).into_keys().collect()),
-        Kind::SortedSet => Value::SortedSet(Selection::first(usize::MAX, false).of(db, &object)),
-        Kind::Stream => Value::Stream(export_stream(db, key)?),
-        Kind::String | _ => Value::String(db.copy(db.draft.get(key).unwrap_or_default())),
+        Kind::Hash => RdbValue::Hash(members::all(db, &object).into_iter().collect()),
+        Kind::List => RdbValue::List(lists::all(db, &object)),
+        Kind::Set => RdbValue::Set(members::all(db, &object).into_keys().collect()),
+        Kind::SortedSet => {
+            RdbValue::SortedSet(ScoreRange::first(usize::MAX, false).of(db, &object))
+        }
+        Kind::Stream => RdbValue::Stream(export_stream(db, key)?),
+        Kind::String | _ => RdbValue::String(db.copy(db.draft.get(key).unwrap_or_default())),
     };
     Ok(value.encode().into())
 }
 
-fn export_stream(db: &mut Db<'_>, key: &Bytes) -> Answer<rdb::Stream> {
+fn export_stream(db: &mut Db<'_>, key: &Bytes) -> Answer<rdb::RdbStream> {
     let stream = Stream::open(db, key)?;
     let ids = stream.ids(db, &KeyRange::all(), false);
     let entries = ids.filter_map(|id| Some((id, stream.fields(db, id)?))).collect();
-    let groups = Group::names(db, &stream).into_iter().map(|name| export_group(db, key, name));
+    let groups =
+        StreamGroup::names(db, &stream).into_iter().map(|name| export_group(db, key, name));
     let groups = groups.collect::<Answer<_>>()?;
     let Stream { last, last_deleted, added, .. } = stream;
-    Ok(rdb::Stream { entries, last, last_deleted, added, groups })
+    Ok(rdb::RdbStream { entries, last, last_deleted, added, groups })
 }
 
-fn export_group(db: &mut Db<'_>, key: &Bytes, name: Bytes) -> Answer<rdb::Group> {
-    let (group, clock) = (Group::existing(db, key, &name)?, db.moment.time);
+fn export_group(db: &mut Db<'_>, key: &Bytes, name: Bytes) -> Answer<rdb::RdbGroup> {
+    let (group, clock) = (StreamGroup::existing(db, key, &name)?, db.moment.time);
     let consumers = group.consumers(db).map(|(name, times)| {
         let [seen, active] = numbers(times).map(|time| clock.to_wall(time));
-        rdb::Consumer { name: db.copy(name), seen, active: (active > 0).then_some(active) }
+        rdb::RdbConsumer { name: db.copy(name), seen, active: (active > 0).then_some(active) }
     });
     let pending = group.pending(db, &KeyRange::all());
-    Ok(rdb::Group {
+    Ok(rdb::RdbGroup {
         name,
         last: group.last(db).unwrap_or_default(),
         read: group.read(db),
         consumers: consumers.collect(),
-        pending: pending.map(|it| Pending { time: clock.to_wall(it.time), ..it }).collect(),
+        pending: pending.map(|it| PendingEntry { time: clock.to_wall(it.time), ..it }).collect(),
     })
 }
 
@@ -74,8 +77,8 @@ fn restore(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(replaces || db.find(key).is_none(), "BUSYKEY Target key name already exists.")?;
     require(ttl >= 0, "ERR Invalid TTL value, must be >= 0")?;
     let expiry = (ttl > 0).then(|| ttl.saturating_add_unsigned(origin).unsigned_abs());
-    let value = Value::decode(payload, &|work| db.draft.spend(work))?;
-    if matches!(value, Value::Stream(_)) {
+    let value = RdbValue::decode(payload, &|work| db.draft.spend(work))?;
+    if matches!(value, RdbValue::Stream(_)) {
         admit_name(db, Kind::Stream, key)?;
     }
     db.delete(key);
@@ -87,21 +90,25 @@ fn restore(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 /// Writes the content of a missing key. The caller saves the returned header.
-fn import(db: &mut Db<'_>, key: &Bytes, value: Value) -> Answer<Object> {
+fn import(db: &mut Db<'_>, key: &Bytes, value: RdbValue) -> Answer<Object> {
     Ok(match value {
-        Value::Hash(fields) => filled(db, key, Kind::Hash, fields, |db, hash, (field, value)| {
-            members::put(db, hash, &field, value);
-        }),
-        Value::List(values) => filled(db, key, Kind::List, values, |db, list, value| {
+        RdbValue::Hash(fields) => {
+            filled(db, key, Kind::Hash, fields, |db, hash, (field, value)| {
+                members::put(db, hash, &field, value);
+            })
+        }
+        RdbValue::List(values) => filled(db, key, Kind::List, values, |db, list, value| {
             lists::append(db, list, [value]);
         }),
-        Value::Set(all) => filled(db, key, Kind::Set, all, |db, set, member| {
+        RdbValue::Set(all) => filled(db, key, Kind::Set, all, |db, set, member| {
             members::put(db, set, &member, Bytes::new());
         }),
-        Value::SortedSet(all) => filled(db, key, Kind::SortedSet, all, |db, set, (it, score)| {
-            scores::put(db, set, &it, score);
-        }),
-        Value::Stream(rdb::Stream { entries, last, last_deleted, added, groups }) => {
+        RdbValue::SortedSet(all) => {
+            filled(db, key, Kind::SortedSet, all, |db, set, (it, score)| {
+                scores::put(db, set, &it, score);
+            })
+        }
+        RdbValue::Stream(rdb::RdbStream { entries, last, last_deleted, added, groups }) => {
             let object = db.empty(key, Kind::Stream);
             let mut stream = Stream { object, last, last_deleted, added };
             entries.iter().for_each(|(id, fields)| stream.put(db, *id, fields));
@@ -109,22 +116,22 @@ fn import(db: &mut Db<'_>, key: &Bytes, value: Value) -> Answer<Object> {
             groups.into_iter().try_for_each(|group| import_group(db, key, group))?;
             stream.object
         }
-        Value::String(value) => {
+        RdbValue::String(value) => {
             db.set(key, value, None);
             Object::string(key)
         }
     })
 }
 
-fn import_group(db: &mut Db<'_>, key: &Bytes, saved: rdb::Group) -> Answer<()> {
-    let (group, clock) = (Group::named(db, key, &saved.name)?, db.moment.time);
+fn import_group(db: &mut Db<'_>, key: &Bytes, saved: rdb::RdbGroup) -> Answer<()> {
+    let (group, clock) = (StreamGroup::named(db, key, &saved.name)?, db.moment.time);
     group.set_last(db, saved.last, saved.read);
-    for rdb::Consumer { name, seen, active } in saved.consumers {
+    for rdb::RdbConsumer { name, seen, active } in saved.consumers {
         let active = active.map_or(0, |time| clock.to_log(time));
         group.put_consumer(db, &name, [clock.to_log(seen), active]);
     }
     for pending in saved.pending {
-        group.put(db, Pending { time: clock.to_log(pending.time), ..pending });
+        group.put(db, PendingEntry { time: clock.to_log(pending.time), ..pending });
     }
     Ok(())
 }

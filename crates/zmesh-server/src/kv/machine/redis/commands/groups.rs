@@ -46,21 +46,21 @@ const COUNT_MAX: u64 = u64::MAX >> 5;
 const UNKNOWN: u64 = u64::MAX;
 const BAD_COUNT: &str = "ERR COUNT must be > 0";
 
-pub(super) struct Group {
+pub(super) struct StreamGroup {
     pub(super) stream: Stream,
     pub(super) name: Bytes,
 }
 
 /// An entry that was delivered but not yet acknowledged.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Pending {
+pub(super) struct PendingEntry {
     pub(super) id: Id,
     pub(super) time: u64,
     pub(super) deliveries: u64,
     pub(super) consumer: Bytes,
 }
 
-impl Group {
+impl StreamGroup {
     pub(super) fn named(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
         require(name.len() <= 1_024, "ERR the name of a group has at most 1024 bytes")?;
         Ok(Self { stream: Stream::open(db, key)?, name: name.clone() })
@@ -160,10 +160,10 @@ impl Group {
         &self,
         db: &'a Db<'d>,
         range: &KeyRange,
-    ) -> impl Iterator<Item = Pending> + use<'a, 'd> {
+    ) -> impl Iterator<Item = PendingEntry> + use<'a, 'd> {
         db.elements(self.element(b'p', &[]), range, false).map(|(id, value)| {
             let [time, deliveries] = numbers(value);
-            Pending {
+            PendingEntry {
                 id: Id::decode(id),
                 time,
                 deliveries,
@@ -179,7 +179,11 @@ impl Group {
         all
     }
 
-    pub(super) fn put(&self, db: &mut Db<'_>, Pending { id, time, deliveries, consumer }: Pending) {
+    pub(super) fn put(
+        &self,
+        db: &mut Db<'_>,
+        PendingEntry { id, time, deliveries, consumer }: PendingEntry,
+    ) {
         if db.draft.spend(consumer.len()) {
             db.draft.put(self.element(b'p', &id.encode()), packed(&[time, deliveries], &consumer));
         }
@@ -191,7 +195,7 @@ impl Group {
     }
 }
 
-impl Pending {
+impl PendingEntry {
     fn new(id: Id, consumer: &Bytes, now: u64) -> Self {
         Self { id, time: now, deliveries: 1, consumer: consumer.clone() }
     }
@@ -244,8 +248,8 @@ fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         "ERR The XGROUP subcommand requires the key to exist. CREATE has the option MKSTREAM",
     )?;
     let group = match action {
-        "CREATE" | "DESTROY" => Group::named(db, key, name)?,
-        _ => Group::existing(db, key, name)?,
+        "CREATE" | "DESTROY" => StreamGroup::named(db, key, name)?,
+        _ => StreamGroup::existing(db, key, name)?,
     };
     db.save(&group.stream.object);
     Ok(match action {
@@ -282,12 +286,12 @@ fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let reading = Reading::read(args)?;
     let ((name, consumer), mut found) = (reading.group.ok_or(Error::SYNTAX)?, Vec::new());
     for (key, id) in reading.keys.iter().zip(reading.ids) {
-        let (group, wants_new) = (Group::existing(db, key, name)?, id == ">");
-        let given: Vec<Pending> = if wants_new {
+        let (group, wants_new) = (StreamGroup::existing(db, key, name)?, id == ">");
+        let given: Vec<PendingEntry> = if wants_new {
             let last = group.last(db).unwrap_or_default();
             let ids = group.stream.after(db, last, reading.count);
             group.advance(db, last, &ids);
-            ids.into_iter().map(|id| Pending::new(id, consumer, db.now)).collect()
+            ids.into_iter().map(|id| PendingEntry::new(id, consumer, db.now)).collect()
         } else {
             let own =
                 group.pending(db, &Id::parse(id)?.later()).filter(|it| it.consumer == consumer);
@@ -307,14 +311,14 @@ fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn acknowledge(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let group = Group::named(db, args.word()?, args.word()?)?;
+    let group = StreamGroup::named(db, args.word()?, args.word()?)?;
     let settled = args.rest().iter().map(|id| Ok(usize::from(group.settle(db, Id::parse(id)?))));
     settled.sum::<Answer<usize>>().map(Reply::from)
 }
 
 fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (group, consumer, idle) =
-        (Group::existing(db, args.word()?, args.word()?)?, args.word()?, natural(args)?);
+        (StreamGroup::existing(db, args.word()?, args.word()?)?, args.word()?, natural(args)?);
     let mut ids: Vec<Id> =
         args.clone().rest().iter().map_while(|word| Id::parse(word).ok()).collect();
     args.words(ids.len())?;
@@ -344,10 +348,10 @@ fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         let found = group
             .pending(db, &id.to(id))
             .next()
-            .or_else(|| forces.then(|| Pending::new(id, consumer, 0)));
+            .or_else(|| forces.then(|| PendingEntry::new(id, consumer, 0)));
         let Some(found) = found.filter(|it| it.idle(db.now) >= idle) else { return false };
         let again = found.redelivered(consumer, time, !only_ids);
-        group.put(db, Pending { deliveries: deliveries.unwrap_or(again.deliveries), ..again });
+        group.put(db, PendingEntry { deliveries: deliveries.unwrap_or(again.deliveries), ..again });
         true
     });
     group.serve(db, consumer, !ids.is_empty());
@@ -371,8 +375,8 @@ fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         }
     }
     args.end()?;
-    let group = Group::existing(db, key, name)?;
-    let candidates: Vec<Pending> =
+    let group = StreamGroup::existing(db, key, name)?;
+    let candidates: Vec<PendingEntry> =
         group.pending(db, &from.to(Id::MAX)).take(count * 10 + 1).collect();
     let (mut claimed, mut deleted, mut next) = (Vec::new(), Vec::new(), Id::MIN);
     for (number, pending) in candidates.iter().enumerate() {
@@ -393,7 +397,7 @@ fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn pending(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let group = Group::existing(db, args.word()?, args.word()?)?;
+    let group = StreamGroup::existing(db, args.word()?, args.word()?)?;
     if args.is_empty() {
         let all = group.pending_by_consumer(db);
         let ids = || all.values().flatten().copied();

@@ -10,7 +10,7 @@ use super::super::args::Args;
 use super::super::db::{Db, Object};
 use super::super::reply::{Answer, Reply};
 use super::databases::unprotected;
-use super::members::Scan;
+use super::members::ScanOptions;
 use super::scan::is_wanted;
 use super::scores::ordered;
 use crate::kv::command::KeyRange;
@@ -55,7 +55,7 @@ pub(super) fn flush_step(db: &mut Db<'_>) -> bool {
 /// A `SCAN` that takes the key to resume from. The Redis port translates the
 /// client's cursor to that key.
 pub(super) fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (from, scan) = (args.word()?, Scan::read(args, "TYPE")?);
+    let (from, scan) = (args.word()?, ScanOptions::read(args, "TYPE")?);
     let mut range = KeyRange::prefix(scan.glob.prefix());
     range.start = range.start.max(from.clone());
     let mut keys = db.keys(&range);

@@ -13,7 +13,7 @@ use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, consume, read, shrink, write};
 use super::pops::Pop;
 use crate::kv::command::KeyRange;
-use Side::{Left, Right};
+use ListSide::{Left, Right};
 
 pub(super) const COMMANDS: &[Command] = &[
     write("lpush", -3, |db, args| push(db, args, Left, true)),
@@ -43,12 +43,12 @@ pub(super) const COMMANDS: &[Command] = &[
 const SIDES: [&str; 2] = ["LEFT", "RIGHT"];
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Side {
+enum ListSide {
     Left,
     Right,
 }
 
-impl Side {
+impl ListSide {
     fn right_if(holds: bool) -> Self {
         if holds { Right } else { Left }
     }
@@ -74,7 +74,7 @@ fn values<'a, 'd>(
     db: &'a Db<'d>,
     list: &Object,
     at: Range<usize>,
-    from: Side,
+    from: ListSide,
 ) -> impl Iterator<Item = &'a [u8]> + use<'a, 'd> {
     let range = KeyRange::between(number(list, at.start).to_vec(), number(list, at.end).to_vec());
     db.elements(list.element(&[b"l"]), &range, from == Right).map(|(_, value)| value).take(at.len())
@@ -85,7 +85,7 @@ fn find(
     db: &Db<'_>,
     list: &Object,
     value: &[u8],
-    from: Side,
+    from: ListSide,
     max: usize,
 ) -> impl Iterator<Item = usize> {
     let values = values(db, list, 0..list.length, from).take(max).enumerate();
@@ -94,7 +94,12 @@ fn find(
         .map(|(at, _)| at)
 }
 
-fn put(db: &mut Db<'_>, list: &mut Object, side: Side, values: impl IntoIterator<Item = Bytes>) {
+fn put(
+    db: &mut Db<'_>,
+    list: &mut Object,
+    side: ListSide,
+    values: impl IntoIterator<Item = Bytes>,
+) {
     for value in values {
         list.head = list.head.wrapping_sub((side == Left).into());
         db.draft.put(element(list, if side == Left { 0 } else { list.length }), value);
@@ -102,7 +107,7 @@ fn put(db: &mut Db<'_>, list: &mut Object, side: Side, values: impl IntoIterator
     }
 }
 
-fn take(db: &mut Db<'_>, list: &mut Object, side: Side, count: usize) -> Vec<Bytes> {
+fn take(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) -> Vec<Bytes> {
     let taken: Vec<Bytes> =
         values(db, list, 0..list.length, side).take(count).map(|it| db.copy(it)).collect();
     for _ in &taken {
@@ -125,7 +130,7 @@ fn only(mut values: Vec<Bytes>) -> Reply {
     values.pop().into()
 }
 
-fn push(db: &mut Db<'_>, args: &mut Args<'_>, side: Side, creates: bool) -> Answer {
+fn push(db: &mut Db<'_>, args: &mut Args<'_>, side: ListSide, creates: bool) -> Answer {
     let mut list = open(db, args)?;
     if creates || list.length > 0 {
         put(db, &mut list, side, args.rest().iter().cloned());
@@ -134,7 +139,7 @@ fn push(db: &mut Db<'_>, args: &mut Args<'_>, side: Side, creates: bool) -> Answ
     Ok(list.length.into())
 }
 
-fn pop(db: &mut Db<'_>, args: &mut Args<'_>, side: Side) -> Answer {
+fn pop(db: &mut Db<'_>, args: &mut Args<'_>, side: ListSide) -> Answer {
     let (key, count) = (args.word()?, args.optional(Args::count)?);
     args.end().map_err(|_| args.wrong_number())?;
     let Some(mut list) = db.existing(key, Kind::List)? else {
@@ -147,7 +152,7 @@ fn pop(db: &mut Db<'_>, args: &mut Args<'_>, side: Side) -> Answer {
 
 fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, reply: fn(Vec<Bytes>) -> Reply) -> Answer {
     let Some(mut list) = pop.source(db, Kind::List)? else { return Ok(Reply::NullArray) };
-    let taken = take(db, &mut list, Side::right_if(pop.is_last), pop.count);
+    let taken = take(db, &mut list, ListSide::right_if(pop.is_last), pop.count);
     db.save(&list);
     Ok(Reply::pair(list.key, reply(taken)))
 }
@@ -157,7 +162,7 @@ fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, reply: fn(Vec<Bytes>) -> Reply) -> An
 fn move_element(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (source, target) = (args.word()?, args.word()?);
     let (from, to) =
-        if args.len() > 1 { (Side::read(args)?, Side::read(args)?) } else { (Right, Left) };
+        if args.len() > 1 { (ListSide::read(args)?, ListSide::read(args)?) } else { (Right, Left) };
     let timeout = args.optional(Args::timeout)?;
     let Some(mut list) = db.existing(source, Kind::List)? else {
         timeout.inspect(|millis| db.block(*millis, std::slice::from_ref(source), args.all));
@@ -205,7 +210,7 @@ fn edit(
     change: impl FnOnce(&mut Vec<Bytes>),
 ) {
     let after = list.length - at.end;
-    let side = Side::right_if(after < at.start);
+    let side = ListSide::right_if(after < at.start);
     let outer = take(db, list, side, after.min(at.start));
     let mut inner = take(db, list, side, at.len());
     change(&mut inner);
@@ -231,7 +236,7 @@ fn limit(count: u64) -> usize {
 
 fn remove(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut list, count, value) = (open(db, args)?, args.integer()?, args.word()?);
-    let found = find(db, &list, value, Side::right_if(count < 0), usize::MAX);
+    let found = find(db, &list, value, ListSide::right_if(count < 0), usize::MAX);
     let found: Vec<usize> = found.take(limit(count.unsigned_abs())).collect();
     if let Some((&first, &last)) = found.first().zip(found.last()) {
         let at =
@@ -256,7 +261,7 @@ fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 /// Like [`take`], without reading the elements.
-fn drop_elements(db: &mut Db<'_>, list: &mut Object, side: Side, count: usize) {
+fn drop_elements(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) {
     if !db.trims(count) {
         take(db, list, side, count);
         return;
@@ -292,7 +297,7 @@ fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         rank > i64::MIN || !db.draft.supports(Feature::ExtendedRedis),
         "ERR value is out of range",
     )?;
-    let found = find(db, &list, value, Side::right_if(rank < 0), limit(max as u64));
+    let found = find(db, &list, value, ListSide::right_if(rank < 0), limit(max as u64));
     let mut found = found
         .skip(limit(rank.unsigned_abs()) - 1)
         .map(|at| if rank < 0 { list.length - at - 1 } else { at });

@@ -133,14 +133,14 @@ pub(super) fn random(
 }
 
 /// The options of a scan.
-pub(super) struct Scan {
+pub(super) struct ScanOptions {
     pub(super) glob: Glob,
     pub(super) count: usize,
     pub(super) kind: Option<&'static str>,
     wants_values: bool,
 }
 
-impl Scan {
+impl ScanOptions {
     /// Parses the options. `own` names the option that is specific to this command.
     pub(super) fn read(args: &mut Args<'_>, own: &'static str) -> Answer<Self> {
         let mut scan = Self { glob: Glob::ALL, count: 100, kind: None, wants_values: true };
@@ -168,7 +168,7 @@ pub(super) fn scan(
     value: fn(Bytes) -> Option<Reply>,
 ) -> Answer {
     let (key, cursor) = (args.word()?, parsed(args.word()?).ok_or("ERR invalid cursor")?);
-    let (object, scan) = (db.open(key, kind)?, Scan::read(args, without)?);
+    let (object, scan) = (db.open(key, kind)?, ScanOptions::read(args, without)?);
     let (mut found, mut last, mut next, mut bytes) = (BTreeMap::new(), None, 0, 0);
     for (number, (hash, member, value)) in from(db, &object, cursor).enumerate() {
         let is_enough = number >= scan.count && object.length > FEW || bytes > VALUE_BYTES_MAX / 8;

@@ -20,8 +20,8 @@ use crc::{CRC_64_REDIS, Crc};
 use super::super::args::float;
 use super::super::reply::{Answer, Error, require};
 use packed::{intset, listpack, ziplist};
-use scalars::{BAD, Input, Output, Spend};
-pub(super) use stream::{Consumer, Group, Stream};
+use scalars::{BAD, Output, RdbInput, Spend};
+pub(super) use stream::{RdbConsumer, RdbGroup, RdbStream};
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
@@ -58,16 +58,16 @@ const FIELD_EXPIRY: Error =
 
 /// The content of a key.
 #[derive(Debug, PartialEq)]
-pub(super) enum Value {
+pub(super) enum RdbValue {
     Hash(Vec<(Bytes, Bytes)>),
     List(Vec<Bytes>),
     Set(Vec<Bytes>),
     SortedSet(Vec<(Bytes, f64)>),
-    Stream(Stream),
+    Stream(RdbStream),
     String(Bytes),
 }
 
-impl Value {
+impl RdbValue {
     /// Decodes a payload. `spend` counts work, and ends the decoding by returning false.
     pub(super) fn decode(payload: &Bytes, spend: Spend<'_>) -> Answer<Self> {
         let (checked, checksum) = payload.split_last_chunk().ok_or(DAMAGED)?;
@@ -75,20 +75,21 @@ impl Value {
         let version = u16::from_le_bytes(*version);
         let is_intact = || CHECKSUM.checksum(checked) == u64::from_le_bytes(*checksum);
         require(version <= VALKEY_9_VERSION && spend(payload.len()) && is_intact(), DAMAGED)?;
-        let mut input = Input::new(payload.slice(..body.len()), spend);
+        let mut input = RdbInput::new(payload.slice(..body.len()), spend);
         let value = Self::read(&mut input, version)?;
         require(input.is_empty() && value.is_valid(), BAD).map(|()| value)
     }
 
-    fn read(input: &mut Input<'_>, version: u16) -> Answer<Self> {
+    fn read(input: &mut RdbInput<'_>, version: u16) -> Answer<Self> {
         let is_redis = version < VALKEY_9_VERSION;
-        let field = |input: &mut Input<'_>| -> Answer<_> { Ok((input.string()?, input.string()?)) };
+        let field =
+            |input: &mut RdbInput<'_>| -> Answer<_> { Ok((input.string()?, input.string()?)) };
         Ok(match input.byte()? {
             STRING => Self::String(input.string()?),
-            LIST => Self::List(input.list(Input::string)?),
+            LIST => Self::List(input.list(RdbInput::string)?),
             LIST_ZIPLISTS => Self::List(input.list(ziplist)?.into_iter().flatten().collect()),
             LIST_LISTPACKS => Self::List(input.list(list_node)?.into_iter().flatten().collect()),
-            SET => Self::Set(input.list(Input::string)?),
+            SET => Self::Set(input.list(RdbInput::string)?),
             SET_INTSET => Self::Set(intset(input)?),
             SET_LISTPACK => Self::Set(listpack(input)?),
             SORTED_SET => Self::SortedSet(
@@ -116,11 +117,11 @@ impl Value {
                     require(expiry == "0", FIELD_EXPIRY).map(|()| (field, value))
                 })?)
             }
-            STREAM_1 => Self::Stream(Stream::read(input, 1)?),
-            STREAM_2 => Self::Stream(Stream::read(input, 2)?),
-            STREAM_3 => Self::Stream(Stream::read(input, 3)?),
-            REDIS_STREAM_4 if is_redis => Self::Stream(Stream::read(input, 4)?),
-            REDIS_STREAM_5 if is_redis => Self::Stream(Stream::read(input, 5)?),
+            STREAM_1 => Self::Stream(RdbStream::read(input, 1)?),
+            STREAM_2 => Self::Stream(RdbStream::read(input, 2)?),
+            STREAM_3 => Self::Stream(RdbStream::read(input, 3)?),
+            REDIS_STREAM_4 if is_redis => Self::Stream(RdbStream::read(input, 4)?),
+            REDIS_STREAM_5 if is_redis => Self::Stream(RdbStream::read(input, 5)?),
             other => {
                 let known = "only strings, lists, sets, hashes, sorted sets and streams";
                 let found = format!("type {other} of RDB version {version}");
@@ -185,7 +186,7 @@ fn sealed(mut checked: Vec<u8>) -> Bytes {
 }
 
 /// Reads a node of a list, which holds one large element or a listpack.
-fn list_node(input: &mut Input<'_>) -> Answer<Vec<Bytes>> {
+fn list_node(input: &mut RdbInput<'_>) -> Answer<Vec<Bytes>> {
     match input.number()? {
         1 => Ok(vec![input.string()?]),
         2 => listpack(input),

@@ -11,10 +11,10 @@ use super::super::db::{Db, Kind};
 use super::super::reply::{Answer, Reply};
 use super::command::{Command, read};
 use super::legacy;
-use super::members::Scan;
+use super::members::ScanOptions;
 use crate::kv::command::KeyRange;
 use crate::kv::machine::draft::STEP;
-use crate::kv::machine::scan_order::Place;
+use crate::kv::machine::scan_order::ScanPlace;
 use crate::kv::mirror::is_of_system;
 
 pub(super) const COMMANDS: &[Command] =
@@ -27,14 +27,16 @@ const FEW: usize = 1_000;
 
 fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let cursor: u32 = parsed(args.word()?).ok_or("ERR invalid cursor")?;
-    let scan = Scan::read(args, "TYPE")?;
+    let scan = ScanOptions::read(args, "TYPE")?;
     if cursor == 0
         && let Some(all) = all_of_few(db, &scan)
     {
         return Ok(Reply::pair("0", all));
     }
-    let (order, from) =
-        (&db.draft.index.scan_order, Place { database: db.draft.database, cursor: cursor.max(1) });
+    let (order, from) = (
+        &db.draft.index.scan_order,
+        ScanPlace { database: db.draft.database, cursor: cursor.max(1) },
+    );
     // The reply to a replicated command must not depend on the replica's progress with the index.
     if !order.build(db.draft.store, if db.is_query { INDEXED_MAX } else { usize::MAX }) {
         return Ok(Reply::pair(from.cursor.to_string(), Reply::Array(Vec::new())));
@@ -43,9 +45,12 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let is_shown = |key: &[u8]| readable.is_none_or(|keys| keys.contains(key));
     let (stored, next) = order.page(from, scan.count, is_shown);
     db.draft.spend(db.draft.changes.len() * STEP);
-    let drafted = db.draft.changes.keys().filter_map(|row| Place::of(row)).filter(|(place, _)| {
-        place.database == from.database && *place >= from && next.is_none_or(|it| place.cursor < it)
-    });
+    let drafted =
+        db.draft.changes.keys().filter_map(|row| ScanPlace::of(row)).filter(|(place, _)| {
+            place.database == from.database
+                && *place >= from
+                && next.is_none_or(|it| place.cursor < it)
+        });
     let mut keys: BTreeSet<Bytes> =
         drafted.map(|(_, key)| Bytes::copy_from_slice(key)).chain(stored).collect();
     keys.retain(|key| {
@@ -57,7 +62,7 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 /// The whole result, if the pattern's literal prefix leaves few keys to examine.
-fn all_of_few(db: &Db<'_>, scan: &Scan) -> Option<Reply> {
+fn all_of_few(db: &Db<'_>, scan: &ScanOptions) -> Option<Reply> {
     let prefix = scan.glob.prefix();
     let few = if prefix.is_empty() && db.readable().is_none() { scan.count.min(FEW) } else { FEW };
     let keys: Vec<_> = db.keys(&KeyRange::prefix(prefix)).take(few + 1).collect();
@@ -65,7 +70,7 @@ fn all_of_few(db: &Db<'_>, scan: &Scan) -> Option<Reply> {
     (keys.len() <= few).then(|| Reply::array(wanted.map(|(key, _)| *key)))
 }
 
-pub(super) fn is_wanted(db: &Db<'_>, scan: &Scan, key: &[u8], kind: Option<Kind>) -> bool {
+pub(super) fn is_wanted(db: &Db<'_>, scan: &ScanOptions, key: &[u8], kind: Option<Kind>) -> bool {
     kind.is_some_and(|kind| scan.kind.is_none_or(|name| name == kind.name()))
         && db.matches(&scan.glob, key)
 }

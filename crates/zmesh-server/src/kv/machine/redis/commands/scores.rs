@@ -101,7 +101,7 @@ pub(super) enum By {
 }
 
 /// A range of members, in ascending or descending order.
-pub(super) struct Selection {
+pub(super) struct ScoreRange {
     range: KeyRange,
     is_reverse: bool,
     pub(super) skip: usize,
@@ -110,7 +110,7 @@ pub(super) struct Selection {
     is_turned: bool,
 }
 
-impl Selection {
+impl ScoreRange {
     pub(super) fn first(count: usize, is_reverse: bool) -> Self {
         Self { range: KeyRange::all(), is_reverse, skip: 0, count, is_turned: false }
     }

@@ -8,7 +8,7 @@ use super::super::args::{Args, float};
 use super::super::db::{Db, Kind, WRONG_TYPE};
 use super::super::reply::{Answer, Error, Reply, require};
 use super::command::{Command, read, write};
-use super::scores::{Selection, sortable};
+use super::scores::{ScoreRange, sortable};
 use super::{lists, members};
 use crate::kv::machine::draft::STEP;
 
@@ -21,7 +21,7 @@ const NOT_NUMBER: Error = Error::new("ERR One or more scores can't be converted 
 
 /// Where `BY` or `GET` finds the value for an element.
 #[derive(Clone, Copy, Default)]
-enum Pattern<'a> {
+enum SortPattern<'a> {
     #[default]
     Element,
     /// A pattern without `*`, which finds nothing.
@@ -31,9 +31,9 @@ enum Pattern<'a> {
 }
 
 #[derive(Default)]
-struct Options<'a> {
-    by: Pattern<'a>,
-    gets: Vec<Pattern<'a>>,
+struct SortOptions<'a> {
+    by: SortPattern<'a>,
+    gets: Vec<SortPattern<'a>>,
     is_alpha: bool,
     is_descending: bool,
     offset: usize,
@@ -41,7 +41,7 @@ struct Options<'a> {
     target: Option<&'a Bytes>,
 }
 
-impl<'a> Pattern<'a> {
+impl<'a> SortPattern<'a> {
     fn new(pattern: &'a [u8]) -> Self {
         let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
             return Self::Constant;
@@ -76,7 +76,7 @@ impl<'a> Pattern<'a> {
     }
 }
 
-impl<'a> Options<'a> {
+impl<'a> SortOptions<'a> {
     fn read(args: &mut Args<'a>, may_store: bool) -> Answer<Self> {
         let mut options = Self::default();
         while let Some(name) = args.option(&["ALPHA", "ASC", "BY", "DESC", "GET", "LIMIT", "STORE"])
@@ -84,9 +84,9 @@ impl<'a> Options<'a> {
             match name {
                 "ALPHA" => options.is_alpha = true,
                 "ASC" | "DESC" => options.is_descending = name == "DESC",
-                "BY" => options.by = Pattern::new(args.word()?),
-                "GET" if args.flag("#") => options.gets.push(Pattern::Element),
-                "GET" => options.gets.push(Pattern::new(args.word()?)),
+                "BY" => options.by = SortPattern::new(args.word()?),
+                "GET" if args.flag("#") => options.gets.push(SortPattern::Element),
+                "GET" => options.gets.push(SortPattern::new(args.word()?)),
                 "LIMIT" => {
                     options.offset = args.integer()?.max(0).try_into().unwrap_or(usize::MAX);
                     options.count = args.integer()?.try_into().ok();
@@ -96,14 +96,14 @@ impl<'a> Options<'a> {
         }
         require(may_store || options.target.is_none(), Error::SYNTAX)?;
         if options.gets.is_empty() {
-            options.gets.push(Pattern::Element);
+            options.gets.push(SortPattern::Element);
         }
         args.end().map(|()| options)
     }
 
     /// Elements of equal weight are ordered by their bytes, but with `ALPHA` they keep their order.
     fn sorted(&self, db: &mut Db<'_>, mut elements: Vec<Bytes>) -> Answer<Vec<Bytes>> {
-        if matches!(self.by, Pattern::Constant) {
+        if matches!(self.by, SortPattern::Constant) {
             if self.is_descending {
                 elements.reverse();
             }
@@ -127,10 +127,11 @@ impl<'a> Options<'a> {
 type Keys<'a> = (&'a Bytes, Vec<&'a [u8]>, Option<&'a Bytes>);
 
 pub(super) fn keys<'a>(args: &mut Args<'a>) -> Answer<Keys<'a>> {
-    let (key, Options { by, gets, target, .. }) = (args.word()?, Options::read(args, true)?);
+    let (key, SortOptions { by, gets, target, .. }) =
+        (args.word()?, SortOptions::read(args, true)?);
     let prefixes = gets.into_iter().chain([by]).filter_map(|pattern| match pattern {
-        Pattern::Constant | Pattern::Element => None,
-        Pattern::Key { prefix, .. } => Some(prefix),
+        SortPattern::Constant | SortPattern::Element => None,
+        SortPattern::Key { prefix, .. } => Some(prefix),
     });
     Ok((key, prefixes.collect(), target))
 }
@@ -142,7 +143,7 @@ fn elements(db: &mut Db<'_>, key: &Bytes) -> Answer<Vec<Bytes>> {
         Kind::List => lists::all(db, &object),
         Kind::Set => members::all(db, &object).into_keys().collect(),
         Kind::SortedSet => {
-            let scored = Selection::first(usize::MAX, false).of(db, &object);
+            let scored = ScoreRange::first(usize::MAX, false).of(db, &object);
             scored.into_iter().map(|(member, _)| member).collect()
         }
         Kind::Hash | Kind::Stream | Kind::String | _ => return Err(WRONG_TYPE),
@@ -150,7 +151,7 @@ fn elements(db: &mut Db<'_>, key: &Bytes) -> Answer<Vec<Bytes>> {
 }
 
 fn sort(db: &mut Db<'_>, args: &mut Args<'_>, may_store: bool) -> Answer {
-    let (key, options) = (args.word()?, Options::read(args, may_store)?);
+    let (key, options) = (args.word()?, SortOptions::read(args, may_store)?);
     let sorted = elements(db, key).and_then(|elements| options.sorted(db, elements))?;
     let mut values = Vec::new();
     for element in sorted.iter().skip(options.offset).take(options.count.unwrap_or(usize::MAX)) {

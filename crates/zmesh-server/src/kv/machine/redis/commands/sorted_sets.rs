@@ -12,7 +12,7 @@ use super::super::reply::{Answer, Error, Reply, double, require};
 use super::command::{Command, read, shrink, write};
 use super::members;
 use super::pops::Pop;
-use super::scores::{self, By, Selection};
+use super::scores::{self, By, ScoreRange};
 use super::sets::Combination::{self, Difference, Intersection, Union};
 use super::sets::limited;
 
@@ -142,7 +142,7 @@ fn rank(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
 
 fn count(db: &mut Db<'_>, args: &mut Args<'_>, by: By) -> Answer {
     let (set, ends) = (open(db, args)?, [args.word()?, args.word()?]);
-    Ok(Selection::between(db, &set, by, ends, false)?.len(db, &set).into())
+    Ok(ScoreRange::between(db, &set, by, ends, false)?.len(db, &set).into())
 }
 
 /// Selects a range. `fixed` is its kind and direction, for commands whose name implies them.
@@ -165,7 +165,7 @@ fn range(db: &mut Db<'_>, args: &mut Args<'_>, fixed: Option<(By, bool)>) -> Ans
         !with_scores || by != By::Member,
         "ERR syntax error, WITHSCORES does not go with BYLEX",
     )?;
-    let mut selection = Selection::between(db, &set, by, ends, is_reverse)?;
+    let mut selection = ScoreRange::between(db, &set, by, ends, is_reverse)?;
     if let Some(limit) = limit {
         require(by != By::Rank, "ERR syntax error, LIMIT needs BYSCORE or BYLEX")?;
         [selection.skip, selection.count] = limit.map(|it| it.try_into().unwrap_or(usize::MAX));
@@ -173,7 +173,7 @@ fn range(db: &mut Db<'_>, args: &mut Args<'_>, fixed: Option<(By, bool)>) -> Ans
     Ok((selection.of(db, &set), with_scores))
 }
 
-fn take(db: &mut Db<'_>, set: Object, selection: &Selection) -> Scored {
+fn take(db: &mut Db<'_>, set: Object, selection: &ScoreRange) -> Scored {
     let found = selection.of(db, &set);
     let names: Vec<Bytes> = found.iter().map(|(member, _)| member.clone()).collect();
     members::change_each(db, set, &names, scores::remove);
@@ -182,7 +182,7 @@ fn take(db: &mut Db<'_>, set: Object, selection: &Selection) -> Scored {
 
 fn remove_range(db: &mut Db<'_>, args: &mut Args<'_>, by: By) -> Answer {
     let mut set = open(db, args)?;
-    let selection = Selection::between(db, &set, by, [args.word()?, args.word()?], false)?;
+    let selection = ScoreRange::between(db, &set, by, [args.word()?, args.word()?], false)?;
     if let Some(count) = selection.trim(db, &mut set) {
         db.save(&set);
         return Ok(count.into());
@@ -194,14 +194,14 @@ fn pop(db: &mut Db<'_>, args: &mut Args<'_>, is_last: bool) -> Answer {
     let (key, count) = (args.word()?, args.optional(Args::count)?);
     args.end()?;
     let set = db.open(key, Kind::SortedSet)?;
-    let taken = take(db, set, &Selection::first(count.unwrap_or(1), is_last));
+    let taken = take(db, set, &ScoreRange::first(count.unwrap_or(1), is_last));
     Ok(if count.is_some() { reply((taken, true)) } else { Reply::Array(flat(taken)) })
 }
 
 fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, shape: fn(Scored) -> Vec<Reply>) -> Answer {
     let Some(set) = pop.source(db, Kind::SortedSet)? else { return Ok(Reply::NullArray) };
     let mut reply = vec![Reply::from(&set.key)];
-    reply.extend(shape(take(db, set, &Selection::first(pop.count, pop.is_last))));
+    reply.extend(shape(take(db, set, &ScoreRange::first(pop.count, pop.is_last))));
     Ok(Reply::Array(reply))
 }
 

@@ -8,7 +8,7 @@ use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Reply};
 use super::command::{Command, read};
-use super::groups::{Group, Pending, help};
+use super::groups::{PendingEntry, StreamGroup, help};
 use super::stream_id::{Id, numbers};
 use super::streams::Stream;
 use crate::kv::command::KeyRange;
@@ -35,9 +35,9 @@ fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         args.option(&["STREAM", "GROUPS", "CONSUMERS"]).ok_or_else(|| args.unknown_subcommand())?;
     let key = args.word()?;
     let stream = Stream::existing(db, key)?;
-    let names = Group::names(db, &stream);
-    let groups = |db: &mut Db<'_>| -> Answer<Vec<Group>> {
-        names.iter().map(|name| Group::existing(db, key, name)).collect()
+    let names = StreamGroup::names(db, &stream);
+    let groups = |db: &mut Db<'_>| -> Answer<Vec<StreamGroup>> {
+        names.iter().map(|name| StreamGroup::existing(db, key, name)).collect()
     };
     let reply = match about {
         "STREAM" if db.draft.supports(Feature::ExtendedRedis) && args.flag("FULL") => {
@@ -50,7 +50,8 @@ fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         }
         "STREAM" => describe_stream(db, &stream, names.len()),
         "GROUPS" => Reply::array(groups(db)?.iter().map(|group| describe_group(db, group))),
-        _ => Group::existing(db, key, args.word()?).map(|group| describe_consumers(db, &group))?,
+        _ => StreamGroup::existing(db, key, args.word()?)
+            .map(|group| describe_consumers(db, &group))?,
     };
     args.end().map(|()| reply)
 }
@@ -69,7 +70,7 @@ fn summary(stream: &Stream, first: Option<Id>) -> impl Iterator<Item = Field> + 
     .into_iter()
 }
 
-fn progress(db: &Db<'_>, group: &Group) -> [Field; 3] {
+fn progress(db: &Db<'_>, group: &StreamGroup) -> [Field; 3] {
     let last = group.last(db).unwrap_or_default();
     let (read, lag) = if group.is_uncounted(db) {
         let lag = group.stream.ids(db, &last.later(), false).take(LAG_MAX).count();
@@ -92,7 +93,7 @@ fn describe_stream(db: &Db<'_>, stream: &Stream, groups: usize) -> Reply {
     ]))
 }
 
-fn describe_group(db: &Db<'_>, group: &Group) -> Reply {
+fn describe_group(db: &Db<'_>, group: &StreamGroup) -> Reply {
     let counts = [
         ("name", (&group.name).into()),
         ("consumers", group.consumers(db).count().into()),
@@ -101,7 +102,7 @@ fn describe_group(db: &Db<'_>, group: &Group) -> Reply {
     Reply::map(counts.into_iter().chain(progress(db, group)))
 }
 
-fn describe_consumers(db: &Db<'_>, group: &Group) -> Reply {
+fn describe_consumers(db: &Db<'_>, group: &StreamGroup) -> Reply {
     let pending = group.pending_by_consumer(db);
     Reply::array(group.consumers(db).map(|(name, times)| {
         let [idle, inactive] = numbers(times).map(|time| match time {
@@ -118,7 +119,7 @@ fn describe_consumers(db: &Db<'_>, group: &Group) -> Reply {
     }))
 }
 
-fn list_stream(db: &Db<'_>, stream: &Stream, groups: &[Group], count: usize) -> Reply {
+fn list_stream(db: &Db<'_>, stream: &Stream, groups: &[StreamGroup], count: usize) -> Reply {
     let ids = || stream.ids(db, &KeyRange::all(), false);
     Reply::map(summary(stream, ids().next()).chain([
         ("entries", stream.entries(db, ids().take(count))),
@@ -126,16 +127,16 @@ fn list_stream(db: &Db<'_>, stream: &Stream, groups: &[Group], count: usize) -> 
     ]))
 }
 
-fn list_group(db: &Db<'_>, group: &Group, count: usize) -> Reply {
+fn list_group(db: &Db<'_>, group: &StreamGroup, count: usize) -> Reply {
     let wall = |time: u64| match time {
         0 => Reply::Integer(-1),
         time => db.moment.time.to_wall(time).into(),
     };
-    let row = |it: &Pending, consumer: Option<Reply>| {
+    let row = |it: &PendingEntry, consumer: Option<Reply>| {
         let cells = [Some(it.id.into()), consumer, Some(wall(it.time)), Some(it.deliveries.into())];
         Reply::array(cells.into_iter().flatten())
     };
-    let all: Vec<Pending> = group.pending(db, &KeyRange::all()).collect();
+    let all: Vec<PendingEntry> = group.pending(db, &KeyRange::all()).collect();
     let owned = group.pending_by_consumer(db);
     let consumers = group.consumers(db).map(|(name, times)| {
         let ([seen, active], ids) =

@@ -6,7 +6,7 @@
 use super::stream_id::Id;
 
 /// What is known about a stream without reading its entries.
-pub(super) struct Extent {
+pub(super) struct StreamExtent {
     pub(super) first: Id,
     pub(super) last: Id,
     pub(super) last_deleted: Id,
@@ -14,7 +14,7 @@ pub(super) struct Extent {
     pub(super) added: u64,
 }
 
-impl Extent {
+impl StreamExtent {
     /// The number of entries that were ever added up to `id`.
     pub(super) fn position(&self, id: Id) -> Option<u64> {
         if self.added == 0 || self.length == 0 && id <= self.last {

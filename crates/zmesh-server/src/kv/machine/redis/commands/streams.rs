@@ -12,10 +12,10 @@ use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::stream_id::{Id, Reading, interval, numbers, packed};
-use super::stream_progress::Extent;
+use super::stream_progress::StreamExtent;
 use crate::codec::Encoding;
 use crate::kv::command::KeyRange;
-use crate::kv::machine::draft::{Access, STEP};
+use crate::kv::machine::draft::{DraftAccess, STEP};
 
 pub(super) const COMMANDS: &[Command] = &[
     write("xadd", -5, add),
@@ -64,10 +64,10 @@ impl Stream {
         db.save(object);
     }
 
-    pub(super) fn extent(&self, db: &Db<'_>) -> Extent {
+    pub(super) fn extent(&self, db: &Db<'_>) -> StreamExtent {
         let Self { last, last_deleted, added, .. } = *self;
         let first = self.ids(db, &KeyRange::all(), false).next().unwrap_or_default();
-        Extent { first, last, last_deleted, length: self.object.length as u64, added }
+        StreamExtent { first, last, last_deleted, length: self.object.length as u64, added }
     }
 
     fn key(&self, id: Id) -> Bytes {
@@ -155,13 +155,13 @@ impl Stream {
 
 /// A trim request: removes entries before `least` while more than `length` remain, up to `limit`
 /// entries.
-struct Trim {
+struct StreamTrim {
     length: usize,
     least: Option<Id>,
     limit: usize,
 }
 
-impl Trim {
+impl StreamTrim {
     fn read(args: &mut Args<'_>) -> Answer<Option<Self>> {
         let Some(by) = args.option(&["MAXLEN", "MINID"]) else { return Ok(None) };
         let is_approximate = args.option(&["~", "="]) == Some("~");
@@ -186,7 +186,7 @@ impl Trim {
         let access = db.draft.access;
         if db.draft.supports(Feature::ExtendedRedis) {
             // `XADD` trims too, at any size.
-            db.draft.access = Access::Shrinking;
+            db.draft.access = DraftAccess::Shrinking;
         }
         let old = stream.ids(db, &KeyRange::all(), false).take(count);
         let old: Vec<Id> =
@@ -205,7 +205,7 @@ impl Trim {
 }
 
 fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, must_exist, trim) = (args.word()?, args.flag("NOMKSTREAM"), Trim::read(args)?);
+    let (key, must_exist, trim) = (args.word()?, args.flag("NOMKSTREAM"), StreamTrim::read(args)?);
     let (must_exist, id, fields) =
         (must_exist | args.flag("NOMKSTREAM"), args.word()?, args.pairs()?);
     let mut stream = Stream::open(db, key)?;
@@ -236,7 +236,7 @@ fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut stream, trim) =
-        (Stream::open(db, args.word()?)?, Trim::read(args)?.ok_or(Error::SYNTAX)?);
+        (Stream::open(db, args.word()?)?, StreamTrim::read(args)?.ok_or(Error::SYNTAX)?);
     args.end()?;
     let trimmed = trim.apply(db, &mut stream);
     if trimmed > 0 {

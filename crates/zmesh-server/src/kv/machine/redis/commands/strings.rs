@@ -12,8 +12,8 @@ use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, read, write};
 use super::expiry::{FORMS, parse_expiry};
 use crate::kv::command::VALUE_BYTES_MAX;
-use crate::kv::machine::capacity::Priority;
-use crate::kv::machine::draft::Limit;
+use crate::kv::machine::capacity::SpacePriority;
+use crate::kv::machine::draft::DraftLimit;
 
 pub(super) const COMMANDS: &[Command] = &[
     read("get", 2, |db, args| Ok(db.string(args.word()?)?.into())),
@@ -94,7 +94,7 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     };
     let reply = if wants_old { db.string(key)?.into() } else { holds.then_some(OK).into() };
     if condition == Some("NX") && until.is_some() && value.len() <= TOKEN_BYTES_MAX {
-        db.priority = Priority::Transient;
+        db.priority = SpacePriority::Transient;
     }
     if holds {
         db.set(key, value.clone(), until);
@@ -176,7 +176,7 @@ fn splice(db: &mut Db<'_>, key: &Bytes, at: Option<usize>, bytes: &[u8]) -> Answ
     let mut value = db.string(key)?.unwrap_or_default().to_vec();
     let start = at.unwrap_or(value.len());
     let length = value.len().max(start.saturating_add(bytes.len()));
-    require(length <= VALUE_BYTES_MAX, Limit::ValueSize.error())?;
+    require(length <= VALUE_BYTES_MAX, DraftLimit::ValueSize.error())?;
     value.resize(length, 0);
     value[start..][..bytes.len()].copy_from_slice(bytes);
     db.draft.put(key.clone(), value.into());

@@ -8,7 +8,7 @@ use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Reply, require};
 use super::command::{Command, read};
-use crate::kv::machine::draft::Limit;
+use crate::kv::machine::draft::DraftLimit;
 
 pub(super) const COMMANDS: &[Command] = &[read("lcs", -3, run).extended()];
 
@@ -66,7 +66,7 @@ fn run(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         "ERR If you want both the length and indexes, please just use IDX.",
     )?;
     let work = (left.len() + 1).saturating_mul(right.len() + 1).saturating_mul(CELL);
-    require(db.draft.spend(work), Limit::Work.error())?;
+    require(db.draft.spend(work), DraftLimit::Work.error())?;
     let found = common(&left, &right);
     if wants_length {
         return Ok(found.len().into());

@@ -14,7 +14,7 @@ use super::{DEPTH_MAX, limits, number, raise};
 
 /// What a script can configure, until it ends.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Settings {
+pub(super) struct CjsonSettings {
     decode_depth: usize,
     encode_depth: usize,
     precision: usize,
@@ -23,7 +23,7 @@ pub(super) struct Settings {
     sparse: (bool, usize, usize),
 }
 
-impl Default for Settings {
+impl Default for CjsonSettings {
     fn default() -> Self {
         Self {
             decode_depth: DEPTH_MAX,
@@ -43,7 +43,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     library.set("null", Value::NULL)?;
     library.set("decode", lua.create_function(decode)?)?;
     library.set("encode", lua.create_function(encode)?)?;
-    type Field = fn(&mut Settings) -> &mut usize;
+    type Field = fn(&mut CjsonSettings) -> &mut usize;
     let numbers: [(_, usize, Field); 3] = [
         ("decode_max_depth", DEPTH_MAX, |it| &mut it.decode_depth),
         ("encode_max_depth", DEPTH_MAX, |it| &mut it.encode_depth),
@@ -76,7 +76,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-fn settings_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, Settings>> {
+fn settings_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, CjsonSettings>> {
     lua.app_data_mut().map_or_else(|| raise("no script is running"), Ok)
 }
 
@@ -84,17 +84,17 @@ fn decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {
     limits::check(lua)?;
     let (text, depth_left) = (text.as_bytes(), settings_of(lua)?.decode_depth);
     let mut parser = serde_json::Deserializer::from_slice(&text);
-    let value = Decoder { lua, depth_left }.deserialize(&mut parser);
+    let value = CjsonDecoder { lua, depth_left }.deserialize(&mut parser);
     value.and_then(|value| parser.end().map(|()| value)).or_else(raise)
 }
 
 #[derive(Clone, Copy)]
-struct Decoder<'a> {
+struct CjsonDecoder<'a> {
     lua: &'a Lua,
     depth_left: usize,
 }
 
-impl Decoder<'_> {
+impl CjsonDecoder<'_> {
     /// Only allocation can fail.
     fn allocated<T, E: de::Error>(self, result: mlua::Result<T>) -> Result<T, E> {
         result.map_err(|_| E::custom(limits::exceed(self.lua, limits::MEMORY)))
@@ -107,7 +107,7 @@ impl Decoder<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Decoder<'_> {
+impl<'de> DeserializeSeed<'de> for CjsonDecoder<'_> {
     type Value = Value;
 
     fn deserialize<D: de::Deserializer<'de>>(self, input: D) -> Result<Value, D::Error> {
@@ -115,7 +115,7 @@ impl<'de> DeserializeSeed<'de> for Decoder<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Decoder<'_> {
+impl<'de> Visitor<'de> for CjsonDecoder<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -167,18 +167,18 @@ impl<'de> Visitor<'de> for Decoder<'_> {
 
 fn encode(lua: &Lua, value: Value) -> mlua::Result<LuaString> {
     let settings = *settings_of(lua)?;
-    let mut encoder = Encoder { lua, settings, out: Vec::new() };
+    let mut encoder = CjsonEncoder { lua, settings, out: Vec::new() };
     encoder.value(&value, 1)?;
     lua.create_string(encoder.out)
 }
 
-struct Encoder<'a> {
+struct CjsonEncoder<'a> {
     lua: &'a Lua,
-    settings: Settings,
+    settings: CjsonSettings,
     out: Vec<u8>,
 }
 
-impl Encoder<'_> {
+impl CjsonEncoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         limits::check_size(self.lua, self.out.len())?;
         if let Some(table) = value.as_table() {

@@ -51,7 +51,7 @@ pub(in super::super) struct Stopwatch(Instant);
 pub(super) struct Switch(AtomicU8);
 
 /// The state of the running script.
-pub(super) struct Run {
+pub(super) struct ScriptRun {
     stopwatch: Stopwatch,
     trial_end: Option<tokio::time::Instant>,
     switch: Arc<Switch>,
@@ -82,7 +82,7 @@ impl Switch {
     }
 }
 
-impl Run {
+impl ScriptRun {
     pub(super) fn new(
         invocation: &Invocation<'_>,
         switch: Arc<Switch>,
@@ -110,7 +110,7 @@ impl Run {
     }
 }
 
-impl Drop for Run {
+impl Drop for ScriptRun {
     fn drop(&mut self) {
         self.switch.0.store(Switch::IDLE, Ordering::Relaxed);
     }
@@ -129,7 +129,7 @@ pub(super) fn enforce(lua: &Lua) -> mlua::Result<()> {
     lua.set_global_hook(triggers, |lua, _| check(lua).map(|()| VmState::Continue))
 }
 
-pub(super) fn run_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, Run>> {
+pub(super) fn run_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, ScriptRun>> {
     lua.app_data_mut().ok_or_else(|| mlua::Error::runtime("no script is running"))
 }
 

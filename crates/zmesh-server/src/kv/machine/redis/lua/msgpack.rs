@@ -78,7 +78,7 @@ fn unpack(
     let Some(input) = packed.get(offset..) else {
         return raise(format!("Start offset {offset} greater than input length {}.", packed.len()));
     };
-    let mut reader = Reader { lua, input };
+    let mut reader = MsgpackReader { lua, input };
     while !reader.input.is_empty() && values.len() < count {
         if values.len() == VALUES_MAX {
             return raise(
@@ -91,13 +91,13 @@ fn unpack(
     Ok((if left == 0 { -1.0 } else { (packed.len() - left) as f64 }, values))
 }
 
-struct Reader<'a> {
+struct MsgpackReader<'a> {
     lua: &'a Lua,
     input: &'a [u8],
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the markers of MessagePack are fixed")]
-impl<'a> Reader<'a> {
+impl<'a> MsgpackReader<'a> {
     fn value(&mut self, depth: usize) -> mlua::Result<Value> {
         let marker = Marker::from_u8(self.array::<1>()?[0]);
         match marker {

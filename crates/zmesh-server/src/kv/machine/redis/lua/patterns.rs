@@ -17,7 +17,7 @@ const STEPS_PER_CHECK: usize = 16_384;
 
 type Arguments = (LuaString, LuaString, Option<i64>, bool);
 
-struct Matcher<'a> {
+struct PatternMatcher<'a> {
     lua: &'a Lua,
     text: &'a [u8],
     pattern: &'a [u8],
@@ -48,7 +48,8 @@ fn search(lua: &Lua, arguments: Arguments, is_find: bool) -> mlua::Result<MultiV
     let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
     let is_plain = is_find && (arguments.3 || !pattern.iter().any(is_special));
     let is_anchored = !is_plain && pattern.starts_with(b"^");
-    let mut matcher = Matcher { lua, text: &text, pattern: &pattern, captures: vec![], steps: 0 };
+    let mut matcher =
+        PatternMatcher { lua, text: &text, pattern: &pattern, captures: vec![], steps: 0 };
     for start in first..=if is_anchored { first } else { text.len() } {
         let end = if is_plain {
             matcher.literal(start, &pattern)?
@@ -74,7 +75,7 @@ fn search(lua: &Lua, arguments: Arguments, is_find: bool) -> mlua::Result<MultiV
     Ok(MultiValue::from_vec(vec![Value::Nil]))
 }
 
-impl Matcher<'_> {
+impl PatternMatcher<'_> {
     /// Matches the pattern from `item` against the text from `at`. Returns the end of the match.
     fn matches(
         &mut self,

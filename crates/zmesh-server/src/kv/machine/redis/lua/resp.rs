@@ -75,12 +75,12 @@ pub(super) fn to_lua(lua: &Lua, input: &mut &[u8]) -> mlua::Result<Value> {
 /// Encodes the result of a script.
 pub(super) fn from_lua(lua: &Lua, value: &Value, is_resp3: bool) -> mlua::Result<Bytes> {
     let has_booleans = limits::run_of(lua)?.is_resp3;
-    let mut encoder = Encoder { lua, is_resp3, has_booleans, out: BytesMut::new() };
+    let mut encoder = RespEncoder { lua, is_resp3, has_booleans, out: BytesMut::new() };
     encoder.value(value, 0)?;
     Ok(encoder.out.freeze())
 }
 
-struct Encoder<'a> {
+struct RespEncoder<'a> {
     lua: &'a Lua,
     is_resp3: bool,
     /// Whether the script has selected RESP3, in which `false` is not a null.
@@ -88,7 +88,7 @@ struct Encoder<'a> {
     out: BytesMut,
 }
 
-impl Encoder<'_> {
+impl RespEncoder<'_> {
     #[expect(clippy::cast_possible_truncation, reason = "Redis drops the fraction")]
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         limits::check_size(self.lua, self.out.len())?;

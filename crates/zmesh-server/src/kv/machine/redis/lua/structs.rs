@@ -10,14 +10,14 @@ use super::{VALUES_MAX, limits, raise};
 const INTEGER_BYTES_MAX: usize = 32;
 
 /// The options of a format that are still to be read.
-struct Format<'a> {
+struct StructFormat<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
 }
 
 /// An option that stands for data.
-struct Field {
+struct StructField {
     kind: u8,
     size: usize,
     /// The padding before it.
@@ -32,13 +32,13 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-impl<'a> Format<'a> {
+impl<'a> StructFormat<'a> {
     fn new(rest: &'a [u8]) -> Self {
         Self { rest, is_big_endian: false, alignment: 1 }
     }
 
     /// The next field, if it follows `offset` bytes.
-    fn next(&mut self, offset: usize) -> mlua::Result<Option<Field>> {
+    fn next(&mut self, offset: usize) -> mlua::Result<Option<StructField>> {
         while let Some(&kind) = self.rest.split_off_first() {
             let size = match kind {
                 b' ' => continue,
@@ -68,7 +68,11 @@ impl<'a> Format<'a> {
                 _ => return raise(format!("invalid format option '{}'", char::from(kind))),
             };
             let unit = if kind == b'c' { 1 } else { size.clamp(1, self.alignment) };
-            return Ok(Some(Field { kind, size, padding: offset.wrapping_neg() & (unit - 1) }));
+            return Ok(Some(StructField {
+                kind,
+                size,
+                padding: offset.wrapping_neg() & (unit - 1),
+            }));
         }
         Ok(None)
     }
@@ -93,8 +97,8 @@ impl<'a> Format<'a> {
 #[expect(clippy::cast_possible_truncation, reason = "the format chooses the width")]
 fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> mlua::Result<LuaString> {
     let (format, mut out) = (format.as_bytes(), Vec::new());
-    let mut format = Format::new(&format);
-    while let Some(Field { kind, size, padding }) = format.next(out.len())? {
+    let mut format = StructFormat::new(&format);
+    while let Some(StructField { kind, size, padding }) = format.next(out.len())? {
         limits::check_size(lua, out.len())?;
         out.resize(out.len() + padding + usize::from(kind == b'x'), 0);
         let mut value = || values.pop_front().unwrap_or_default();
@@ -122,8 +126,8 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> mlua::Resul
 
 fn size(_: &Lua, format: LuaString) -> mlua::Result<usize> {
     let (format, mut total) = (format.as_bytes(), 0_usize);
-    let mut format = Format::new(&format);
-    while let Some(Field { kind, size, padding }) = format.next(total)? {
+    let mut format = StructFormat::new(&format);
+    while let Some(StructField { kind, size, padding }) = format.next(total)? {
         if size == 0 && matches!(kind, b'c' | b's') {
             return raise("options 'c0' - 's' have undefined sizes");
         }
@@ -137,11 +141,11 @@ fn unpack(
     (format, data, start): (LuaString, LuaString, Option<usize>),
 ) -> mlua::Result<MultiValue> {
     let (format, data, mut values) = (format.as_bytes(), data.as_bytes(), MultiValue::new());
-    let mut format = Format::new(&format);
+    let mut format = StructFormat::new(&format);
     let Some(mut at) = start.unwrap_or(1).checked_sub(1) else {
         return raise("offset must be 1 or greater");
     };
-    while let Some(Field { kind, mut size, padding }) = format.next(at)? {
+    while let Some(StructField { kind, mut size, padding }) = format.next(at)? {
         at = at.saturating_add(padding);
         let rest = data.get(at..).map_or_else(|| raise("data string too short"), Ok)?;
         if kind == b's' {

@@ -16,7 +16,7 @@ use super::super::lua::{Compiled, INTERRUPTED, Interpreter, Invocation, Stopwatc
 use super::super::reply::{Answer, Error, Reply, require};
 use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
-use super::{Record, Session, digest, encoded, needs_lua};
+use super::{ScriptCalls, ScriptRecord, digest, encoded, needs_lua};
 use crate::codec::Writer;
 
 /// The time after which a round starts no further batch, and a pipeline no further command.
@@ -40,7 +40,7 @@ const FORBIDDEN: &str = "auth client cluster command config discard eval eval_ro
     script ssubscribe subscribe sunsubscribe unsubscribe unwatch watch";
 
 /// The records of a batch's scripts, and what the scripts may still use.
-pub(in crate::kv::machine) struct Recorder {
+pub(in crate::kv::machine) struct ScriptRecorder {
     interpreter: Arc<Interpreter>,
     is_resp3: bool,
     /// One for each command that [needs Lua](needs_lua) and has run.
@@ -59,13 +59,13 @@ pub(in crate::kv::machine) struct Recorder {
 /// One script while it runs.
 struct Recording<'a, 'b> {
     db: &'a mut Db<'b>,
-    session: Session,
-    record: Record,
+    session: ScriptCalls,
+    record: ScriptRecord,
     /// The size by which the record may still grow.
     bytes_left: usize,
 }
 
-impl Recorder {
+impl ScriptRecorder {
     pub(in crate::kv::machine) fn new(
         interpreter: Arc<Interpreter>,
         batch: &Batch,
@@ -95,8 +95,9 @@ impl Recorder {
         if self.is_interrupted {
             return INTERRUPTED.into();
         }
-        let (session, bytes_left) = (Session::begin(db), self.bytes_max.saturating_sub(self.bytes));
-        let mut recording = Recording { db, session, record: Record::default(), bytes_left };
+        let (session, bytes_left) =
+            (ScriptCalls::begin(db), self.bytes_max.saturating_sub(self.bytes));
+        let mut recording = Recording { db, session, record: ScriptRecord::default(), bytes_left };
         let reply = recording.run(self, args);
         let Recording { db, session, mut record, .. } = recording;
         session.end(db);
@@ -134,14 +135,14 @@ impl Recorder {
 }
 
 impl Recording<'_, '_> {
-    fn run(&mut self, recorder: &Recorder, args: &mut Args<'_>) -> Answer<Bytes> {
+    fn run(&mut self, recorder: &ScriptRecorder, args: &mut Args<'_>) -> Answer<Bytes> {
         let (command, interpreter) = (args.name(), &recorder.interpreter);
         if command == "script" {
             let source = &args.all[2];
             let name = name_of(source);
             interpreter.compile(&name, || Some(source.clone()))?;
             if !cache::is_loaded(self.db, name.as_bytes()) {
-                self.cache(cache::Script { is_loaded: true, source: source.clone() })?;
+                self.cache(cache::CachedScript { is_loaded: true, source: source.clone() })?;
             }
             return Ok(encoded(&name.into(), false));
         }
@@ -182,12 +183,12 @@ impl Recording<'_, '_> {
         let script = interpreter.compile(&name, || Some(word.clone()))?;
         if !cache::has(self.db, name.as_bytes()) {
             // A script runs even if there is no space to cache it.
-            drop(self.cache(cache::Script { is_loaded: false, source: word.clone() }));
+            drop(self.cache(cache::CachedScript { is_loaded: false, source: word.clone() }));
         }
         Ok(script)
     }
 
-    fn cache(&mut self, script: cache::Script) -> Answer<()> {
+    fn cache(&mut self, script: cache::CachedScript) -> Answer<()> {
         self.atomically(|this| {
             this.spend(script.source.len())?;
             cache::insert(this.db, &script)
@@ -229,12 +230,12 @@ impl Recording<'_, '_> {
     }
 }
 
-impl Record {
+impl ScriptRecord {
     fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_value(&self.reply);
         out.put_u8(self.cached.is_some().into());
-        if let Some(cache::Script { is_loaded, source }) = &self.cached {
+        if let Some(cache::CachedScript { is_loaded, source }) = &self.cached {
             out.put_u8((*is_loaded).into());
             out.put_value(source);
         }

@@ -12,13 +12,13 @@
 use bytes::{BufMut, Bytes};
 
 use super::super::super::reply::{Answer, require};
-use super::scalars::{BAD, Input, decimal};
+use super::scalars::{BAD, RdbInput, decimal};
 
 const END: u8 = 0xff;
 /// The count of a sequence that may be longer.
 const MANY: u16 = u16::MAX;
 
-pub(super) fn intset(input: &mut Input<'_>) -> Answer<Vec<Bytes>> {
+pub(super) fn intset(input: &mut RdbInput<'_>) -> Answer<Vec<Bytes>> {
     let mut set = input.nested()?;
     let (width, count) = (u32::from_le_bytes(set.array()?), u32::from_le_bytes(set.array()?));
     require(matches!(width, 2 | 4 | 8), BAD)?;
@@ -27,9 +27,9 @@ pub(super) fn intset(input: &mut Input<'_>) -> Answer<Vec<Bytes>> {
     require(set.is_empty(), BAD).map(|()| members)
 }
 
-pub(super) fn listpack(input: &mut Input<'_>) -> Answer<Vec<Bytes>> {
+pub(super) fn listpack(input: &mut RdbInput<'_>) -> Answer<Vec<Bytes>> {
     sequence(input, 4, |input, first| {
-        let string = |input: &mut Input<'_>, header: u64, length: u64| -> Answer<_> {
+        let string = |input: &mut RdbInput<'_>, header: u64, length: u64| -> Answer<_> {
             Ok((input.take(length)?, header + length))
         };
         let (item, size) = match first {
@@ -59,7 +59,7 @@ pub(super) fn listpack(input: &mut Input<'_>) -> Answer<Vec<Bytes>> {
     })
 }
 
-pub(super) fn ziplist(input: &mut Input<'_>) -> Answer<Vec<Bytes>> {
+pub(super) fn ziplist(input: &mut RdbInput<'_>) -> Answer<Vec<Bytes>> {
     sequence(input, 8, |input, previous_size| {
         input.take(if previous_size == 0xfe { 4 } else { 0 })?;
         let length = match input.byte()? {
@@ -80,9 +80,9 @@ pub(super) fn ziplist(input: &mut Input<'_>) -> Answer<Vec<Bytes>> {
 
 /// Reads a sequence whose count follows `header` bytes. `item` is given an item's first byte.
 fn sequence(
-    input: &mut Input<'_>,
+    input: &mut RdbInput<'_>,
     header: u64,
-    item: fn(&mut Input<'_>, u8) -> Answer<Bytes>,
+    item: fn(&mut RdbInput<'_>, u8) -> Answer<Bytes>,
 ) -> Answer<Vec<Bytes>> {
     let (mut input, mut items) = (input.nested()?, Vec::new());
     input.take(header)?;

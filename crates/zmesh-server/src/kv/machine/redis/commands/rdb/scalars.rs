@@ -20,12 +20,12 @@ const ITEM: usize = 2 * STEP;
 pub(in super::super) type Spend<'a> = &'a dyn Fn(usize) -> bool;
 
 /// The bytes that remain to be decoded.
-pub(super) struct Input<'a> {
+pub(super) struct RdbInput<'a> {
     rest: Bytes,
     spend: Spend<'a>,
 }
 
-impl<'a> Input<'a> {
+impl<'a> RdbInput<'a> {
     pub(super) fn new(rest: Bytes, spend: Spend<'a>) -> Self {
         Self { rest, spend }
     }
@@ -127,7 +127,7 @@ fn decompressed(mut data: &[u8], length: usize) -> Option<Bytes> {
     (out.len() == length).then(|| out.into())
 }
 
-/// Writes what [`Input`] reads, without compression.
+/// Writes what [`RdbInput`] reads, without compression.
 pub(super) trait Output: BufMut + Sized {
     fn put_number(&mut self, number: u64) {
         let (mark, width) = match number {

@@ -15,11 +15,11 @@ use bytes::{BufMut, Bytes};
 
 use super::super::super::args::Args;
 use super::super::super::reply::{Answer, require};
-use super::super::groups::Pending;
+use super::super::groups::PendingEntry;
 use super::super::stream_id::Id;
-use super::super::stream_progress::Extent;
+use super::super::stream_progress::StreamExtent;
 use super::packed::{Listpack, listpack};
-use super::scalars::{BAD, Input, Output};
+use super::scalars::{BAD, Output, RdbInput};
 
 const DELETED: i64 = 1;
 const HAS_NODE_FIELDS: i64 = 2;
@@ -31,34 +31,34 @@ const UNKNOWN: u64 = u64::MAX;
 type Entry = (Id, Vec<Bytes>);
 
 #[derive(Debug, PartialEq)]
-pub(in super::super) struct Stream {
+pub(in super::super) struct RdbStream {
     pub(in super::super) entries: Vec<Entry>,
     pub(in super::super) last: Id,
     pub(in super::super) last_deleted: Id,
     pub(in super::super) added: u64,
-    pub(in super::super) groups: Vec<Group>,
+    pub(in super::super) groups: Vec<RdbGroup>,
 }
 
 #[derive(Debug, PartialEq)]
-pub(in super::super) struct Group {
+pub(in super::super) struct RdbGroup {
     pub(in super::super) name: Bytes,
     pub(in super::super) last: Id,
     /// The number of entries read, if it is known.
     pub(in super::super) read: Option<u64>,
-    pub(in super::super) consumers: Vec<Consumer>,
-    pub(in super::super) pending: Vec<Pending>,
+    pub(in super::super) consumers: Vec<RdbConsumer>,
+    pub(in super::super) pending: Vec<PendingEntry>,
 }
 
 #[derive(Debug, PartialEq)]
-pub(in super::super) struct Consumer {
+pub(in super::super) struct RdbConsumer {
     pub(in super::super) name: Bytes,
     pub(in super::super) seen: u64,
     pub(in super::super) active: Option<u64>,
 }
 
-impl Stream {
+impl RdbStream {
     /// Reads revision 1 to 5 of the format. Each adds to the one before.
-    pub(super) fn read(input: &mut Input<'_>, revision: u8) -> Answer<Self> {
+    pub(super) fn read(input: &mut RdbInput<'_>, revision: u8) -> Answer<Self> {
         let entries: Vec<Entry> = input.list(read_node)?.into_iter().flatten().collect();
         let (length, last) = (input.number()?, read_id(input)?);
         require(length == entries.len() as u64, BAD)?;
@@ -66,10 +66,10 @@ impl Stream {
             1 => (Id::MIN, Id::MIN, length),
             _ => (read_id(input)?, read_id(input)?, input.number()?),
         };
-        let mut groups = input.list(|input| Group::read(input, revision))?;
+        let mut groups = input.list(|input| RdbGroup::read(input, revision))?;
         if revision == 1 {
             let first = entries.first().map_or(Id::MIN, |(id, _)| *id);
-            let extent = Extent { first, last, last_deleted, length, added };
+            let extent = StreamExtent { first, last, last_deleted, length, added };
             groups.iter_mut().for_each(|group| group.read = extent.position(group.last));
         }
         if revision >= 4 {
@@ -95,19 +95,19 @@ impl Stream {
     }
 }
 
-impl Group {
-    fn read(input: &mut Input<'_>, revision: u8) -> Answer<Self> {
-        let time = |input: &mut Input<'_>| input.array().map(u64::from_le_bytes);
-        let raw_id = |input: &mut Input<'_>| input.take(16).map(|id| Id::decode(&id));
+impl RdbGroup {
+    fn read(input: &mut RdbInput<'_>, revision: u8) -> Answer<Self> {
+        let time = |input: &mut RdbInput<'_>| input.array().map(u64::from_le_bytes);
+        let raw_id = |input: &mut RdbInput<'_>| input.take(16).map(|id| Id::decode(&id));
         let (name, last) = (input.string()?, read_id(input)?);
         let read = (revision >= 2).then(|| input.number()).transpose()?;
         let read = read.filter(|read| i64::try_from(*read).is_ok());
         let unowned = input.list(|input| Ok((raw_id(input)?, (time(input)?, input.number()?))))?;
         let (mut unowned, mut pending) = (BTreeMap::from_iter(unowned), Vec::new());
-        let mut assign = |input: &mut Input<'_>, consumer: &Bytes| -> Answer<()> {
+        let mut assign = |input: &mut RdbInput<'_>, consumer: &Bytes| -> Answer<()> {
             for id in input.list(raw_id)? {
                 let (time, deliveries) = unowned.remove(&id).ok_or(BAD)?;
-                pending.push(Pending { id, time, deliveries, consumer: consumer.clone() });
+                pending.push(PendingEntry { id, time, deliveries, consumer: consumer.clone() });
             }
             Ok(())
         };
@@ -115,7 +115,7 @@ impl Group {
             let (name, seen) = (input.string()?, time(input)?);
             let active = Some(if revision >= 3 { time(input)? } else { seen });
             assign(input, &name)?;
-            Ok(Consumer { name, seen, active: active.filter(|time| *time != UNKNOWN) })
+            Ok(RdbConsumer { name, seen, active: active.filter(|time| *time != UNKNOWN) })
         })?;
         // Entries that `XNACK` released have no consumer, so they get one with an empty name.
         if revision >= 5 {
@@ -125,7 +125,7 @@ impl Group {
         if pending.iter().any(|it| is_unnamed(&it.consumer))
             && !consumers.iter().any(|it| is_unnamed(&it.name))
         {
-            consumers.push(Consumer { name: Bytes::new(), seen: 0, active: None });
+            consumers.push(RdbConsumer { name: Bytes::new(), seen: 0, active: None });
         }
         require(unowned.is_empty(), BAD).map(|()| Self { name, last, read, consumers, pending })
     }
@@ -151,7 +151,7 @@ impl Group {
     }
 }
 
-fn read_id(input: &mut Input<'_>) -> Answer<Id> {
+fn read_id(input: &mut RdbInput<'_>) -> Answer<Id> {
     Ok(Id { time: input.number()?, sequence: input.number()? })
 }
 
@@ -161,7 +161,7 @@ fn write_id(out: &mut Vec<u8>, id: Id) {
 }
 
 /// Skips the state of idempotent producers, which `XADD` does not support.
-fn skip_producers(input: &mut Input<'_>) -> Answer<()> {
+fn skip_producers(input: &mut RdbInput<'_>) -> Answer<()> {
     let _limits = (input.number()?, input.number()?);
     input.list(|input| {
         let _producer = input.string()?;
@@ -171,14 +171,14 @@ fn skip_producers(input: &mut Input<'_>) -> Answer<()> {
     Ok(())
 }
 
-fn read_node(input: &mut Input<'_>) -> Answer<Vec<Entry>> {
+fn read_node(input: &mut RdbInput<'_>) -> Answer<Vec<Entry>> {
     let (base, items) = (input.string()?, listpack(input)?);
     require(base.len() == 16, BAD)?;
     // `Args` skips the first item, which is the live count.
     read_entries(input, Id::decode(&base), &mut Args::new(&items)).map_err(|_| BAD)
 }
 
-fn read_entries(input: &Input<'_>, base: Id, items: &mut Args<'_>) -> Answer<Vec<Entry>> {
+fn read_entries(input: &RdbInput<'_>, base: Id, items: &mut Args<'_>) -> Answer<Vec<Entry>> {
     let (_deleted, count) = (items.word()?, items.count()?);
     let (names, _zero, mut entries) = (items.words(count)?, items.word()?, Vec::new());
     while !items.is_empty() {

@@ -19,9 +19,9 @@ fn payloads() -> impl Iterator<Item = (&'static str, &'static str, Vec<u8>)> {
     })
 }
 
-fn decode(payload: impl Into<Bytes>) -> Answer<Value> {
+fn decode(payload: impl Into<Bytes>) -> Answer<RdbValue> {
     let spent = Cell::new(0_usize);
-    Value::decode(&payload.into(), &|work| {
+    RdbValue::decode(&payload.into(), &|work| {
         spent.set(spent.get().saturating_add(work));
         spent.get() <= BUDGET
     })
@@ -39,19 +39,21 @@ fn every_encoding_yields_its_content() {
     let elements = [&integers[..], std::slice::from_ref(&long)].concat();
     for (name, origin, payload) in payloads() {
         match (name, decode(payload)) {
-            ("string", Ok(Value::String(value))) => assert_eq!(value, long),
-            ("list", Ok(Value::List(all))) => assert_eq!(all, elements, "{origin}"),
-            ("set", Ok(Value::Set(all))) => assert_eq!(sorted(all), sorted(elements.clone())),
-            ("integers", Ok(Value::Set(all))) => assert_eq!(sorted(all), sorted(integers.clone())),
-            ("hash", Ok(Value::Hash(mut all))) => {
+            ("string", Ok(RdbValue::String(value))) => assert_eq!(value, long),
+            ("list", Ok(RdbValue::List(all))) => assert_eq!(all, elements, "{origin}"),
+            ("set", Ok(RdbValue::Set(all))) => assert_eq!(sorted(all), sorted(elements.clone())),
+            ("integers", Ok(RdbValue::Set(all))) => {
+                assert_eq!(sorted(all), sorted(integers.clone()))
+            }
+            ("hash", Ok(RdbValue::Hash(mut all))) => {
                 all.sort();
                 assert_eq!(all, [("a".into(), "1".into()), ("b".into(), "x".into())], "{origin}");
             }
-            ("sorted", Ok(Value::SortedSet(mut all))) => {
+            ("sorted", Ok(RdbValue::SortedSet(mut all))) => {
                 all.sort_by_key(|(member, _)| member.clone());
                 assert_eq!(all, [("a".into(), 1.0), ("b".into(), 2.5)], "{origin}");
             }
-            ("stream" | "released", Ok(Value::Stream(stream))) => {
+            ("stream" | "released", Ok(RdbValue::Stream(stream))) => {
                 let (first, group) = (Id { time: 5, sequence: 1 }, &stream.groups[0]);
                 assert_eq!(stream.entries[0], (first, vec!["f".into(), "a".into()]), "{origin}");
                 assert_eq!(stream.entries[1].1, ["g", "c"], "{origin}");
