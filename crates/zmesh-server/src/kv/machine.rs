@@ -57,7 +57,7 @@ mod merge;
 mod meter;
 mod mirrors;
 mod moment;
-#[doc(hidden)]
+#[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
 pub mod notifications;
 mod outbox;
 mod pages;
@@ -65,7 +65,7 @@ mod pins;
 mod policy;
 mod purge;
 mod queries;
-#[doc(hidden)]
+#[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
 pub mod redis;
 mod restricted;
 mod scan_order;
@@ -79,7 +79,6 @@ mod version;
 mod view;
 
 pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
-#[doc(hidden)]
 pub use scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::Gauge;
