@@ -35,6 +35,7 @@ const LAYERS: &[&[&str]] = &[
     &["tcp"],
     &["values"],
     &["testing", "config", "env", "http", "report"],
+    &["serve"],
     &["former_names"],
     &["cli", "main"],
 ];

@@ -12,6 +12,7 @@ pub mod mirror;
 pub mod mutant;
 mod relay;
 mod restriction;
+pub mod serve;
 #[cfg(feature = "testing")]
 pub mod testing;
 
