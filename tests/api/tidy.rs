@@ -14,7 +14,7 @@ use imports::Imports;
 /// Top-level modules, lowest layer first. A module may import from its own layer and lower ones.
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
-    &["feature", "memory", "origin", "tier", "timestamp", "watch"],
+    &["feature", "memory", "origin", "polling", "tier", "timestamp", "watch"],
     &["keys", "layout"],
     &["expand"],
     &["transport"],
@@ -38,6 +38,19 @@ const LAYERS: &[&[&str]] = &[
     &["serve"],
     &["former_names"],
     &["cli", "main"],
+];
+
+/// The same for `zmesh-replica`, whose modules share names with those of other crates.
+const REPLICA_LAYERS: &[&[&str]] = &[
+    &["applied_log", "inspection", "options", "preparation"],
+    &["machine"],
+    &["hashes", "sessions"],
+    &["disk", "status"],
+    &["setup"],
+    &["core"],
+    &["turn"],
+    &["driver"],
+    &["__private"],
 ];
 
 /// Signs of I/O, which a pure module must not contain.
@@ -123,7 +136,9 @@ fn imports() -> impl Iterator<Item = Imports> {
 /// receivers, with a generator that a simulation cannot seed.
 #[test]
 fn simulated_code_uses_no_randomness_of_tokio() {
-    for (file, text) in ["crates/zmesh-node/src", "crates/zmesh-server/src"].map(sources).concat() {
+    for (file, text) in
+        ["node", "replica", "server"].map(|it| sources(&format!("crates/zmesh-{it}/src"))).concat()
+    {
         let code = code(&text);
         let is_biased = |branches: &str| branches.trim_start().starts_with("biased;");
         assert!(code.split("select! {").skip(1).all(is_biased), "{file}: add `biased;`");
@@ -141,13 +156,16 @@ fn every_file_says_what_it_is_for() {
 
 #[test]
 fn layers_import_downwards_only() {
-    let layer = |name: &String| {
-        let layer = LAYERS.iter().position(|modules| modules.contains(&name.as_str()));
-        layer.unwrap_or_else(|| panic!("{name} belongs to no layer"))
-    };
-    for ((from, to), example) in imports().flat_map(|imports| imports.between_siblings()) {
-        if let ([from], [to]) = (&from[..], &to[..]) {
-            assert!(layer(to) <= layer(from), "{to} is above {from}, but {example}");
+    for (folder, imports) in source_folders().zip(imports()) {
+        let layers = if folder.contains("zmesh-replica") { REPLICA_LAYERS } else { LAYERS };
+        let layer = |name: &String| {
+            let layer = layers.iter().position(|modules| modules.contains(&name.as_str()));
+            layer.unwrap_or_else(|| panic!("{name} belongs to no layer"))
+        };
+        for ((from, to), example) in imports.between_siblings() {
+            if let ([from], [to]) = (&from[..], &to[..]) {
+                assert!(layer(to) <= layer(from), "{to} is above {from}, but {example}");
+            }
         }
     }
 }

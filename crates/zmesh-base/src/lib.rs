@@ -10,6 +10,7 @@ pub mod memory;
 mod mutant;
 pub mod origin;
 pub mod platform;
+pub mod polling;
 pub mod text;
 #[doc(hidden)]
 pub mod tier;

@@ -1,12 +1,10 @@
-//! The zmesh node: messaging, publish/subscribe, replicas, and clients of the store and the log.
+//! The zmesh node: messaging, publish/subscribe, and clients of the store and the log.
 //!
 //! These share a crate because their public types refer to each other: `Node::subscribe` can replay
-//! a topic, and `Kv::local` takes a `Replica`. The state machines are in `zmesh-server`.
+//! a topic, and `Log::local` takes a `Replica`, the handle that runs `zmesh-replica` on a node. The
+//! state machines are in `zmesh-server`.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
-
-// A wire format is defined in one place, even in a build that has only one of its ends.
-#![cfg_attr(not(feature = "replica"), allow(dead_code, unreachable_pub))]
 
 pub mod access;
 #[doc(hidden)]
@@ -30,5 +28,5 @@ pub mod status;
 use zmesh_base::{error, feature, id, member, memory, time};
 use zmesh_protocol::{codec, link, protocol};
 #[cfg(feature = "replica")]
-use zmesh_storage::{consensus, cow, wal};
+use zmesh_storage::{consensus, wal};
 use zmesh_transport::{keys, transport};

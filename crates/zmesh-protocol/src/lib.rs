@@ -12,6 +12,7 @@ pub mod codec;
 pub mod join;
 pub mod link;
 pub mod protocol;
+pub mod replica;
 
 use zmesh_base::{id, time};
 use zmesh_transport::{keys, transport};

@@ -2,8 +2,8 @@
 //!
 //! One turn consumes all pending inputs, proposes all commands in one message, and starts one read
 //! round, in which a quorum confirms the leader for all waiting reads. It outputs the frames to
-//! send, the writes to persist and the completed operations. The [parent module](super) describes
-//! the order in which a driver handles these.
+//! send, the writes to persist and the completed operations. The module [`turn`](crate::turn)
+//! has the order in which a driver handles these.
 //!
 //! Pure: time enters as `now`, effects leave through the `take` functions. Invariants: every
 //! accepted ticket is answered exactly once; a quorum write succeeds only when its entry is
@@ -26,8 +26,8 @@ use super::status::{Repair, Scrub, Status, Waiting};
 use crate::consensus::membership::{Bootstrap, Change};
 use crate::consensus::{self, Consensus, Log, Persist, ProposeError, Refusal, Role, StartError};
 use crate::id::NodeId;
-use crate::replica::setup::Setup;
-use crate::replica::submission::CommandId;
+use crate::setup::Setup;
+use crate::submission::CommandId;
 use crate::time::Time;
 use crate::wal;
 use acks::Acknowledgements;

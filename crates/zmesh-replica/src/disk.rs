@@ -9,6 +9,7 @@ pub(super) mod join_mark;
 pub(super) mod members;
 pub(super) mod promise;
 pub(super) mod recover;
+pub(super) mod rejoin;
 pub(super) mod repair;
 pub(super) mod scrub;
 pub(super) mod snapshot;
@@ -18,4 +19,4 @@ pub(super) mod verify;
 mod worker;
 pub(super) mod writer;
 
-pub use self::error::StoreError;
+pub use self::error::{StoreError, stop_cause};

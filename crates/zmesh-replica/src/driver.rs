@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,34 +9,34 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
-use super::bootstrap;
 use super::core::{Core, Event};
-use super::disk::promise;
 use super::disk::scrub::{RateLimiter, Scrubber, Step};
 use super::disk::snapshot::JobDone;
 use super::disk::store::Store;
 use super::disk::writer::{Syncing, Waiting, Written, spawn_background};
+use super::disk::{promise, stop_cause};
 use super::machine::Machine;
-use super::operation;
 use super::options::{Options, SyncMode};
 use super::preparation::Attempt;
-use super::shared::{Input, Leadership, Shared};
-use super::status::Status;
-use super::throttle::throttled;
-use super::ticket::Ticket;
+use super::status::{InSync, Status};
 use super::turn::{Next, Task, Work};
-use super::{announce, labels};
 use crate::consensus::membership::Member;
-use crate::consensus::{Persist, Role, StartError};
+use crate::consensus::{Persist, StartError};
+use crate::error::{StopCause, Stopped, stopped_by};
 use crate::id::NodeId;
-use crate::node::Node;
-use crate::replica::error::{StopCause, Stopped};
-use crate::replica::setup::Setup;
-use crate::replica::status::InSync;
+use crate::setup::Setup;
 use crate::time::{Time, earliest};
+use handle::{DriverHandle, Input, Leadership};
+use mesh::{Mesh, Resources};
+use throttle::throttled;
+use ticket::Ticket;
 use writes::serve_status_during;
 
+pub(super) mod handle;
 mod inputs;
+pub(super) mod mesh;
+mod throttle;
+pub(super) mod ticket;
 mod writes;
 
 /// The overhead of a consensus message beyond its command, in bytes, with a margin.
@@ -50,20 +49,21 @@ const LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs a replica until its handle or its node is gone, or its disk fails.
-pub(super) async fn run<M: Machine>(
-    node: Node,
+///
+/// # Errors
+///
+/// [`Stopped`]: why the replica ended without being asked to.
+pub async fn run<M: Machine>(
+    mesh: impl Mesh,
     name: &'static str,
     mut options: Options,
     store: Store,
     mut machine: M,
-    shared: &Arc<Shared>,
+    shared: &DriverHandle,
 ) -> Result<(), Stopped> {
-    store.restore(&mut machine).map_err(|error| {
-        // An I/O error does not imply corruption, so classify the cause.
-        let error = bootstrap::BootstrapError::Store(error);
-        Stopped::new(error.cause(), &error)
-    })?;
-    fit(&mut options, &node);
+    store.restore(&mut machine).map_err(|error| stopped_by(stop_cause(&error), &error))?;
+    let resources = mesh.resources();
+    fit(&mut options, &resources);
     let scrub_limiter = RateLimiter::new(&options, shared.clock.now());
     let blocks = store.files().blocks();
     let waiting = Waiting::new(shared.clock, blocks, options.write_aside_from);
@@ -75,7 +75,7 @@ pub(super) async fn run<M: Machine>(
         .ok();
     let setup = Setup {
         raft_id: store.identity().raft_id,
-        incarnation: node.incarnation(),
+        incarnation: resources.incarnation,
         bootstrap: store.bootstrap().clone(),
         snapshot: store.snapshot().cloned(),
         older_snapshots: store.older_snapshots().to_vec(),
@@ -84,29 +84,28 @@ pub(super) async fn run<M: Machine>(
         machine,
         options,
         // The incarnation is random, so the election timeouts are too.
-        rng: fastrand::Rng::with_seed(node.incarnation().0),
+        rng: fastrand::Rng::with_seed(resources.incarnation.0),
         // Align the ticks of all replicas on a node, so that their messages to the same peer can be
         // batched.
         now: step_before(shared.clock.now(), tick_interval),
     };
-    let mut core = Core::new(setup).map_err(|error| Stopped::new(cause(&error), &error))?;
+    let mut core = Core::new(setup).map_err(|error| stopped_by(cause(&error), &error))?;
     core.set_synced(store.mode() == SyncMode::Always);
     core.recall_promise(former);
     core.enable_thrifty();
-    core.charge_responses_to(node.memory().responses().clone());
+    core.charge_responses_to(resources.responses);
     let cached_status = (core.status(), Time::ZERO);
     // A replica has only one driver, so these cells are still empty.
     let _ = shared.bootstrap.set(store.bootstrap().encode());
     let _ = shared.raft_id.set(core.raft_id());
     let _ = shared.timings.syncs.set(store.syncs());
-    shared.run(node.memory().replication_bytes_max());
+    shared.run(resources.replication_bytes_max);
     let mut driver = Driver {
-        node,
+        mesh,
         name,
-        subject: operation::frames_subject(name),
         core,
         store,
-        shared: Arc::clone(shared),
+        shared,
         inputs: Vec::new(),
         unwritten: None,
         waiting,
@@ -138,18 +137,18 @@ async fn joined<D>(work: &mut Option<tokio::task::JoinHandle<D>>) -> Result<D, S
     let Some(handle) = work else { return std::future::pending().await };
     let done = handle.await;
     *work = None;
-    done.map_err(|error| Stopped::new(StopCause::Failed, &error))
+    done.map_err(|error| stopped_by(StopCause::Failed, &error))
 }
 
 /// Caps commands and messages at the node's payload size. An entry too large for any message would
 /// never be committed, nor would any later entry. Also caps the entries that wait for a quorum or
 /// for the disk at their part of the node's memory.
-fn fit(options: &mut Options, node: &Node) {
-    let proposal_bytes_max = node.memory().replication_bytes_max();
+fn fit(options: &mut Options, resources: &Resources) {
+    let proposal_bytes_max = resources.replication_bytes_max;
     options.proposal_bytes_max = options.proposal_bytes_max.min(proposal_bytes_max);
     let unwritten = &mut options.consensus.uncommitted_bytes_max;
     *unwritten = (*unwritten).min((proposal_bytes_max as u64).saturating_mul(2));
-    let bytes = node.system_bytes_max().saturating_sub(FRAME_BYTES).max(1);
+    let bytes = resources.frame_bytes_max.saturating_sub(FRAME_BYTES).max(1);
     options.command_bytes_max = options.command_bytes_max.min(bytes);
     let message_bytes_max = &mut options.consensus.message_bytes_max;
     *message_bytes_max = (*message_bytes_max).min(u64::try_from(bytes).unwrap_or(u64::MAX));
@@ -181,13 +180,12 @@ enum Pass {
     Reading(tokio::task::JoinHandle<(Box<Scrubber>, Step)>),
 }
 
-struct Driver<M> {
-    node: Node,
+struct Driver<'a, M, N> {
+    mesh: N,
     name: &'static str,
-    subject: String,
     core: Core<M, Ticket>,
     store: Store,
-    shared: Arc<Shared>,
+    shared: &'a DriverHandle,
     inputs: Vec<Input>,
     /// Writes that failed because the disk was full.
     unwritten: Option<Persist>,
@@ -222,14 +220,14 @@ struct Driver<M> {
     levels_due: Time,
 }
 
-impl<M> Drop for Driver<M> {
+impl<M, N> Drop for Driver<'_, M, N> {
     /// Withdraws the published term, because another process may now open the directory and vote.
     fn drop(&mut self) {
         self.shared.term.store(0, Ordering::SeqCst);
     }
 }
 
-impl<M: Machine> Driver<M> {
+impl<M: Machine, N: Mesh> Driver<'_, M, N> {
     async fn run(&mut self) -> Result<(), Stopped> {
         self.turn().await;
         while !self.shared.is_closed() {
@@ -254,7 +252,7 @@ impl<M: Machine> Driver<M> {
                 read = scrub => {
                     self.pass = Pass::Idle;
                     let (scrubber, step) =
-                        read.map_err(|error| Stopped::new(StopCause::Failed, &error))?;
+                        read.map_err(|error| stopped_by(StopCause::Failed, &error))?;
                     self.scrubbed(scrubber, &step);
                 }
                 done = job => {
@@ -266,7 +264,7 @@ impl<M: Machine> Driver<M> {
                 () = self.shared.wake.notified() => {}
                 () = &mut self.timer, if is_armed => {}
             }
-            if self.written.is_none() && self.node.is_stopped() {
+            if self.written.is_none() && self.mesh.is_stopped() {
                 break;
             }
             self.scrub();
@@ -286,7 +284,7 @@ impl<M: Machine> Driver<M> {
             }
         }
         let commit = self.core.durable_commit();
-        self.store.close(commit).map_err(|error| Stopped::new(StopCause::Failed, &error))
+        self.store.close(commit).map_err(|error| stopped_by(StopCause::Failed, &error))
     }
 
     /// Makes the timer fire no later than the next turn is due; returns whether one is.
@@ -311,7 +309,7 @@ impl<M: Machine> Driver<M> {
         if let Err(error) = recorded {
             tracing::error!(%error, ?cause, "failed to record the failure in the data directory");
         }
-        Stopped::new(cause, &failure)
+        stopped_by(cause, &failure)
     }
 
     async fn turn(&mut self) {
@@ -323,7 +321,7 @@ impl<M: Machine> Driver<M> {
         if self.cached_status.1 <= now {
             self.cached_status = (self.status(), now + STATUS_INTERVAL);
             *self.shared.clock_skew.lock() = self.core.clock_skew();
-            self.core.prefer_as_leader(&labels::preferred_leaders(&self.node));
+            self.core.prefer_as_leader(&self.mesh.preferred_leaders());
         }
         let mut work = Work::new(self.syncing.is_some());
         // A long sync leaves a backlog of entries to apply. On a follower no caller waits for them,
@@ -346,7 +344,7 @@ impl<M: Machine> Driver<M> {
                 Next::OnDisk(task) => {
                     let writer = self.store.writer();
                     let done = self.waiting.until_done(move || task.run(&writer));
-                    let done = serve_status_during(&self.cached_status.0, &self.shared, done).await;
+                    let done = serve_status_during(&self.cached_status.0, self.shared, done).await;
                     work.done(&mut self.core, &self.store, &mut self.unwritten, done);
                 }
             }
@@ -355,7 +353,7 @@ impl<M: Machine> Driver<M> {
             let writer = self.store.writer();
             let synced = self.waiting.until_done(move || writer.sync());
             if let Err(error) =
-                serve_status_during(&self.cached_status.0, &self.shared, synced).await
+                serve_status_during(&self.cached_status.0, self.shared, synced).await
             {
                 self.core.fail(error.to_string());
             }
@@ -378,7 +376,7 @@ impl<M: Machine> Driver<M> {
     /// that is behind, which ends no key early.
     fn read_wall_clock(&mut self) {
         if self.core.machine().takes_stamps() {
-            let wall = self.node.wall().unix_ms();
+            let wall = self.mesh.wall_ms();
             self.core.set_wall(self.shared.clock.now(), wall);
         }
     }
@@ -418,9 +416,8 @@ impl<M: Machine> Driver<M> {
     }
 
     fn send(&mut self, to: u64, frame: Bytes) {
-        let sent =
-            self.names.get(&to).map(|name| self.node.system_tick(name, &self.subject, frame));
-        if matches!(sent, Some(Ok(()))) {
+        let sent = self.names.get(&to).map(|name| self.mesh.send(name, frame));
+        if sent == Some(true) {
             return;
         }
         // The recipient may have joined after the names were loaded. Reload them for the next
@@ -440,14 +437,14 @@ impl<M: Machine> Driver<M> {
         } else if self.levels_due <= now {
             self.levels_due = now + LEVELS_INTERVAL;
             let cluster = self.core.consensus().cluster().to_string();
-            self.core.announced(&labels::announced_levels(&self.node, self.name, &cluster));
+            self.core.announced(&self.mesh.announced_levels(&cluster));
         }
     }
 
     fn announce_level(&mut self) {
         self.agreed = self.core.level();
         self.shared.agreed.store(self.agreed, Ordering::Relaxed);
-        announce::announce_agreed(&self.node, self.name, self.agreed);
+        self.mesh.announce_agreed(self.agreed);
     }
 
     /// Announces the applied index. Clients send it as the start index of their named commands,
@@ -455,7 +452,7 @@ impl<M: Machine> Driver<M> {
     fn announce_applied(&self) {
         let applied = self.core.applied();
         self.shared.applied.store(applied, Ordering::Relaxed);
-        announce::announce_applied(&self.node, self.name, Some(applied));
+        self.mesh.announce_applied(applied);
     }
 
     /// Starts preparing the commands of a new round, if there is one.
@@ -551,7 +548,7 @@ impl<M: Machine> Driver<M> {
     fn read_members(&mut self) {
         let members: Vec<Member> = self.core.consensus().membership().members().collect();
         if members.iter().any(|member| member.raft_id == self.core.raft_id()) {
-            announce::announce_member(&self.node, self.name);
+            self.mesh.announce_member();
         }
         let names = members.into_iter().map(|m| (m.raft_id, m.node)).collect();
         // Keep the names of admitted non-members until their addition or removal has been applied.
@@ -582,19 +579,7 @@ impl<M: Machine> Driver<M> {
     fn announce(&self, event: Event) {
         let group = self.name;
         tracing::info!(group, role = ?event.role, term = event.term, leader = ?event.leader, "leadership");
-        let role = match event.role {
-            Role::Leader => Some("leader".to_owned()),
-            Role::Candidate | Role::Follower => None,
-        };
-        self.node.set_system_label(&labels::role_label(self.name), role);
-        let role = Some(event.role);
-        let leadership = Leadership { role, term: event.term, leader: event.leader };
-        let former = self.shared.leadership().leader;
-        let former =
-            former.filter(|it| it != self.node.id() && leadership.leader.as_ref() != Some(it));
-        self.shared.set_leadership(leadership);
-        if let (Some(former), Some(locator)) = (former, self.shared.locator.get()) {
-            locator.leave(&self.node, &former);
-        }
+        let Event { role, term, leader } = event;
+        self.mesh.announce_leadership(Leadership { role: Some(role), term, leader });
     }
 }

@@ -4,12 +4,10 @@
 //! check cannot decide without the state, it attaches to the operation, which is then the same on
 //! every replica.
 
-// Shell: the rate quotas read the clock.
+use std::fmt::Debug;
 
 use bytes::Bytes;
 use zmesh_protocol::access::{Denied, Rights, TokenHash, Verb};
-
-use crate::guard::Guard;
 
 /// The result of a check: `None` to run the operation as it is, or what to run instead.
 #[doc(hidden)]
@@ -37,16 +35,39 @@ pub trait Inspector: Sync {
     }
 }
 
+/// Where an [`Inspection`] counts operations and denials.
+pub trait Enforcer: Debug + Sync {
+    /// Counts one operation against the rate quotas.
+    ///
+    /// # Errors
+    ///
+    /// [`Denied`]: a quota is used up. The denial is recorded.
+    fn charge(&self, rights: &Rights, uses: &[(Verb, Bytes)]) -> Result<(), Denied>;
+
+    /// Records a denial.
+    fn denied(&self, denied: &Denied);
+}
+
 /// The check of one request.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Inspection<'a> {
     rights: &'a Rights,
-    guard: &'a Guard,
+    enforcer: &'a dyn Enforcer,
     /// Whether operations count against rate quotas here, and there are such quotas.
     is_metered: bool,
     /// The rights that the current operation has used, if it is metered.
     uses: Vec<(Verb, Bytes)>,
+}
+
+/// Starts a check. If it `charges`, operations count against the rate quotas.
+pub fn inspection<'a>(
+    rights: &'a Rights,
+    enforcer: &'a dyn Enforcer,
+    charges: bool,
+) -> Inspection<'a> {
+    let is_metered = charges && rights.has_rate_quota();
+    Inspection { rights, enforcer, is_metered, uses: Vec::new() }
 }
 
 /// Shows a denied range as in a rule, if it consists of one key or of the keys with a prefix.
@@ -65,10 +86,6 @@ fn as_pattern(denied: Denied, start: &[u8], end: &[u8]) -> Denied {
 
 #[expect(clippy::missing_errors_doc, reason = "each check fails with its denial")]
 impl<'a> Inspection<'a> {
-    pub(super) fn new(rights: &'a Rights, guard: &'a Guard, charges: bool) -> Self {
-        Self { rights, guard, is_metered: charges && rights.has_rate_quota(), uses: Vec::new() }
-    }
-
     /// Requires a right to one key, topic or subject.
     pub fn require(&mut self, verb: Verb, name: &[u8]) -> Result<(), Denied> {
         self.rights.check(verb, name).map(|()| self.note(verb, name))
@@ -98,7 +115,7 @@ impl<'a> Inspection<'a> {
     /// at the end of a request.
     pub fn charge(&mut self) -> Result<(), Denied> {
         let uses = std::mem::take(&mut self.uses);
-        if uses.is_empty() { Ok(()) } else { self.guard.charge(self.rights, &uses) }
+        if uses.is_empty() { Ok(()) } else { self.enforcer.charge(self.rights, &uses) }
     }
 
     /// Forgets an operation that is not run.
@@ -108,7 +125,7 @@ impl<'a> Inspection<'a> {
 
     /// Records a denial that does not fail the request.
     pub fn report(&self, denied: &Denied) {
-        self.guard.denied(denied);
+        self.enforcer.denied(denied);
     }
 
     /// The rights of the caller.

@@ -14,7 +14,7 @@ use super::inspection::Inspector;
 use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
-use crate::feature::{LEVEL_MAX, LEVEL_MIN};
+use crate::feature::{Feature, LEVEL_MAX, LEVEL_MIN};
 
 /// A state that only changes by committed commands.
 ///
@@ -212,9 +212,9 @@ pub struct Alarm {
 /// | level | |
 /// |---|---|
 /// | 1 | the first release |
-/// | 2 | [raising assigned numbers](crate::replica::submission::Submission::Above); commands bound to one incarnation of a topic |
-/// | 3 | [named](crate::replica::CommandId) commands; mirrors; records with [headers](crate::log::WithHeaders) |
-/// | 4 | the store's replicated clock; [expiry](crate::kv::Set::ttl), typed keys and [eviction](crate::kv::Eviction); promotion of mirrors |
+/// | 2 | [raising assigned numbers](crate::submission::Submission::Above); commands bound to one incarnation of a topic |
+/// | 3 | [named](CommandId) commands; mirrors; records with headers |
+/// | 4 | the store's replicated clock; expiry, typed keys and eviction; promotion of mirrors |
 pub const FEATURE_LEVEL: u32 = LEVEL_MAX;
 
 thread_local! {
@@ -229,7 +229,7 @@ pub fn understand_only(level: u32) {
 }
 
 /// The newest feature level that replicas on this thread support.
-pub(super) fn own_level() -> u32 {
+pub fn own_level() -> u32 {
     OWN_LEVEL.get()
 }
 
@@ -278,9 +278,14 @@ impl Effects {
         self.level.min(own_level())
     }
 
+    /// Whether the cluster has agreed on the level of a feature.
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        feature.is_enabled_at(self.level())
+    }
+
     /// The number that the command at `index` assigns to what it creates, such as a revision. It is
     /// higher than the numbers of all earlier commands, even if the state was taken over from
-    /// another cluster. See [`Submission::Above`](crate::replica::submission::Submission::Above).
+    /// another cluster. See [`Submission::Above`](crate::submission::Submission::Above).
     pub fn number(&self, index: u64) -> u64 {
         index.saturating_add(self.lift)
     }

@@ -24,7 +24,7 @@ pub struct Options {
     /// Maximum number of reads waiting for a quorum [default: 65,536].
     pub reads_max: usize,
     /// A voter is in sync if it was fully caught up at some point within this period
-    /// [default: 10 s]; see [`Acks::All`](super::Acks::All). With larger values, `all` writes wait
+    /// [default: 10 s]; see [`Acks::All`](crate::ack::Acks::All). With larger values, `all` writes wait
     /// longer for a slow or dead replica; with smaller values, a short pause drops a replica from
     /// the in-sync set.
     pub in_sync_lag_max: Duration,
@@ -113,7 +113,7 @@ pub struct ReplicaSettings {
     pub members: Vec<NodeId>,
     /// Whether a replica with an empty directory joins an existing cluster. It waits until a
     /// connected node runs a replica, and participates once it has been
-    /// [added](super::Replica::add_learner). `members` is then ignored.
+    /// added with `Replica::add_learner`. `members` is then ignored.
     pub join: bool,
     /// When writes are synced [default: [`SyncMode::Always`]]. In other modes, every response
     /// reports that copies may be in memory only, and after a host crash a replica does not vote

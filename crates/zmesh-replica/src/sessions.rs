@@ -26,17 +26,16 @@ use super::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use super::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
 use super::owner;
 use super::preparation::{Attempt, Preparer, Stage};
-use super::stamp::{self, Logged, Stamp};
-use crate::replica::submission::CommandId;
+use super::stamp::{Logged, Stamp};
+use super::submission::{
+    self, CommandId, IDLE_MAX, IDLE_MIN, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission,
+};
+use crate::feature::Feature;
 
 mod names;
 mod snapshot;
 
 use names::{Named, Names};
-
-use super::submission::{
-    IDLE_MAX, IDLE_MIN, Inquiry, NAMES_LEVEL, NUMBER_MAX, Outcome, SessionError, Submission,
-};
 
 /// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
 const LEAP: u64 = 1 << 40;
@@ -68,8 +67,7 @@ impl Default for SessionLimits {
     }
 }
 
-/// A state machine wrapper that makes commands safe to retry. See the [`session`](super::session)
-/// module.
+/// A state machine wrapper that makes commands safe to retry. See the `session` module.
 ///
 /// Its commands are [`Submission`]s and its responses are [`Outcome`]s; queries go directly to the
 /// inner state machine. The inner state machine [skips](Machine::skip) commands that the session
@@ -155,7 +153,7 @@ impl<M: Machine> Sessions<M> {
     }
 
     fn look_up(&self, id: CommandId, owner: u64) -> Inquiry {
-        if id.is_name() {
+        if submission::is_name(id) {
             return match self.names.find(id, owner) {
                 Some(named) if named.owner != owner => Inquiry::Forgotten,
                 Some(Named { index, response, .. }) => {
@@ -187,7 +185,7 @@ impl<M: Machine> Sessions<M> {
     ) -> Outcome {
         match submission {
             // Respond exactly like builds that do not support this submission.
-            Submission::Above { .. } if effects.level() < 2 => {
+            Submission::Above { .. } if !effects.has(Feature::RaisedNumbers) => {
                 Outcome::Refused(SessionError::Malformed)
             }
             Submission::Above { number } => {
@@ -209,11 +207,10 @@ impl<M: Machine> Sessions<M> {
                 Outcome::Done { index, response: Bytes::new() }
             }
             Submission::Numbered { id, lowest, command } => {
-                let result = if id.is_name() && effects.level() >= NAMES_LEVEL {
+                let result = if submission::is_name(id) && effects.has(Feature::NamedCommands) {
                     self.named(index, (owner, id, lowest), &command, effects)
                 } else {
-                    // Below `NAMES_LEVEL`, a name is treated as an unknown session, as in earlier
-                    // builds.
+                    // Without the feature, a name is an unknown session, as in earlier builds.
                     self.numbered(index, (owner, id, lowest), &command, effects)
                 };
                 if result.as_ref().map(|(applied, _)| *applied) != Ok(index) {
@@ -253,7 +250,7 @@ impl<M: Machine> Sessions<M> {
         }
         // A retry may be prepared with a different result, or not at all.
         let is_prepared =
-            effects.level() >= stamp::LEVEL && self.inner.stage(command) != Stage::Plain;
+            effects.has(Feature::Scripts) && self.inner.stage(command) != Stage::Plain;
         let body = Fingerprint::of(if is_prepared { &[] } else { command });
         if let Some(kept) = session.kept.get(&id.serial) {
             let same = kept.body == body;
@@ -267,7 +264,7 @@ impl<M: Machine> Sessions<M> {
         let is_full =
             session.kept.len() >= limits.results || session.kept_bytes >= limits.result_bytes;
         // The client can acknowledge nothing until its oldest command completes.
-        let is_oldest = effects.level() >= stamp::LEVEL && id.serial == session.lowest;
+        let is_oldest = effects.has(Feature::OldestCommandAdmission) && id.serial == session.lowest;
         if is_full && !is_oldest {
             return Err(SessionError::Full);
         }
@@ -368,7 +365,7 @@ impl<M: Machine> Sessions<M> {
 impl<M: Machine> Machine for Sessions<M> {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         if let Some((stamp, submission)) = Stamp::detach(command) {
-            if effects.level() < stamp::LEVEL {
+            if !effects.has(Feature::LogTime) {
                 // Respond exactly like builds that do not support stamps.
                 self.skip(index, command);
                 return Outcome::Refused(SessionError::Malformed).encode();
@@ -381,8 +378,8 @@ impl<M: Machine> Machine for Sessions<M> {
         }
         let (owner, _) = owner::detach(command);
         let outcome = match Submission::decode(command) {
-            // Builds without stamps do not know owners either.
-            Ok(_) if owner.is_some() && effects.level() < stamp::LEVEL => {
+            // Respond exactly like builds that do not support owners.
+            Ok(_) if owner.is_some() && !effects.has(Feature::Permissions) => {
                 self.skip(index, command);
                 Outcome::Refused(SessionError::Malformed)
             }
@@ -393,7 +390,7 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn skip(&mut self, index: u64, command: &Bytes) {
-        if let Some(command) = Submission::command_of(command) {
+        if let Some(command) = submission::command_of(command) {
             self.inner.skip(index, &command);
         }
     }
@@ -407,7 +404,7 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
-        self.inner.prefetch_commands(&mut commands.filter_map(|it| Submission::command_of(&it)));
+        self.inner.prefetch_commands(&mut commands.filter_map(|it| submission::command_of(&it)));
     }
 
     fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
@@ -435,13 +432,13 @@ impl<M: Machine> Machine for Sessions<M> {
 
     fn inquire_as(&self, id: CommandId, owner: u64, is_in_flight: bool) -> Bytes {
         let known = self.look_up(id, owner);
-        let is_unknown_name = id.is_name() && self.names.find(id, owner).is_none();
+        let is_unknown_name = submission::is_name(id) && self.names.find(id, owner).is_none();
         if is_in_flight && (is_unknown_name || known == Inquiry::NotSeen) {
             return Inquiry::InProgress.encode();
         }
         // The client knows its start index, so it can tell whether its name may have been evicted.
         if is_unknown_name {
-            Inquiry::encode_unknown_name(self.names.forgotten())
+            submission::encode_unknown_name(self.names.forgotten())
         } else {
             known.encode()
         }
@@ -461,13 +458,13 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
-        Submission::command_of(command).is_some_and(|command| self.inner.may_start_ttl(&command))
+        submission::command_of(command).is_some_and(|command| self.inner.may_start_ttl(&command))
     }
 
     fn stage(&self, command: &Bytes) -> Stage {
         let owner = || owner::detach(command).0.unwrap_or(0);
         let is_applied = |id| matches!(self.look_up(id, owner()), Inquiry::Done { .. });
-        match Submission::command_of(command)
+        match submission::command_of(command)
             .map_or(Stage::Plain, |command| self.inner.stage(&command))
         {
             Stage::Unprepared if self.command_id(command).is_some_and(is_applied) => Stage::Plain,
@@ -479,7 +476,7 @@ impl<M: Machine> Machine for Sessions<M> {
         let mut prepare = self.inner.preparer(now, bytes_max.saturating_sub(ENVELOPE_BYTES_MAX));
         Box::new(move |submission, is_trial| {
             // The command is the last field of a submission.
-            let command = Submission::command_of(submission).unwrap_or_default();
+            let command = submission::command_of(submission).unwrap_or_default();
             let envelope = &submission[..submission.len() - command.len()];
             Some(match prepare(&command, is_trial)? {
                 Attempt::Interrupted => Attempt::Interrupted,
@@ -572,7 +569,7 @@ impl AppliedLog for InnerLog<'_> {
         let AppliedCommands { commands, next } = self.0.commands(from, bytes_max)?;
         let inside = commands.into_iter();
         let inside =
-            inside.filter_map(|(index, bytes)| Some((index, Submission::command_of(&bytes)?)));
+            inside.filter_map(|(index, bytes)| Some((index, submission::command_of(&bytes)?)));
         Ok(AppliedCommands { commands: inside.collect(), next })
     }
 

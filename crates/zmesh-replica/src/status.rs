@@ -2,11 +2,9 @@
 
 use crate::consensus::membership::Member;
 use crate::consensus::{Follower, Refusals, Role};
+use crate::hashes::StateHash;
 use crate::id::NodeId;
-use crate::replica::hashes::StateHash;
-use crate::replica::roster::{
-    Divergence, HashAt, HashReport, Roster, RosterMember, RosterProgress,
-};
+use crate::roster::{Divergence, HashAt, HashReport, Roster, RosterMember, RosterProgress};
 
 /// The in-sync set of voters. Only the leader tracks it.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
@@ -177,48 +175,46 @@ pub struct Repair {
     pub entries: u64,
 }
 
-impl HashReport {
-    pub(super) fn new(node: NodeId, status: &Status) -> Self {
-        let hashes = status.hashes.own.iter().map(|it| HashAt {
-            index: it.point.index,
-            term: it.point.term,
-            hash: format!("{:016x}", it.hash),
-            bytes: it.bytes,
-        });
-        Self {
-            node,
-            raft_id: format!("{:016x}", status.raft_id),
-            applied: status.applied,
-            hashes: hashes.collect(),
-            skipped: status.hashes.skipped,
-            divergence: status.hashes.divergence.clone(),
-        }
+/// The state hashes in a status.
+pub fn hash_report(node: NodeId, status: &Status) -> HashReport {
+    let hashes = status.hashes.own.iter().map(|it| HashAt {
+        index: it.point.index,
+        term: it.point.term,
+        hash: format!("{:016x}", it.hash),
+        bytes: it.bytes,
+    });
+    HashReport {
+        node,
+        raft_id: format!("{:016x}", status.raft_id),
+        applied: status.applied,
+        hashes: hashes.collect(),
+        skipped: status.hashes.skipped,
+        divergence: status.hashes.divergence.clone(),
     }
 }
 
-impl Roster {
-    pub(super) fn new(service: &str, node: NodeId, status: &Status) -> Self {
-        let progress = |raft_id: u64| {
-            let follower = status.followers.iter().find(|it| it.raft_id == raft_id)?;
-            let sending = status.snapshots.sending.iter().find(|it| it.raft_id == raft_id);
-            Some(RosterProgress {
-                lag: follower.lag,
-                state: follower.state,
-                active: follower.active,
-                snapshot_bytes: sending.map_or(0, |sending| sending.bytes),
-                snapshot_bytes_total: sending.map_or(0, |sending| sending.bytes_total),
-            })
-        };
-        let members = status.members.iter().map(|member| RosterMember {
-            node: member.node.clone(),
-            raft_id: format!("{:016x}", member.raft_id),
-            voter: member.voter,
-            progress: progress(member.raft_id),
-        });
-        let mut members: Vec<_> = members.collect();
-        members.sort_by(|a, b| a.node.cmp(&b.node));
-        let (role, term, leader) = (status.role, status.term, status.leader.clone());
-        let service = service.to_owned();
-        Self { service, node, role, term, leader, commit: status.commit, members }
-    }
+/// The members in a status.
+pub fn roster(service: &str, node: NodeId, status: &Status) -> Roster {
+    let progress = |raft_id: u64| {
+        let follower = status.followers.iter().find(|it| it.raft_id == raft_id)?;
+        let sending = status.snapshots.sending.iter().find(|it| it.raft_id == raft_id);
+        Some(RosterProgress {
+            lag: follower.lag,
+            state: follower.state,
+            active: follower.active,
+            snapshot_bytes: sending.map_or(0, |sending| sending.bytes),
+            snapshot_bytes_total: sending.map_or(0, |sending| sending.bytes_total),
+        })
+    };
+    let members = status.members.iter().map(|member| RosterMember {
+        node: member.node.clone(),
+        raft_id: format!("{:016x}", member.raft_id),
+        voter: member.voter,
+        progress: progress(member.raft_id),
+    });
+    let mut members: Vec<_> = members.collect();
+    members.sort_by(|a, b| a.node.cmp(&b.node));
+    let (role, term, leader) = (status.role, status.term, status.leader.clone());
+    let service = service.to_owned();
+    Roster { service, node, role, term, leader, commit: status.commit, members }
 }

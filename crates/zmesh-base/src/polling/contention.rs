@@ -18,18 +18,19 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The backoff state of busy polling.
 #[derive(Debug, Default)]
-pub(crate) struct Contention {
+pub struct Contention {
     /// The end and length of the last backoff.
     backoff: Option<(Instant, Duration)>,
 }
 
 impl Contention {
-    pub(crate) fn allows_polling(&self, now: Instant) -> bool {
+    /// Whether the last backoff has ended.
+    pub fn allows_polling(&self, now: Instant) -> bool {
         self.backoff.is_none_or(|(end, _)| end <= now)
     }
 
     /// Records the start and end of a yield.
-    pub(crate) fn yielded(&mut self, from: Instant, to: Instant) {
+    pub fn yielded(&mut self, from: Instant, to: Instant) {
         let took = to.duration_since(from);
         if took >= LONG_YIELD {
             let again = self.backoff.filter(|(end, _)| from < *end + RECURRENCE_WINDOW);

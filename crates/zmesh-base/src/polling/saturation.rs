@@ -16,20 +16,21 @@ const BURST_MAX: Duration = Duration::from_millis(5);
 
 /// Whether recent work left almost no idle time.
 #[derive(Debug, Default)]
-pub(crate) struct Saturation {
+pub struct Saturation {
     /// When the work will have outweighed the idle time so far.
     from: Option<Instant>,
 }
 
 impl Saturation {
     /// Records an idle period that ended at `now`.
-    pub(crate) fn idled(&mut self, length: Duration, now: Instant) {
+    pub fn idled(&mut self, length: Duration, now: Instant) {
         let left = self.from.map_or(Duration::ZERO, |from| from.saturating_duration_since(now));
         let left = left.saturating_add(length.saturating_mul(IDLE_SHARE));
         self.from = Some(now + left.min(BURST_MAX));
     }
 
-    pub(crate) fn is_saturated(&self, now: Instant) -> bool {
+    /// Whether the work is back to back.
+    pub fn is_saturated(&self, now: Instant) -> bool {
         self.from.is_none_or(|from| from <= now)
     }
 }

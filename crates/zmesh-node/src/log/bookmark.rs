@@ -51,7 +51,6 @@ pub struct InvalidBookmark;
 
 impl Bookmark {
     /// Returns a bookmark for another offset in the same topic.
-    #[cfg(feature = "replica")]
     #[doc(hidden)]
     pub fn at(self, offset: u64) -> Self {
         Self { offset, ..self }

@@ -15,7 +15,7 @@ use crate::error::Effect;
 use crate::log::placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 use crate::node::Node;
 use crate::node::route::Filter;
-use crate::replica::{Acks, Client, ClientError, Replica};
+use crate::replica::{Acks, Client, ClientError, LocalReplica};
 
 mod appended;
 mod appending;
@@ -75,7 +75,7 @@ pub struct Log {
     /// The level that writes wait for.
     acks: Acks,
     /// The replicas running on this node, indexed by Raft group.
-    local: Arc<Vec<Replica>>,
+    local: Arc<Vec<Arc<dyn LocalReplica>>>,
     groups: Arc<OnceLock<u16>>,
     /// One client per Raft group, created on first use.
     clients: Arc<Mutex<Vec<Option<Client>>>>,
@@ -104,9 +104,10 @@ impl Log {
     /// Creates a handle for a node that runs a replica of every Raft group, given in group order.
     /// Operations try these replicas first, and tails are served without network I/O.
     #[cfg(feature = "replica")]
-    pub fn local(node: &Node, replicas: Vec<Replica>) -> Self {
+    pub fn local(node: &Node, replicas: Vec<crate::replica::Replica>) -> Self {
         let groups = u16::try_from(replicas.len()).unwrap_or(GROUPS_MAX);
-        Self { local: Arc::new(replicas), ..Self::new(node) }.with_groups(groups)
+        let local = Arc::new(replicas.iter().map(|replica| replica.as_local()).collect());
+        Self { local, ..Self::new(node) }.with_groups(groups)
     }
 
     /// Sets the number of Raft groups, from 1 to 16 [default: as announced by the replicas]. With a

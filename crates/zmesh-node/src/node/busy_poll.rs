@@ -12,8 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::contention::Contention;
-use super::saturation::Saturation;
+use zmesh_base::polling::{Contention, Saturation};
 
 /// The polling credit gained when an event arrives within the limit, and lost when one is late.
 const GAIN: u8 = 1;

@@ -58,7 +58,6 @@ impl PatternId {
 impl Message {
     /// The JSON form used by the command line and HTTP. If JSON cannot express the value, `error`
     /// says why, and `value` is the MessagePack in base64.
-    #[cfg(feature = "replica")]
     pub fn to_json(&self) -> serde_json::Value {
         use crate::protocol::json::{encoded, to_base64, try_to_json};
         let (value, encoding, error) = match self.format {

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_protocol::replica::error::ReplicaError;
 
 use super::ack::AckLevel;
 use super::client::{Attempts, TimeBudget};
-use super::error::{ClientError, ReplicaError};
+use super::error::ClientError;
 use super::labels;
 use super::locator::Locators;
 use super::operation::{self, Operation, Verb};
@@ -257,8 +258,10 @@ impl Admin {
             let cluster = self.cluster().ok_or(ClientError::NoReplica)?;
             let locator = Locators::of(&self.node).get(&self.service, Some(cluster));
             let node = locator.choose(&self.node, None).ok_or(ClientError::NoReplica)?;
-            let (to, payload) = ((&node, subject), payload.clone());
-            let bytes = locator.request(&self.node, to, payload, Kind::Repeatable, limit).await?;
+            let payload = payload.clone();
+            let bytes = locator
+                .request(&self.node, &node, subject, payload, Kind::Repeatable, limit)
+                .await?;
             Ok((node, bytes))
         };
         until.repeat(&mut attempts, attempt).await

@@ -4,7 +4,7 @@
 //! Each write has an id, so the client can resubmit the same bytes when a response is lost and the
 //! write is still applied only once. A client's first writes are named commands: each has a random
 //! id, called its name, and needs no session. For further writes the client opens a
-//! [session](super::sessions), in which each write has a sequence number. Clones of the client
+//! [session](super::session), in which each write has a sequence number. Clones of the client
 //! share the session. If the session expires or the cluster is replaced, the client opens a new
 //! session and resubmits only writes that were definitely not applied.
 //!
@@ -20,21 +20,20 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 use zmesh_protocol::access::Identity;
 
-use super::ack::{Acknowledged, Acks};
+use super::ack::{self, Acknowledged, Acks, Applied};
 use super::error::ClientError;
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::mark::Kind;
-use crate::replica::Replica;
-use crate::replica::ack::Applied;
 use crate::replica::operation::Operation;
-use crate::replica::submission::{CommandId, IdempotencyKey, Inquiry, Outcome, Submission};
+use crate::replica::submission::{self, CommandId, IdempotencyKey, Inquiry, Outcome, Submission};
 use crate::time::{Clock, Time};
 
 mod attempts;
 mod binding;
 mod identity;
 mod large_reads;
+pub(super) mod local;
 mod parallel;
 mod read;
 mod request;
@@ -45,14 +44,15 @@ pub(super) use attempts::Attempts;
 use binding::{ClusterBinding, LabelNames, Route};
 use identity::Name;
 use large_reads::LargeReads;
+use local::LocalReplica;
 use parallel::Parallel;
 use request::Answer;
 pub(super) use request::TimeBudget;
 use sequence::Sequencer;
 
-/// Maximum number of entries in [`Shared::numbers`]. The lowest numbers are evicted first.
+/// Maximum number of entries in [`ClientState::numbers`]. The lowest numbers are evicted first.
 const NUMBERS_KNOWN_MAX: usize = 1_024;
-/// Maximum number of entries in [`Shared::delegated`].
+/// Maximum number of entries in [`ClientState::delegated`].
 const DELEGATED_MAX: usize = 1_024;
 
 /// A handle to a replicated service of the mesh. Clones are cheap and share a session.
@@ -94,7 +94,7 @@ const DELEGATED_MAX: usize = 1_024;
 pub struct Client {
     node: Node,
     name: &'static str,
-    local: Option<Replica>,
+    local: Option<Arc<dyn LocalReplica>>,
     timeout: Duration,
     at_most_once: bool,
     /// The level that [`command`](Self::command) waits for.
@@ -105,7 +105,7 @@ pub struct Client {
     cluster: Option<Uuid>,
     labels: Arc<LabelNames>,
     clock: Clock,
-    shared: Arc<Shared>,
+    shared: Arc<ClientState>,
 }
 
 /// Cluster state as announced by the replicas.
@@ -122,7 +122,7 @@ struct ClusterInfo {
 
 /// The state that clones share.
 #[derive(Debug, Default)]
-struct Shared {
+struct ClientState {
     binding: Mutex<ClusterBinding>,
     /// The first writes, which are named commands without a session.
     names: Mutex<Vec<Name>>,
@@ -159,15 +159,15 @@ impl Client {
     /// Creates a client for a node that runs a replica itself. Operations are passed to that replica
     /// directly, which is faster than the requests that a [`new`](Self::new) client sends to it.
     #[cfg(feature = "replica")]
-    pub fn local(node: &Node, name: &'static str, replica: &Replica) -> Self {
-        Self::with_local_replica(node, name, Some(replica.clone()))
+    pub fn local(node: &Node, name: &'static str, replica: &super::Replica) -> Self {
+        Self::with_local_replica(node, name, Some(replica.as_local()))
     }
 
     /// Creates a client that sends operations to the local replica first, if there is one.
     pub(crate) fn with_local_replica(
         node: &Node,
         name: &'static str,
-        local: Option<Replica>,
+        local: Option<Arc<dyn LocalReplica>>,
     ) -> Self {
         Self { local, ..Self::new(node, name) }
     }
@@ -231,7 +231,7 @@ impl Client {
         }
         let shared = Arc::clone(delegated.entry(identity.clone()).or_insert_with(|| {
             let binding = self.cluster.map(ClusterBinding::in_cluster).unwrap_or_default();
-            Arc::new(Shared { binding: Mutex::new(binding), ..Shared::default() })
+            Arc::new(ClientState { binding: Mutex::new(binding), ..ClientState::default() })
         }));
         Self { node: self.node.on_behalf_of(identity), shared, ..self.clone() }
     }
@@ -243,7 +243,7 @@ impl Client {
 
     /// The cluster that operations are sent to; `None` before the first operation.
     pub fn cluster(&self) -> Option<Uuid> {
-        let local = || self.local.as_ref().and_then(Replica::cluster);
+        let local = || self.local.as_ref().and_then(|replica| replica.cluster());
         self.cluster.or_else(local).or_else(|| self.shared.binding.lock().cluster())
     }
 
@@ -255,7 +255,7 @@ impl Client {
             Arc::clone(&self.shared)
         } else {
             let binding = Mutex::new(ClusterBinding::in_cluster(cluster));
-            Arc::new(Shared { binding, ..Shared::default() })
+            Arc::new(ClientState { binding, ..ClientState::default() })
         };
         Self { cluster: Some(cluster), shared, ..self.clone() }
     }
@@ -385,7 +385,7 @@ impl Client {
             return Ok((self.send(command).await?, Acknowledged::Sent));
         }
         let (node, applied) = self.write(command, acks).await?;
-        Ok((node, Acknowledged::of(applied)))
+        Ok((node, ack::classify(applied)))
     }
 
     /// Performs a linearizable read: a quorum confirms the leader, so the result reflects every
@@ -546,7 +546,7 @@ impl Client {
         };
         let (node, applied) = asked.query_as(Operation::Inquire, encode_id(command)).await?;
         let began = name.map_or(0, |name| name.began);
-        let inquiry = Inquiry::decode_about(command, &applied.response, began);
+        let inquiry = submission::decode_inquiry_about(command, &applied.response, began);
         let inquiry = inquiry.ok_or(ClientError::InvalidAnswer { node })?;
         let session = self.shared.session.lock().clone();
         if let (Inquiry::Done { .. }, Some(session)) = (&inquiry, session) {

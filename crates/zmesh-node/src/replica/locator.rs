@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use super::labels;
 use super::operation::{self, Operation};
+use super::{ack, submission};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::node::mark::{Kind, Mark};
@@ -93,7 +94,10 @@ impl Locators {
         let locator = Arc::new(Locator {
             watcher: self.created.fetch_add(1, Ordering::Relaxed),
             service: service.into(),
-            announced: cluster.map(|cluster| labels::of_cluster(service, cluster)),
+            announced: cluster.map(|cluster| RequiredLabel {
+                label: labels::cluster_label(service).into(),
+                value: cluster.to_string().into(),
+            }),
             state: Mutex::default(),
             has_suspects: AtomicBool::new(false),
             term: AtomicU64::new(0),
@@ -111,7 +115,8 @@ impl Locator {
     pub(super) fn request(
         self: &Arc<Self>,
         node: &Node,
-        (to, subject): (&NodeId, &str),
+        to: &NodeId,
+        subject: &str,
         bytes: Bytes,
         kind: Kind,
         timeout: Duration,
@@ -243,6 +248,19 @@ impl Locator {
         state.selector.observe(seen);
         self.has_suspects.store(state.selector.has_suspects(), Ordering::Relaxed);
         state.selector.is_in_use()
+    }
+}
+
+/// Whether a request with this payload may be abandoned and sent to another replica.
+pub(super) fn kind_of(operation: Operation, payload: &Bytes) -> Kind {
+    match operation {
+        Operation::Command => match ack::split(payload.clone()) {
+            Some((_, rest)) if submission::is_repeatable(&rest) => Kind::Repeatable,
+            Some(_) | None => Kind::Once,
+        },
+        Operation::Inquire | Operation::ParallelQuery | Operation::Query => Kind::Repeatable,
+        Operation::Member(_) => Kind::Once,
+        Operation::Wait => Kind::LongPoll,
     }
 }
 

@@ -58,46 +58,13 @@ pub enum Acks {
     #[default]
     Quorum,
     /// The write is applied and on the disks of all in-sync voters: those that were fully caught up
-    /// within the [lag limit](super::Options::in_sync_lag_max). The leader does not wait for a
+    /// within the lag limit, `Options::in_sync_lag_max`. The leader does not wait for a
     /// voter that drops out of the in-sync set.
     All {
         /// The minimum number of in-sync replicas, including the leader. With fewer, the write is
         /// rejected.
         min_insync: u8,
     },
-}
-
-impl Acks {
-    /// Prefixes a submission with the level.
-    pub(crate) fn around(self, submission: Bytes) -> Bytes {
-        let (level, minimum) = match self {
-            Self::Quorum => return submission,
-            Self::None => (NONE, None),
-            Self::Leader => (LEADER, None),
-            Self::All { min_insync } => (ALL, Some(min_insync)),
-        };
-        let mut bytes = BytesMut::with_capacity(2 + submission.len());
-        bytes.put_u8(level);
-        bytes.extend(minimum);
-        bytes.put_slice(&submission);
-        bytes.freeze()
-    }
-
-    /// Splits the level prefix from a submission. Returns `None` if the prefix is truncated.
-    pub(crate) fn split(mut bytes: Bytes) -> Option<(Self, Bytes)> {
-        let acks = match bytes.first() {
-            Some(&NONE) => Self::None,
-            Some(&LEADER) => Self::Leader,
-            Some(&QUORUM) => Self::Quorum,
-            Some(&ALL) => {
-                bytes.advance(1);
-                Self::All { min_insync: *bytes.first()? }
-            }
-            Some(_) | None => return Some((Self::Quorum, bytes)),
-        };
-        bytes.advance(1);
-        Some((acks, bytes))
-    }
 }
 
 impl fmt::Display for Acks {
@@ -217,19 +184,6 @@ impl AckLevel {
         };
         self.number() & 0x7f >= asked
     }
-
-    /// Returns the synced or unsynced variant of this level, according to `is_durable`.
-    pub(super) const fn held(self, is_durable: bool) -> Self {
-        match self {
-            Self::None => Self::None,
-            Self::Leader | Self::LeaderUnsynced if is_durable => Self::Leader,
-            Self::Leader | Self::LeaderUnsynced => Self::LeaderUnsynced,
-            Self::Quorum | Self::QuorumUnsynced if is_durable => Self::Quorum,
-            Self::Quorum | Self::QuorumUnsynced => Self::QuorumUnsynced,
-            Self::All | Self::AllUnsynced if is_durable => Self::All,
-            Self::All | Self::AllUnsynced => Self::AllUnsynced,
-        }
-    }
 }
 
 impl fmt::Display for AckLevel {
@@ -265,16 +219,66 @@ impl Acknowledged {
             Self::Applied(applied) => applied.level,
         }
     }
+}
 
-    /// Classifies a leader's response by the level it reached.
-    pub(super) fn of(applied: Applied) -> Self {
-        let Applied { index, term, level, .. } = applied;
-        match level {
-            AckLevel::None => Self::Sent,
-            AckLevel::Leader | AckLevel::LeaderUnsynced => Self::Accepted { index, term, level },
-            AckLevel::All | AckLevel::AllUnsynced | AckLevel::Quorum | AckLevel::QuorumUnsynced => {
-                Self::Applied(applied)
-            }
+/// Prefixes a submission with the level.
+#[inline]
+pub fn prefix(acks: Acks, submission: Bytes) -> Bytes {
+    let (level, minimum) = match acks {
+        Acks::Quorum => return submission,
+        Acks::None => (NONE, None),
+        Acks::Leader => (LEADER, None),
+        Acks::All { min_insync } => (ALL, Some(min_insync)),
+    };
+    let mut bytes = BytesMut::with_capacity(2 + submission.len());
+    bytes.put_u8(level);
+    bytes.extend(minimum);
+    bytes.put_slice(&submission);
+    bytes.freeze()
+}
+
+/// Splits the level prefix from a submission. Returns `None` if the prefix is truncated.
+#[inline]
+pub fn split(mut bytes: Bytes) -> Option<(Acks, Bytes)> {
+    let acks = match bytes.first() {
+        Some(&NONE) => Acks::None,
+        Some(&LEADER) => Acks::Leader,
+        Some(&QUORUM) => Acks::Quorum,
+        Some(&ALL) => {
+            bytes.advance(1);
+            Acks::All { min_insync: *bytes.first()? }
+        }
+        Some(_) | None => return Some((Acks::Quorum, bytes)),
+    };
+    bytes.advance(1);
+    Some((acks, bytes))
+}
+
+/// Returns the synced or unsynced variant of this level, according to `is_durable`.
+#[inline]
+pub const fn held(level: AckLevel, is_durable: bool) -> AckLevel {
+    match level {
+        AckLevel::None => AckLevel::None,
+        AckLevel::Leader | AckLevel::LeaderUnsynced if is_durable => AckLevel::Leader,
+        AckLevel::Leader | AckLevel::LeaderUnsynced => AckLevel::LeaderUnsynced,
+        AckLevel::Quorum | AckLevel::QuorumUnsynced if is_durable => AckLevel::Quorum,
+        AckLevel::Quorum | AckLevel::QuorumUnsynced => AckLevel::QuorumUnsynced,
+        AckLevel::All | AckLevel::AllUnsynced if is_durable => AckLevel::All,
+        AckLevel::All | AckLevel::AllUnsynced => AckLevel::AllUnsynced,
+    }
+}
+
+/// Classifies a leader's response by the level it reached.
+#[inline]
+pub fn classify(applied: Applied) -> Acknowledged {
+    let Applied { index, term, level, .. } = applied;
+    match level {
+        AckLevel::None => Acknowledged::Sent,
+        AckLevel::Leader | AckLevel::LeaderUnsynced => {
+            Acknowledged::Accepted { index, term, level }
+        }
+        AckLevel::All | AckLevel::AllUnsynced | AckLevel::Quorum | AckLevel::QuorumUnsynced => {
+            Acknowledged::Applied(applied)
         }
     }
 }
@@ -298,13 +302,13 @@ mod tests {
     fn level_prefix_round_trips_and_defaults_to_quorum() {
         let submission = Bytes::from_static(b"\x01submission");
         for acks in EVERY {
-            let split = Acks::split(acks.around(submission.clone()));
-            assert_eq!(split, Some((acks, submission.clone())), "{acks}");
+            let parts = split(prefix(acks, submission.clone()));
+            assert_eq!(parts, Some((acks, submission.clone())), "{acks}");
         }
-        assert_eq!(Acks::split(submission.clone()), Some((Acks::Quorum, submission)));
-        let explicit = Acks::split(Bytes::from_static(b"\x12\x01x"));
+        assert_eq!(split(submission.clone()), Some((Acks::Quorum, submission)));
+        let explicit = split(Bytes::from_static(b"\x12\x01x"));
         assert_eq!(explicit, Some((Acks::Quorum, Bytes::from_static(b"\x01x"))));
-        assert_eq!(Acks::split(Bytes::from_static(b"\x13")), None, "the minimum is missing");
+        assert_eq!(split(Bytes::from_static(b"\x13")), None, "the minimum is missing");
     }
 
     #[test]
@@ -339,11 +343,11 @@ mod tests {
         #[test]
         fn any_bytes_are_split_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..9)) {
             let bytes = Bytes::from(bytes);
-            if let Some((acks, rest)) = Acks::split(bytes.clone()) {
+            if let Some((acks, rest)) = split(bytes.clone()) {
                 prop_assert!(rest.len() + 2 >= bytes.len());
-                prop_assert_eq!(Acks::split(acks.around(rest.clone())), match acks {
+                prop_assert_eq!(split(prefix(acks, rest.clone())), match acks {
                     // Quorum adds no prefix, so the remainder is split again.
-                    Acks::Quorum => Acks::split(rest),
+                    Acks::Quorum => split(rest),
                     Acks::All { .. } | Acks::Leader | Acks::None => Some((acks, rest)),
                 });
             }

@@ -11,29 +11,29 @@
 //!
 //! Pure.
 
-use crate::feature::LEVEL_MIN;
 use crate::protocol::system::{LABEL_BYTES_MAX, Labels};
+use zmesh_base::feature::LEVEL_MIN;
 
 /// The label in which a node announces the newest feature level it supports.
-pub(super) const LEVEL_LABEL: &str = "_level";
+pub const LEVEL_LABEL: &str = "_level";
 /// The label in which a node announces the agreed feature level of each service.
-pub(super) const AGREED_LABEL: &str = "_agreed";
+pub const AGREED_LABEL: &str = "_agreed";
 /// The label in which a node announces a lower bound on the applied index of each service.
-pub(super) const APPLIED_LABEL: &str = "_applied";
+pub const APPLIED_LABEL: &str = "_applied";
 
 /// The newest feature level that a node supports.
-pub(crate) fn understood(labels: &Labels) -> u32 {
+pub fn understood(labels: &Labels) -> u32 {
     labels.get(LEVEL_LABEL).and_then(|level| level.parse().ok()).unwrap_or(LEVEL_MIN)
 }
 
 /// The feature level that the members of a service have agreed on, according to one of them.
-pub(crate) fn agreed(labels: &Labels, service: &str) -> u32 {
+pub fn agreed(labels: &Labels, service: &str) -> u32 {
     number(labels, AGREED_LABEL, service).and_then(|it| it.try_into().ok()).unwrap_or(LEVEL_MIN)
 }
 
 /// The applied index that a replica of a service announces. Clients use it as the start index of
 /// named commands, so replicas refresh it before it becomes too old to be accepted.
-pub(super) fn applied(labels: &Labels, service: &str) -> u64 {
+pub fn applied(labels: &Labels, service: &str) -> u64 {
     number(labels, APPLIED_LABEL, service).unwrap_or(0)
 }
 
@@ -45,7 +45,7 @@ fn number(labels: &Labels, label: &str, service: &str) -> Option<u64> {
 }
 
 /// Returns the value of a per-service label with one service's number replaced or removed.
-pub(super) fn with_number(all: &str, service: &str, number: Option<u64>) -> Option<String> {
+pub fn with_number(all: &str, service: &str, number: Option<u64>) -> Option<String> {
     let is_other = |one: &&str| one.split_once(':').is_some_and(|(name, _)| name != service);
     let own = number.map(|number| format!("{service}:{number}"));
     let others = all.split(' ').filter(is_other).map(str::to_owned);

@@ -4,18 +4,17 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::ack::{AckLevel, Acks, Applied};
-use super::submission::Submission;
+use super::ack::{AckLevel, Applied};
 use crate::keys::Role;
-use crate::node::mark::Kind;
 
-pub(super) fn frames_subject(name: &str) -> String {
+/// The subject under which replicas exchange frames.
+pub fn frames_subject(name: &str) -> String {
     format!("_{name}.raft")
 }
 
 /// The kinds of operations.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// Submits a command.
     Command,
     /// Looks up the outcome of a command.
@@ -32,20 +31,25 @@ pub(crate) enum Operation {
 
 /// A membership change. The payload is the member's name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Verb {
+pub enum Verb {
+    /// Adds a learner.
     Add,
+    /// Makes a learner a voter.
     Promote,
+    /// Removes a member.
     Remove,
-    /// The payload is the old Raft id of the member, then its name.
+    /// Replaces a data directory. The payload is the old Raft id of the member, then its name.
     Replace,
+    /// Transfers leadership.
     Transfer,
 }
 
 impl Verb {
-    pub(super) const ALL: [Self; 5] =
+    /// Every kind of change.
+    pub const ALL: [Self; 5] =
         [Self::Add, Self::Promote, Self::Remove, Self::Replace, Self::Transfer];
 
-    pub(super) const fn name(self) -> &'static str {
+    const fn name(self) -> &'static str {
         match self {
             Self::Add => "add",
             Self::Promote => "promote",
@@ -58,7 +62,7 @@ impl Verb {
 
 impl Operation {
     /// The role that a peer needs to perform the operation.
-    pub(super) const fn needs(self) -> Role {
+    pub const fn needs(self) -> Role {
         match self {
             Self::Member(_) => Role::Admin,
             Self::Command | Self::Inquire | Self::ParallelQuery | Self::Query | Self::Wait => {
@@ -67,21 +71,8 @@ impl Operation {
         }
     }
 
-    /// Whether a request with this payload may be abandoned and sent to another replica.
-    pub(super) fn kind(self, payload: &Bytes) -> Kind {
-        match self {
-            Self::Command => match Acks::split(payload.clone()) {
-                Some((_, submission)) if Submission::is_repeatable(&submission) => Kind::Repeatable,
-                Some(_) | None => Kind::Once,
-            },
-            Self::Inquire | Self::ParallelQuery | Self::Query => Kind::Repeatable,
-            Self::Member(_) => Kind::Once,
-            Self::Wait => Kind::LongPoll,
-        }
-    }
-
     /// The subject under which a replica accepts the operation, and forwards it.
-    pub(crate) fn subject(self, name: &str) -> String {
+    pub fn subject(self, name: &str) -> String {
         match self {
             Self::Command => ["_", name, ".command"].concat(),
             Self::Inquire => ["_", name, ".inquire"].concat(),
@@ -94,41 +85,38 @@ impl Operation {
 }
 
 /// The subject for stale queries, which a replica serves from its applied state.
-pub(crate) fn stale_subject(name: &str) -> String {
+pub fn stale_subject(name: &str) -> String {
     format!("{}.stale", Operation::Query.subject(name))
 }
 
 /// The subject under which a replica returns the initial members of its cluster.
-pub(super) fn bootstrap_subject(name: &str) -> String {
+pub fn bootstrap_subject(name: &str) -> String {
     format!("_{name}.member.bootstrap")
 }
 
 /// The subject under which a replica lists the members.
-pub(super) fn list_subject(name: &str) -> String {
+pub fn list_subject(name: &str) -> String {
     format!("_{name}.member.list")
 }
 
 /// The subject under which a replica returns its newest state hashes.
-pub(super) fn hash_subject(name: &str) -> String {
+pub fn hash_subject(name: &str) -> String {
     format!("_{name}.hash")
 }
 
 /// The subject under which a replica returns its term.
-pub(super) fn term_subject(name: &str) -> String {
+pub fn term_subject(name: &str) -> String {
     ["_", name, ".term"].concat()
 }
 
 /// Encodes a term response as `raft id u64 | term u64`, little endian.
-pub(super) fn encode_term(raft_id: u64, term: u64) -> [u8; 16] {
+pub fn encode_term(raft_id: u64, term: u64) -> [u8; 16] {
     (u128::from(term) << 64 | u128::from(raft_id)).to_le_bytes()
 }
 
 /// Encodes a parallel read as `count u8 | raft id u64 of each follower | query`. Returns `None` if
 /// there are too many followers.
-pub(super) fn with_followers(
-    raft_ids: impl ExactSizeIterator<Item = u64>,
-    query: &[u8],
-) -> Option<Bytes> {
+pub fn with_followers(raft_ids: impl ExactSizeIterator<Item = u64>, query: &[u8]) -> Option<Bytes> {
     let mut bytes = BytesMut::with_capacity(1 + 8 * raft_ids.len() + query.len());
     bytes.put_u8(u8::try_from(raft_ids.len()).ok()?);
     raft_ids.for_each(|raft_id| bytes.put_u64_le(raft_id));
@@ -137,8 +125,7 @@ pub(super) fn with_followers(
 }
 
 /// Splits a parallel read into its followers and query. Returns `None` if it is truncated.
-#[cfg(feature = "replica")]
-pub(super) fn split_followers(mut bytes: Bytes) -> Option<(Vec<u64>, Bytes)> {
+pub fn split_followers(mut bytes: Bytes) -> Option<(Vec<u64>, Bytes)> {
     let count = bytes.try_get_u8().ok()?;
     let raft_ids = (0..count).map(|_| bytes.try_get_u64_le().ok()).collect::<Option<_>>()?;
     Some((raft_ids, bytes))
@@ -147,7 +134,7 @@ pub(super) fn split_followers(mut bytes: Bytes) -> Option<(Vec<u64>, Bytes)> {
 /// A successful response, in the form in which it was obtained. A conversion to the encoded form
 /// copies it, so that is done only for the wire.
 #[derive(Debug)]
-pub(crate) enum Response {
+pub enum Response {
     /// From the local replica.
     Applied(Applied),
     /// From another replica.
@@ -156,14 +143,15 @@ pub(crate) enum Response {
 
 impl Response {
     /// The approximate size in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match self {
             Self::Applied(applied) => applied.response.len(),
             Self::Encoded(bytes) => bytes.len(),
         }
     }
 
-    pub(super) fn encode(self) -> Bytes {
+    /// The form for the wire.
+    pub fn encode(self) -> Bytes {
         match self {
             Self::Applied(applied) => encode(&applied),
             Self::Encoded(bytes) => bytes,
@@ -171,7 +159,7 @@ impl Response {
     }
 
     /// Returns `None` if the response is invalid.
-    pub(super) fn decode(self) -> Option<Applied> {
+    pub fn decode(self) -> Option<Applied> {
         match self {
             Self::Applied(applied) => Some(applied),
             Self::Encoded(bytes) => decode(bytes),
@@ -180,7 +168,7 @@ impl Response {
 }
 
 /// Encodes a response as `index u64 | term u64 | level u8 | response`, little endian.
-pub(super) fn encode(applied: &Applied) -> Bytes {
+pub fn encode(applied: &Applied) -> Bytes {
     let mut bytes = BytesMut::with_capacity(17 + applied.response.len());
     bytes.put_u64_le(applied.index);
     bytes.put_u64_le(applied.term);
@@ -190,7 +178,7 @@ pub(super) fn encode(applied: &Applied) -> Bytes {
 }
 
 /// Decodes a response. Returns `None` if it is invalid.
-pub(crate) fn decode(mut bytes: Bytes) -> Option<Applied> {
+pub fn decode(mut bytes: Bytes) -> Option<Applied> {
     if bytes.len() < 17 {
         return None;
     }

@@ -14,20 +14,22 @@ use bytes::Bytes;
 use super::stamp::Stamp;
 
 /// The size of an owner before a submission.
-pub(super) const PREFIX_BYTES: usize = 9;
+pub const PREFIX_BYTES: usize = 9;
 
 const OWNED: u8 = 9;
 const ID_BYTES: usize = 16;
 
 /// The bytes that precede a submission of `owner`.
-pub(super) fn prefix(owner: u64) -> [u8; PREFIX_BYTES] {
+#[inline]
+pub fn prefix(owner: u64) -> [u8; PREFIX_BYTES] {
     let mut prefix = [OWNED; PREFIX_BYTES];
     prefix[1..].copy_from_slice(&owner.to_le_bytes());
     prefix
 }
 
 /// Separates the owner, if there is one, from a log entry. The submission has no stamp.
-pub(super) fn detach(entry: &Bytes) -> (Option<u64>, Bytes) {
+#[inline]
+pub fn detach(entry: &Bytes) -> (Option<u64>, Bytes) {
     let entry = Stamp::detach(entry).map_or_else(|| entry.clone(), |(_, rest)| rest);
     match entry.first_chunk::<PREFIX_BYTES>() {
         Some(&[OWNED, ref owner @ ..]) => {
@@ -38,11 +40,12 @@ pub(super) fn detach(entry: &Bytes) -> (Option<u64>, Bytes) {
 }
 
 /// Adds an owner to the id of a command. The result is empty, and so malformed, if the id is.
-pub(super) fn attach_to_inquiry(owner: u64, id: &[u8]) -> Bytes {
+pub fn attach_to_inquiry(owner: u64, id: &[u8]) -> Bytes {
     if id.len() == ID_BYTES { [id, &owner.to_le_bytes()].concat().into() } else { Bytes::new() }
 }
 
 /// The owner in what follows the id of an inquiry.
-pub(super) fn of_inquiry(rest: &[u8]) -> u64 {
+#[inline]
+pub fn of_inquiry(rest: &[u8]) -> u64 {
     rest.try_into().map_or(0, u64::from_le_bytes)
 }

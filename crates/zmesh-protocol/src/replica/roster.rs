@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
-use crate::member::{FollowerState, Role};
+use zmesh_base::member::{FollowerState, Role};
 
 /// The members of a service, as seen by one replica. It is sent as JSON: fields may be added, but
 /// are never renamed, removed or redefined.

@@ -19,10 +19,6 @@ use crate::codec::Reader;
 /// warning and gives up leadership.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
 
-/// The first [feature level](super::FEATURE_LEVEL) with stamps.
-#[cfg(feature = "replica")]
-pub(super) const LEVEL: u32 = 4;
-
 const STAMPED: u8 = 7;
 const STEPPED: u8 = 8;
 /// The latest time, about the year 6400. Adding a TTL to it cannot overflow.

@@ -33,19 +33,16 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::owner;
-use crate::error::ErrorCode;
+use zmesh_base::error::ErrorCode;
 
 /// The minimum idle timeout of a session, regardless of what its client requests.
 pub const IDLE_MIN: Duration = Duration::from_secs(1);
-/// The maximum idle timeout of a session. See [`Sessions`](super::Sessions) for how idle time is
+/// The maximum idle timeout of a session. See `Sessions` for how idle time is
 /// measured.
 pub const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The highest number allowed in [`Submission::Above`]. This leaves 2^62 further numbers to assign.
 pub const NUMBER_MAX: u64 = 1 << 62;
-
-/// The [feature level](super::FEATURE_LEVEL) that introduces named commands.
-pub(super) const NAMES_LEVEL: u32 = 3;
 
 /// The bit set in both halves of a name. No session id, sequence number or index has it.
 const NAME: u64 = 1 << 63;
@@ -92,23 +89,9 @@ pub struct CommandId {
     pub serial: u64,
 }
 
-impl CommandId {
-    /// Creates a name from a random number.
-    pub(crate) const fn named(number: u128) -> Self {
-        let [a, b, c, d, e, f, g, h, rest @ ..] = number.to_be_bytes();
-        let session = u64::from_be_bytes([a, b, c, d, e, f, g, h]) | NAME;
-        Self { session, serial: u64::from_be_bytes(rest) | NAME }
-    }
-
-    /// Whether this id is a name rather than a session and sequence number.
-    pub(crate) const fn is_name(self) -> bool {
-        self.session & NAME != 0
-    }
-}
-
 /// Identifies a write by data that any retrying caller also has, such as an order number. The write
 /// is applied once, regardless of which program submits it or how often. See
-/// [`Client::once`](super::Client::once).
+/// `Client::once`.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct IdempotencyKey {
     name: u128,
@@ -130,27 +113,17 @@ impl IdempotencyKey {
     pub const fn step(self, number: u32) -> Self {
         Self { name: self.name ^ number as u128, ..self }
     }
-
-    pub(super) const fn id(self) -> CommandId {
-        CommandId::named(self.name)
-    }
-
-    /// The value sent in the start index field. A write with a key may be retried at any time, so
-    /// it has no start index and sends its content hash instead.
-    pub(super) const fn began(self) -> u64 {
-        CONTENT | self.content & (CONTENT - 1)
-    }
 }
 
 /// The payload of a proposal: a command with its session, or an operation on a session.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Submission {
     /// Raises all numbers assigned from now on above `number`: session ids and the
-    /// [numbers](crate::replica::Effects::number) of the inner state machine. Use it when taking
+    /// numbers (`Effects::number`) of the inner state machine. Use it when taking
     /// over another cluster's data, so that new numbers cannot collide with those that its clients
     /// still hold. Requires feature level 2.
     Above {
-        /// The number to exceed, at most [`NUMBER_MAX`](crate::replica::submission::NUMBER_MAX).
+        /// The number to exceed, at most [`NUMBER_MAX`].
         /// Nothing changes if assigned numbers are already higher.
         number: u64,
     },
@@ -163,7 +136,7 @@ pub enum Submission {
     Expire {
         /// The session.
         session: u64,
-        /// The [number](crate::replica::Effects::number) of the session's latest command when the
+        /// The number of the session's latest command when the
         /// idle timer was set.
         seen: u64,
     },
@@ -188,11 +161,11 @@ pub enum Submission {
         /// The command for the machine.
         command: Bytes,
     },
-    /// Opens a session, whose id is the [number](crate::replica::Effects::number) of this command.
+    /// Opens a session, whose id is the number of this command.
     Open {
         /// The idle timeout, in whole milliseconds, from
-        /// [`IDLE_MIN`](crate::replica::submission::IDLE_MIN) to
-        /// [`IDLE_MAX`](crate::replica::submission::IDLE_MAX).
+        /// [`IDLE_MIN`] to
+        /// [`IDLE_MAX`].
         idle: Duration,
     },
 }
@@ -360,28 +333,6 @@ impl Submission {
         };
         if input.is_empty() { Ok(submission) } else { Err(SessionError::Malformed) }
     }
-
-    /// The state machine's command in an encoded submission, if there is one.
-    pub(super) fn command_of(bytes: &Bytes) -> Option<Bytes> {
-        match Self::decode(bytes).ok()? {
-            Self::Numbered { command, .. } | Self::Once { command } => Some(command),
-            Self::Above { .. }
-            | Self::End { .. }
-            | Self::Expire { .. }
-            | Self::Mark
-            | Self::Open { .. } => None,
-        }
-    }
-
-    /// Whether an encoded submission concerns only its caller, and has neither stamp nor owner.
-    pub(super) fn is_of_client(bytes: &[u8]) -> bool {
-        matches!(bytes.first().copied(), Some(END | NUMBERED | ONCE | OPEN))
-    }
-
-    /// Whether an encoded submission has the same effect however often it is applied.
-    pub(super) fn is_repeatable(bytes: &[u8]) -> bool {
-        matches!(bytes.first().copied(), Some(ABOVE | END | MARK | NUMBERED | OPEN))
-    }
 }
 
 impl Outcome {
@@ -453,31 +404,82 @@ impl Inquiry {
         };
         input.is_empty().then_some(inquiry)
     }
-
-    /// Encodes the response for an unknown name, with the index up to which names have been
-    /// evicted.
-    pub(crate) fn encode_unknown_name(forgotten: u64) -> Bytes {
-        let mut out = BytesMut::with_capacity(9);
-        out.put_u8(FORGOTTEN_UP_TO);
-        out.put_u64_le(forgotten);
-        out.freeze()
-    }
-
-    /// Decodes the response about a command. For a named command, `began` is its client's [start
-    /// index](Submission::Numbered).
-    pub(crate) fn decode_about(command: CommandId, bytes: &Bytes, began: u64) -> Option<Self> {
-        match bytes.split_first() {
-            Some((&FORGOTTEN_UP_TO, index)) if command.is_name() => {
-                let forgotten = u64::from_le_bytes(index.try_into().ok()?);
-                Some(if began < forgotten { Self::Forgotten } else { Self::NotSeen })
-            }
-            _ => Self::decode(bytes),
-        }
-    }
 }
 
 fn number(input: &mut Bytes) -> Result<u64, SessionError> {
     input.try_get_u64_le().map_err(|_| SessionError::Malformed)
+}
+
+/// Creates a name from a random number.
+#[inline]
+pub const fn named_id(number: u128) -> CommandId {
+    let [a, b, c, d, e, f, g, h, rest @ ..] = number.to_be_bytes();
+    let session = u64::from_be_bytes([a, b, c, d, e, f, g, h]) | NAME;
+    CommandId { session, serial: u64::from_be_bytes(rest) | NAME }
+}
+
+/// Whether an id is a name rather than a session and sequence number.
+#[inline]
+pub const fn is_name(id: CommandId) -> bool {
+    id.session & NAME != 0
+}
+
+#[inline]
+pub const fn id_of_key(key: IdempotencyKey) -> CommandId {
+    named_id(key.name)
+}
+
+/// The value sent in the start index field. A write with a key may be retried at any time, so
+/// it has no start index and sends its content hash instead.
+#[inline]
+pub const fn began_of_key(key: IdempotencyKey) -> u64 {
+    CONTENT | key.content & (CONTENT - 1)
+}
+
+/// The state machine's command in an encoded submission, if there is one.
+#[inline]
+pub fn command_of(bytes: &Bytes) -> Option<Bytes> {
+    match Submission::decode(bytes).ok()? {
+        Submission::Numbered { command, .. } | Submission::Once { command } => Some(command),
+        Submission::Above { .. }
+        | Submission::End { .. }
+        | Submission::Expire { .. }
+        | Submission::Mark
+        | Submission::Open { .. } => None,
+    }
+}
+
+/// Whether an encoded submission concerns only its caller, and has neither stamp nor owner.
+#[inline]
+pub fn is_of_client(bytes: &[u8]) -> bool {
+    matches!(bytes.first().copied(), Some(END | NUMBERED | ONCE | OPEN))
+}
+
+/// Whether an encoded submission has the same effect however often it is applied.
+#[inline]
+pub fn is_repeatable(bytes: &[u8]) -> bool {
+    matches!(bytes.first().copied(), Some(ABOVE | END | MARK | NUMBERED | OPEN))
+}
+
+/// Encodes the response for an unknown name, with the index up to which names have been
+/// evicted.
+pub fn encode_unknown_name(forgotten: u64) -> Bytes {
+    let mut out = BytesMut::with_capacity(9);
+    out.put_u8(FORGOTTEN_UP_TO);
+    out.put_u64_le(forgotten);
+    out.freeze()
+}
+
+/// Decodes the response about a command. For a named command, `began` is its client's [start
+/// index](Submission::Numbered).
+pub fn decode_inquiry_about(command: CommandId, bytes: &Bytes, began: u64) -> Option<Inquiry> {
+    match bytes.split_first() {
+        Some((&FORGOTTEN_UP_TO, index)) if is_name(command) => {
+            let forgotten = u64::from_le_bytes(index.try_into().ok()?);
+            Some(if began < forgotten { Inquiry::Forgotten } else { Inquiry::NotSeen })
+        }
+        _ => Inquiry::decode(bytes),
+    }
 }
 
 #[cfg(test)]
@@ -527,15 +529,18 @@ mod tests {
     fn name_decodes_as_an_unknown_session() {
         for number in [0, 1, u128::MAX] {
             let key = IdempotencyKey::new(number, u64::MAX);
-            let id = key.id();
-            assert!(id.is_name() && id.session >= 2 * NUMBER_MAX && id.serial > key.began());
-            let (lowest, command) = (key.began(), Bytes::from_static(b"x"));
+            let id = id_of_key(key);
+            assert!(is_name(id) && id.session >= 2 * NUMBER_MAX && id.serial > began_of_key(key));
+            let (lowest, command) = (began_of_key(key), Bytes::from_static(b"x"));
             let submission = Submission::Numbered { id, lowest, command };
             assert_eq!(Submission::decode(&submission.encode()), Ok(submission));
         }
         let key = IdempotencyKey::new(1, 2);
-        assert!(key.step(1).id() != key.id() && key.step(1).began() == key.began());
-        assert!(!CommandId { session: 2 * NUMBER_MAX - 1, serial: u64::MAX }.is_name());
+        assert!(
+            id_of_key(key.step(1)) != id_of_key(key)
+                && began_of_key(key.step(1)) == began_of_key(key)
+        );
+        assert!(!is_name(CommandId { session: 2 * NUMBER_MAX - 1, serial: u64::MAX }));
     }
 
     /// Invalid sequence numbers would break the session invariants.

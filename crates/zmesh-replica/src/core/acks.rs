@@ -16,13 +16,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Core, Done};
+use crate::ack::{self, AckLevel, Acks, Applied};
 use crate::consensus::{Log, Role};
+use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::replica::ack::Applied;
-use crate::replica::ack::{AckLevel, Acks};
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
-use crate::replica::status::{Acknowledging, InSync};
+use crate::machine::Machine;
+use crate::status::{Acknowledging, InSync};
 use crate::time::Time;
 
 /// The writes waiting to reach their level, and the in-sync set.
@@ -246,7 +245,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             else {
                 break;
             };
-            let level = AckLevel::All.held(self.consensus.is_durable());
+            let level = ack::held(AckLevel::All, self.consensus.is_durable());
             let result = Ok(Applied { index, term, level, response });
             self.done.push(Done { ticket, result });
         }
@@ -322,7 +321,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 continue;
             }
             if let Some(ticket) = operation.ticket.take() {
-                let level = AckLevel::Leader.held(self.consensus.is_synced());
+                let level = ack::held(AckLevel::Leader, self.consensus.is_synced());
                 let result = Ok(Applied { index, term, level, response: Bytes::new() });
                 self.done.push(Done { ticket, result });
             }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::Core;
 use crate::consensus::{Log, Role};
 use crate::feature::LEVEL_MIN;
-use crate::replica::machine::{Machine, own_level};
+use crate::machine::{Machine, own_level};
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// The agreed feature level as of this replica's applied index.

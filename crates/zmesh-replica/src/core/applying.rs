@@ -5,11 +5,10 @@
 use bytes::Bytes;
 
 use super::{APPLIED_MAX, Core, PREFETCHED_MAX};
+use crate::ack::{self, AckLevel, Acks, Applied};
 use crate::consensus::Log;
-use crate::replica::ack::Applied;
-use crate::replica::ack::{AckLevel, Acks};
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
+use crate::error::ReplicaError;
+use crate::machine::Machine;
 use crate::wal;
 
 /// The number of entries applied between two calls of the `pause` callback: about 0.1 ms of work.
@@ -102,7 +101,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// The number of committed entries queued for applying.
-    pub(in crate::replica) fn unapplied(&self) -> u64 {
+    pub(crate) fn unapplied(&self) -> u64 {
         let last = self.to_apply.back().and_then(|(_, entries)| entries.last());
         last.map_or(0, |last| last.index - self.applied)
     }
@@ -154,10 +153,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 // quorum.
                 let (level, response) = match operation.acks {
                     Acks::Leader if self.has_other_voters() => {
-                        (AckLevel::Leader.held(self.consensus.is_synced()), Bytes::new())
+                        (ack::held(AckLevel::Leader, self.consensus.is_synced()), Bytes::new())
                     }
                     Acks::All { .. } | Acks::Leader | Acks::None | Acks::Quorum => {
-                        let level = AckLevel::Quorum.held(self.consensus.is_durable());
+                        let level = ack::held(AckLevel::Quorum, self.consensus.is_durable());
                         (level, std::mem::take(&mut response))
                     }
                 };

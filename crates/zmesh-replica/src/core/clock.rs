@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::replica::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
+use crate::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
 use crate::time::Time;
 
 /// Differences up to this many milliseconds come from rounding.

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::Core;
 use crate::consensus::Log;
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
+use crate::error::ReplicaError;
+use crate::machine::Machine;
 use crate::time::Time;
 
 /// Tracks for how long a replica has not been advancing.

@@ -7,12 +7,12 @@
 
 use super::Core;
 use crate::consensus::Log;
-use crate::replica::disk::scrub::Step;
-use crate::replica::machine::Machine;
+use crate::disk::scrub::Step;
+use crate::machine::Machine;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Handles the result of a scrub step.
-    pub(in crate::replica) fn scrubbed(&mut self, step: &Step) {
+    pub(crate) fn scrubbed(&mut self, step: &Step) {
         match step {
             Step::Damaged { reason } => {
                 tracing::error!(%reason, "a file of this replica is damaged");

@@ -4,8 +4,8 @@
 
 use super::{Core, Operation};
 use crate::consensus::Log;
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
+use crate::error::ReplicaError;
+use crate::machine::Machine;
 use crate::time::Time;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::Core;
 use crate::consensus::Log;
-use crate::replica::machine::Machine;
-use crate::replica::submission::CommandId;
+use crate::machine::Machine;
+use crate::submission::CommandId;
 use crate::time::Time;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
@@ -21,8 +21,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.inquire_as((id, Bytes::new()), deadline, ticket);
     }
 
-    /// Like [`inquire`](Self::inquire), with the encoded [owner](crate::replica::owner) if any.
-    pub(in crate::replica) fn inquire_as(
+    /// Like [`inquire`](Self::inquire), with the encoded [owner](crate::owner) if any.
+    pub(crate) fn inquire_as(
         &mut self,
         (id, owner): (CommandId, Bytes),
         deadline: Time,

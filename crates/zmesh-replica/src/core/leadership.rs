@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::{Core, Operation};
 use crate::consensus::{Log, Role};
+use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
+use crate::machine::Machine;
 use crate::time::Time;
 
 /// The cooldown, in election timeouts, between two automatic transfers and after a failed one.
@@ -137,7 +137,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Transfers leadership to one of these nodes, if any can take over immediately.
-    pub(in crate::replica) fn prefer_as_leader(&mut self, nodes: &[NodeId]) {
+    pub(crate) fn prefer_as_leader(&mut self, nodes: &[NodeId]) {
         if !self.may_start_transfer() {
             return;
         }

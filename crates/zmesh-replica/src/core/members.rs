@@ -9,9 +9,9 @@
 use super::{Core, Operation};
 use crate::consensus::membership::{Change, Member};
 use crate::consensus::{FollowerState, Log, ProposeError};
+use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
+use crate::machine::Machine;
 use crate::time::Time;
 
 /// The most committed data that a learner may lack when it is promoted, however few entries that is.

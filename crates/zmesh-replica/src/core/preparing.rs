@@ -1,4 +1,4 @@
-//! Schedules the [preparation](crate::replica::preparation) of commands, in rounds.
+//! Schedules the [preparation](crate::preparation) of commands, in rounds.
 //!
 //! A round starts once the previous one is applied, so rounds do not conflict with each other. Other
 //! commands are proposed meanwhile, and may make a prepared command stale. Stale commands get an
@@ -19,13 +19,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::{Core, Operation, Waited};
+use crate::ack::Acks;
 use crate::consensus::Log;
-use crate::replica::ack::Acks;
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
-use crate::replica::owner;
-use crate::replica::preparation::{Attempt, Preparation, Stage};
-use crate::replica::stamp::Stamp;
+use crate::error::ReplicaError;
+use crate::machine::Machine;
+use crate::owner;
+use crate::preparation::{Attempt, Preparation, Stage};
+use crate::stamp::Stamp;
 use crate::time::Time;
 
 /// Maximum number of commands in a round.
@@ -166,13 +166,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Takes the work of a new round. Pass its result to [`prepared`](Self::prepared).
-    pub(in crate::replica) fn take_preparation(&mut self) -> Option<Preparation> {
+    pub(crate) fn take_preparation(&mut self) -> Option<Preparation> {
         self.start_round();
         self.preparing.work.take()
     }
 
     /// Proposes the prepared commands of the round, and queues the others again.
-    pub(in crate::replica) fn prepared(&mut self, now: Time, attempts: Vec<Attempt>) {
+    pub(crate) fn prepared(&mut self, now: Time, attempts: Vec<Attempt>) {
         self.now = now;
         self.expire();
         let Some(round) = self.preparing.round.take() else { return };

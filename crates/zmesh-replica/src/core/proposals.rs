@@ -7,13 +7,12 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use super::{Core, Operation};
+use crate::ack::{AckLevel, Acks, Applied};
 use crate::consensus::{Log, ProposeError};
-use crate::replica::ack::Applied;
-use crate::replica::ack::{AckLevel, Acks};
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
-use crate::replica::preparation::Stage;
-use crate::replica::stamp::Stamp;
+use crate::error::ReplicaError;
+use crate::machine::Machine;
+use crate::preparation::Stage;
+use crate::stamp::Stamp;
 use crate::time::Time;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {

@@ -8,13 +8,12 @@ use bytes::Bytes;
 
 use super::responses::Evaluated;
 use super::{Core, Operation, PREFETCHED_MAX, Waited};
+use crate::ack::{self, AckLevel, Applied};
 use crate::consensus::Log;
-use crate::replica::ack::AckLevel;
-use crate::replica::ack::Applied;
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
-use crate::replica::owner;
-use crate::replica::submission::CommandId;
+use crate::error::ReplicaError;
+use crate::machine::Machine;
+use crate::owner;
+use crate::submission::CommandId;
 use crate::time::Time;
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
@@ -46,7 +45,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return self.read(query, deadline, ticket);
         }
         let (index, term) = (self.applied, self.consensus.term());
-        let level = AckLevel::Leader.held(self.consensus.is_durable());
+        let level = ack::held(AckLevel::Leader, self.consensus.is_durable());
         self.answer(ticket, response.map(|response| Applied { index, term, level, response }));
     }
 
@@ -224,7 +223,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         response: Result<Bytes, ReplicaError>,
     ) {
         let (index, term) = (self.applied, self.consensus.term());
-        let level = AckLevel::Quorum.held(self.consensus.is_durable());
+        let level = ack::held(AckLevel::Quorum, self.consensus.is_durable());
         self.answer(ticket, response.map(|response| Applied { index, term, level, response }));
     }
 }

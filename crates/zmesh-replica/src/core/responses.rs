@@ -11,11 +11,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Core;
+use crate::applied_log::LogReader;
 use crate::consensus::Log;
+use crate::error::ReplicaError;
+use crate::machine::Machine;
 use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
-use crate::replica::applied_log::LogReader;
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
 
 /// The response bytes after which linearizable reads wait for the next turn. Until then, no reader
 /// can release memory and no heartbeat is sent.
@@ -46,7 +46,7 @@ struct Circumstances {
 #[derive(Clone, Debug)]
 pub(super) struct Evaluated {
     pub(super) response: Result<Bytes, ReplicaError>,
-    /// See [`AppliedLog::depends_on_now`](crate::replica::AppliedLog::depends_on_now).
+    /// See [`AppliedLog::depends_on_now`](crate::AppliedLog::depends_on_now).
     pub(super) depends_on_now: bool,
 }
 

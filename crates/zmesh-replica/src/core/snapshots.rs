@@ -19,12 +19,12 @@ use super::transfer::{Content, Ended, FileWork, Frame, Transfers};
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::wire::Envelope;
 use crate::consensus::{Log, Refusal, Role, Snapshot};
-use crate::replica::disk::snapshot::{Job, JobDone, SnapshotError};
-use crate::replica::error::ReplicaError;
-use crate::replica::hashes::StateHash;
-use crate::replica::machine::Machine;
-use crate::replica::options::Options;
-use crate::replica::status::Snapshots as Status;
+use crate::disk::snapshot::{Job, JobDone, SnapshotError};
+use crate::error::ReplicaError;
+use crate::hashes::StateHash;
+use crate::machine::Machine;
+use crate::options::Options;
+use crate::status::Snapshots as Status;
 use crate::time::Time;
 use crate::wal::{Entry, HardState, Point};
 
@@ -278,7 +278,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// An upper bound on the size of the next snapshot.
-    pub(in crate::replica) fn next_snapshot_bytes_max(&self) -> u64 {
+    pub(crate) fn next_snapshot_bytes_max(&self) -> u64 {
         let Snapshots { newest, bytes, low_water, .. } = &self.snapshots;
         let newest = newest.as_ref().map_or(0, |newest| newest.bytes);
         // If a state machine refers to the log, its snapshots contain little of the log's data.
@@ -316,7 +316,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Installs the snapshot returned by [`Self::installable`], if it is still needed. `body` is
-    /// the output of its [`Image`](crate::replica::Image). `write` must durably reset the log to
+    /// the output of its [`Image`](crate::Image). `write` must durably reset the log to
     /// the snapshot's point and store the hard state.
     pub fn install(
         &mut self,

@@ -11,9 +11,10 @@ use super::Core;
 use super::clock::{Clock, monotonic};
 use super::transfer::{Content, Frame};
 use crate::consensus::Log;
-use crate::replica::error::ReplicaError;
-use crate::replica::machine::Machine;
-use crate::replica::stamp::{self, Stamp};
+use crate::error::ReplicaError;
+use crate::feature::Feature;
+use crate::machine::Machine;
+use crate::stamp::Stamp;
 use crate::time::{Time, earliest};
 use crate::wal::Point;
 
@@ -66,13 +67,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// See [`Replica::clock_skew_ms`](crate::replica::Replica::clock_skew_ms).
-    pub(in crate::replica) fn clock_skew(&self) -> Option<i64> {
+    /// How far the wall clock is ahead of the cluster's time, in milliseconds.
+    pub(crate) fn clock_skew(&self) -> Option<i64> {
         self.stamping.clock.skew().filter(|_| self.has_clock())
     }
 
     pub(super) fn has_clock(&self) -> bool {
-        self.stamping.clock.wall(self.now).is_some() && self.level() >= stamp::LEVEL
+        self.stamping.clock.wall(self.now).is_some() && Feature::LogTime.is_enabled_at(self.level())
     }
 
     /// The current log time, as far as this replica knows it.

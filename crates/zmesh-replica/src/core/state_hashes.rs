@@ -9,10 +9,10 @@ use bytes::Bytes;
 use super::Core;
 use super::transfer::{Content, Frame};
 use crate::consensus::{Log, Role};
-use crate::replica::disk::snapshot::Job;
-use crate::replica::hashes::{Comparison, Hashes, StateHash};
-use crate::replica::machine::Machine;
-use crate::replica::status;
+use crate::disk::snapshot::Job;
+use crate::hashes::{Comparison, Hashes, StateHash};
+use crate::machine::Machine;
+use crate::status;
 use crate::time::Time;
 use crate::wal::Point;
 

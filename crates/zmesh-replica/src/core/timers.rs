@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::replica::machine::{Alarm, Effects};
+use crate::machine::{Alarm, Effects};
 use crate::time::Time;
 
 /// The delay before a timer's command is proposed again if the timer was not cleared. The proposal

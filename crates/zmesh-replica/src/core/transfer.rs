@@ -16,9 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 
-pub(in crate::replica) use self::frame::{Content, Frame};
+pub(crate) use self::frame::{Content, Frame};
 use crate::consensus::{Offer, Snapshot};
-use crate::replica::status::Transfer;
+use crate::status::Transfer;
 use crate::time::{Time, earliest};
 use crate::wal::Point;
 

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use super::snapshot::SnapshotError;
 use crate::consensus::membership::InvalidBootstrap;
-use crate::replica::machine::InvalidSnapshot;
+use crate::error::StopCause;
+use crate::machine::InvalidSnapshot;
 use crate::wal::{Identity, WalError};
 
 /// The reason a store cannot be opened or written.
@@ -72,5 +73,23 @@ impl StoreError {
             | Self::Snapshot(_) => false,
             Self::Wal(error) => error.is_retryable(),
         }
+    }
+}
+
+/// Why a replica stops whose store fails like this. An I/O error does not imply corruption.
+pub fn stop_cause(error: &StoreError) -> StopCause {
+    match error {
+        StoreError::Bootstrap(_)
+        | StoreError::Condemned { .. }
+        | StoreError::Copy { .. }
+        | StoreError::Restore(_) => StopCause::Corrupt,
+        StoreError::Snapshot(error) if error.is_damage() => StopCause::Corrupt,
+        StoreError::Wal(error) if error.is_damage() => StopCause::Corrupt,
+        StoreError::Incomplete { .. }
+        | StoreError::Snapshot(SnapshotError::Foreign { .. } | SnapshotError::NewerFormat { .. }) => {
+            StopCause::Configuration
+        }
+        StoreError::Wal(error) if error.is_of_others() => StopCause::Configuration,
+        StoreError::Mark { .. } | StoreError::Snapshot(_) | StoreError::Wal(_) => StopCause::Failed,
     }
 }

@@ -13,7 +13,7 @@ use super::unsynced_mark;
 use crate::wal::Disk;
 
 /// The name of the marker file.
-pub(crate) const FILE: &str = "must-join";
+pub const JOIN_MARK: &str = "must-join";
 
 /// Creates `dir` so that a replica started on it can join a cluster, but never form one.
 ///
@@ -22,10 +22,14 @@ pub(crate) const FILE: &str = "must-join";
 /// Any disk error. The call is safe to retry.
 pub fn require_join(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.create_dir(dir)?;
-    unsynced_mark::replace(disk, dir, FILE, b"This replica must join an existing cluster.\n")
+    unsynced_mark::replace(disk, dir, JOIN_MARK, b"This replica must join an existing cluster.\n")
 }
 
 /// Whether the directory is marked.
-pub(crate) fn exists(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-    Ok(unsynced_mark::read(disk, dir, FILE)?.is_some())
+///
+/// # Errors
+///
+/// The directory cannot be listed.
+pub fn must_join(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    Ok(unsynced_mark::read(disk, dir, JOIN_MARK)?.is_some())
 }

@@ -1,14 +1,5 @@
-//! Shell: Rejoins a replica under a new Raft id after it may have lost acknowledged writes.
-//!
-//! The replica's copies were counted in quorums, so it must not vote with an incomplete log. It
-//! waits until the other members have a leader without it, quarantines its files, generates a new
-//! Raft id, and requests that the leader replace the old id with the new one, as a learner. Once
-//! the learner has caught up, it is promoted if the old id was a voter, and the old files are
-//! deleted.
-//!
-//! Nothing is changed while there is no leader. If all members crashed together, their directories
-//! are the only data left, and an operator must choose one to [recover](super::disk::recover())
-//! from.
+//! The state of a rejoin: a replica that may have lost acknowledged writes quarantines its files,
+//! and takes part again under a new Raft id.
 //!
 //! Invariant: the file `rejoin` exists from before the old directory is modified until the new Raft
 //! id has replaced the old one, so a restart after a crash resumes the process. After a failed
@@ -17,29 +8,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
-
-use super::disk::members;
-use super::disk::snapshot::SnapshotFiles;
-use super::disk::store::Store;
-use super::disk::unsynced_mark;
-use super::labels;
-use super::operation::{self, Operation, Verb};
-use super::roster::{Roster, RosterMember};
-use super::service;
-use super::shared::{Phase, Shared};
+use super::snapshot::SnapshotFiles;
+use super::store::Store;
+use super::{members, unsynced_mark};
 use crate::consensus::LogError;
 use crate::consensus::membership::{Bootstrap, Member};
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::node::Node;
+use crate::roster::RosterMember;
 use crate::wal::{Disk, Identity, Wal};
-
-/// The timeout of one request, and the interval between retries.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The file that records the rejoin state.
 const FILE: &str = "rejoin";
@@ -50,11 +26,11 @@ const QUARANTINE_SUFFIX: &str = "aside";
 const KEPT: [&str; 3] = ["lock", FILE, "rejoin.new"];
 const MAGIC: &str = "zmesh rejoin 2";
 /// A wildcard for whichever old Raft id the membership lists for this node. No replica has this id.
-const ANY_RAFT_ID: u64 = 0;
+pub const ANY_RAFT_ID: u64 = 0;
 
 /// The state that a replica persists until its old Raft id is replaced.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Rejoin {
+pub struct Rejoin {
     cluster: String,
     /// This node's old Raft ids, one of which is still a member. There are several if the power
     /// failed again during the rejoin. If an operator requested the rejoin with [`prepare_rejoin`],
@@ -138,10 +114,11 @@ fn any_member(
         })
 }
 
+#[expect(clippy::missing_errors_doc, reason = "each fails only if the disk does")]
 impl Rejoin {
     /// Returns the rejoin needed for a directory that may have lost writes, or `None` if the
     /// replica is the only member. An unfinished earlier rejoin, `before`, is continued.
-    pub(super) fn of(store: &Store, before: Option<Self>) -> Result<Option<Self>, LogError> {
+    pub fn of(store: &Store, before: Option<Self>) -> Result<Option<Self>, LogError> {
         let members = members::last(store.bootstrap(), store.snapshot(), &store.log())?;
         let former = store.identity().raft_id;
         if members.keys().all(|raft_id| *raft_id == former) {
@@ -159,7 +136,7 @@ impl Rejoin {
     }
 
     /// Reads the state of an unfinished rejoin, if any.
-    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
+    pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let Some(content) = unsynced_mark::read(disk, dir, FILE)? else { return Ok(None) };
         let parsed = std::str::from_utf8(&content).ok().and_then(Self::parse);
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the rejoin file is corrupt");
@@ -167,7 +144,7 @@ impl Rejoin {
     }
 
     /// Reads the state of an unfinished rejoin, first completing an interrupted quarantine.
-    pub(super) fn resume(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
+    pub fn resume(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         match Self::read(disk, dir)? {
             Some(rejoin) if rejoin.is_quarantined => rejoin.write(disk, dir).map(|()| Some(rejoin)),
             Some(rejoin) => rejoin.quarantine(disk, dir).map(Some),
@@ -176,38 +153,15 @@ impl Rejoin {
     }
 
     /// Whether this replica belonged to `cluster`.
-    pub(super) fn is_of(&self, cluster: &str) -> bool {
+    pub fn is_of(&self, cluster: &str) -> bool {
         self.cluster == cluster
-    }
-
-    /// Waits until a leader of the cluster has a quorum without this replica; returns false if the
-    /// node stops first.
-    pub(super) async fn wait_for_leader(&self, node: &Node, name: &str, shared: &Shared) -> bool {
-        tracing::warn!(
-            former = ?self.former,
-            "acknowledged writes may be lost: this replica stays offline until the others have \
-             a leader, and then rejoins as a learner; if they all crashed together, recover one of \
-             the directories by force"
-        );
-        loop {
-            *shared.progress.lock() = Phase::Doubtful;
-            for leader in self.leaders(node, name) {
-                if is_confirmed(node, name, &leader).await {
-                    return true;
-                }
-            }
-            if node.is_stopped() {
-                return false;
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
     }
 
     /// Quarantines the directory's files, atomically with respect to crashes.
     ///
     /// On a repeated rejoin, the files quarantined first are kept, because they hold more data than
     /// the later ones.
-    pub(super) fn quarantine(mut self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
+    pub fn quarantine(mut self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         self.write(disk, dir)?;
         let suffix = format!(".{}.{QUARANTINE_SUFFIX}", self.former.len());
         rename_all(disk, dir, |name| name.strip_suffix(&suffix).map(str::to_owned))?;
@@ -221,85 +175,32 @@ impl Rejoin {
         Ok(self)
     }
 
-    /// Replaces the old Raft id with the new one, and waits for its promotion if the old one was a
-    /// voter.
-    ///
-    /// Returns only on failure, with the reason. `joins` is true if the replica was started in join
-    /// mode, in which case it may be added as a new member if the old one was removed.
-    pub(super) async fn finish(
-        mut self,
-        (disk, dir): (Arc<dyn Disk>, PathBuf),
-        node: Node,
-        name: &'static str,
-        joins: bool,
-        shared: Arc<Shared>,
-    ) -> String {
-        let own_name = Bytes::copy_from_slice(node.id().as_str().as_bytes());
-        let leads = || shared.leadership().leader.as_ref() == Some(node.id());
-        let asked = self.refresh_voter_status((disk.as_ref(), &dir), &node, name, leads).await;
-        if let Err(error) = asked {
-            return error.to_string();
-        }
-        loop {
-            let replaced = self.replace(&node, name, &shared).await;
-            // A deposed leader may have an outdated membership. Trust the rejection only if it is
-            // repeated after a quorum has confirmed the leader.
-            if replaced == Err(ErrorCode::DirectoryUnknown)
-                && self.has_confirmed_leader(&node, name).await
-                && self.replace(&node, name, &shared).await == Err(ErrorCode::DirectoryUnknown)
-            {
-                if !joins {
-                    return "this replica is no longer a member: it was removed while it was down"
-                        .to_owned();
-                }
-                tracing::info!(
-                    "the old Raft id was removed: the replica can be added as a new member"
-                );
-                break;
-            }
-            let promoted = match replaced {
-                Ok(()) if self.voter => {
-                    self.ask(&node, name, &shared, Verb::Promote, own_name.clone()).await
-                }
-                other => other,
-            };
-            match promoted {
-                Ok(()) => {
-                    tracing::info!("the replica has rejoined");
-                    break;
-                }
-                Err(code) => tracing::debug!(%code, "rejoin is not complete yet"),
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        if let Err(error) = clean_up(disk.as_ref(), &dir) {
-            tracing::warn!(%error, "failed to delete quarantined files; retrying at the next start");
-        }
-        std::future::pending().await
+    /// The old Raft ids, of which one is still a member. One may be the [wildcard](ANY_RAFT_ID).
+    pub fn former(&self) -> &[u64] {
+        &self.former
     }
 
-    /// Records whether the old Raft id was a voter, if it is still a member.
-    async fn refresh_voter_status(
-        &mut self,
-        (disk, dir): (&dyn Disk, &Path),
-        node: &Node,
-        name: &str,
-        leads: impl Fn() -> bool,
-    ) -> io::Result<()> {
-        // If this replica is the leader, it has already replaced the old id.
-        while !leads() {
-            let Some(roster) = self.roster(node, name).await else {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-                continue;
-            };
-            let voter = former_member(&roster, node, name).map(|member| self.voted(member));
-            if let Some(voter) = voter.filter(|voter| *voter != self.voter) {
-                self.voter = voter;
-                self.write(disk, dir)?;
-            }
-            break;
+    /// Whether the new Raft id is to be promoted.
+    pub fn was_voter(&self) -> bool {
+        self.voter
+    }
+
+    /// Records whether the replica was a voter, given the leader's entry for its old Raft id.
+    pub fn learn(&mut self, disk: &dyn Disk, dir: &Path, member: &RosterMember) -> io::Result<()> {
+        let voter = self.voted(member);
+        if std::mem::replace(&mut self.voter, voter) == voter {
+            Ok(())
+        } else {
+            self.write(disk, dir)
         }
-        Ok(())
+    }
+
+    /// Deletes the quarantined files, and then the rejoin file.
+    pub fn finish(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        remove_all(disk, dir, QUARANTINE_SUFFIX)?;
+        disk.sync_dir(dir)?;
+        disk.remove(&dir.join(FILE))?;
+        disk.sync_dir(dir)
     }
 
     /// Whether this replica was a voter, given the membership entry of its old Raft id.
@@ -308,84 +209,6 @@ impl Rejoin {
         // case the stored voter status applies.
         let first = self.former.first().map(|former| format!("{former:016x}"));
         member.voter || (self.voter && Some(&member.raft_id) != first.as_ref())
-    }
-
-    /// Fetches the members from the leader. Returns `None` if there is no leader or no response.
-    async fn roster(&self, node: &Node, name: &str) -> Option<Roster> {
-        let leader = self.leaders(node, name).into_iter().next()?;
-        let subject = operation::list_subject(name);
-        let request = node.system_request(&leader, &subject, Bytes::new()).timeout(REQUEST_TIMEOUT);
-        serde_json::from_slice(&request.await.ok()?).ok()
-    }
-
-    /// Requests the replacement of each old Raft id in turn, until the leader recognizes one as a
-    /// member.
-    async fn replace(
-        &self,
-        node: &Node,
-        name: &'static str,
-        shared: &Arc<Shared>,
-    ) -> Result<(), ErrorCode> {
-        for former in &self.former {
-            let former = match *former {
-                ANY_RAFT_ID => {
-                    let roster = self.roster(node, name).await.ok_or(ErrorCode::NoQuorum)?;
-                    let member = former_member(&roster, node, name);
-                    member.and_then(|it| u64::from_str_radix(&it.raft_id, 16).ok())
-                }
-                known => Some(known),
-            };
-            let Some(former) = former else { continue };
-            let mut payload = BytesMut::new();
-            payload.put_u64_le(former);
-            payload.put_slice(node.id().as_str().as_bytes());
-            match self.ask(node, name, shared, Verb::Replace, payload.freeze()).await {
-                Err(ErrorCode::DirectoryUnknown) => {}
-                answer => return answer,
-            }
-        }
-        Err(ErrorCode::DirectoryUnknown)
-    }
-
-    async fn has_confirmed_leader(&self, node: &Node, name: &str) -> bool {
-        for leader in self.leaders(node, name) {
-            if is_confirmed(node, name, &leader).await {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Sends a membership change to the leader.
-    async fn ask(
-        &self,
-        node: &Node,
-        name: &'static str,
-        shared: &Arc<Shared>,
-        verb: Verb,
-        payload: Bytes,
-    ) -> Result<(), ErrorCode> {
-        let operation = Operation::Member(verb);
-        if let Some(leader) = self.leaders(node, name).into_iter().next() {
-            let subject = operation.subject(name);
-            let request = node.system_request(&leader, &subject, payload).timeout(REQUEST_TIMEOUT);
-            return request.await.map(drop).map_err(|error| error.code());
-        }
-        // This replica may be the leader itself by now.
-        let done = service::operate(node, name, shared, operation, payload, REQUEST_TIMEOUT).await;
-        done.map(drop).map_err(|error| error.code)
-    }
-
-    /// The connected nodes that announce themselves as the cluster's leader.
-    fn leaders(&self, node: &Node, name: &str) -> Vec<NodeId> {
-        let (role, cluster) = (labels::role_label(name), labels::cluster_label(name));
-        let mut peers = node.peers();
-        peers.retain(|peer| {
-            let is =
-                |label: &str, value: &str| peer.labels.get(label).is_some_and(|it| it == value);
-            is(&role, "leader") && is(&cluster, &self.cluster)
-        });
-        peers.into_iter().map(|peer| peer.node).collect()
     }
 
     fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
@@ -405,30 +228,6 @@ impl Rejoin {
         let former: Vec<u64> = former.collect::<Option<_>>()?;
         (!former.is_empty()).then_some(Self { cluster, former, voter, is_quarantined })
     }
-}
-
-/// The member with this node's name but a different Raft id.
-fn former_member<'a>(roster: &'a Roster, node: &Node, name: &str) -> Option<&'a RosterMember> {
-    let labels = node.labels();
-    let present = labels.get(&labels::raft_id_label(name));
-    let mut members = roster.members.iter();
-    members.find(|member| member.node == *node.id() && Some(&member.raft_id) != present)
-}
-
-/// Whether a quorum confirms that a node is the leader. An inquiry is only answered after such
-/// confirmation.
-async fn is_confirmed(node: &Node, name: &str, leader: &NodeId) -> bool {
-    let subject = Operation::Inquire.subject(name);
-    let question = node.system_request(leader, &subject, Bytes::from_static(&[0; 16]));
-    question.timeout(REQUEST_TIMEOUT).await.is_ok()
-}
-
-/// Deletes the quarantined files, and then the rejoin file.
-fn clean_up(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    remove_all(disk, dir, QUARANTINE_SUFFIX)?;
-    disk.sync_dir(dir)?;
-    disk.remove(&dir.join(FILE))?;
-    disk.sync_dir(dir)
 }
 
 fn remove_all(disk: &dyn Disk, dir: &Path, suffix: &str) -> io::Result<()> {
@@ -527,7 +326,7 @@ mod tests {
         again.quarantine(&disk, dir).unwrap();
         assert_eq!(names(&disk), ["meta.1.aside", "rejoin"]);
         assert_eq!(disk.contents(&dir.join("meta.1.aside")).unwrap(), b"meta");
-        clean_up(&disk, dir).unwrap();
+        rejoin().finish(&disk, dir).unwrap();
         assert_eq!(names(&disk), [""; 0]);
         assert_eq!(Rejoin::read(&disk, dir).unwrap(), None);
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::snapshot::{SnapshotError, SnapshotFiles, SnapshotScrub};
-use crate::replica::options::Options;
+use crate::options::Options;
 use crate::time::Time;
 use crate::wal::{Disk, Identity, SegmentScrub, WalError};
 

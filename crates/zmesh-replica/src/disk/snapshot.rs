@@ -36,7 +36,7 @@ pub use job::{Job, JobDone};
 use self::codec::{BLOCK_BYTES, FileReader, FileWriter, Sums};
 use crate::consensus::Snapshot;
 use crate::consensus::membership::Membership;
-use crate::replica::machine::Image;
+use crate::machine::Image;
 use crate::wal::{Disk, DiskFile, OpenMode, Point};
 
 /// The temporary names of a file being written and of a file being received.

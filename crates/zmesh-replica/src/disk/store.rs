@@ -21,8 +21,8 @@ use super::writer::Writer;
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::{Log, LogError, Persist, Snapshot};
 use crate::id::NodeId;
-use crate::replica::machine::Machine;
-use crate::replica::options::SyncMode;
+use crate::machine::Machine;
+use crate::options::SyncMode;
 use crate::time::Time;
 use crate::time::histogram::Histogram;
 use crate::wal::{self, Disk, Entry, HardState, Identity, Point, Wal, WalError};
@@ -232,12 +232,12 @@ impl Store {
     }
 
     /// Writes everything in `persist`, and syncs it unless [`Self::begin`] set another mode.
-    /// Afterwards, [`Core::persisted`](crate::replica::Core::persisted) may be called.
+    /// Afterwards, [`Core::persisted`](crate::Core::persisted) may be called.
     ///
     /// # Errors
     ///
     /// [`StoreError`]: if it [is retryable](StoreError::is_retryable), the disk is full, and the same write
-    /// may be repeated; otherwise [`Core::fail`](crate::replica::Core::fail) has to be called.
+    /// may be repeated; otherwise [`Core::fail`](crate::Core::fail) has to be called.
     pub fn persist(&mut self, persist: &Persist) -> Result<(), StoreError> {
         self.writer().persist(persist, || {})
     }
@@ -261,7 +261,7 @@ impl Store {
     }
 
     /// Stores a commit index, at most
-    /// [`Core::durable_commit`](crate::replica::Core::durable_commit), so that the next start can
+    /// [`Core::durable_commit`](crate::Core::durable_commit), so that the next start can
     /// apply up to it immediately. A driver calls this at shutdown; it is not needed for safety.
     ///
     /// # Errors
@@ -325,7 +325,7 @@ impl Store {
         self.wal.lock().has_room()
     }
 
-    /// The log, for [`Setup::log`](crate::replica::Setup::log).
+    /// The log, for [`Setup::log`](crate::Setup::log).
     pub fn log(&self) -> SharedLog {
         SharedLog(Arc::clone(&self.wal))
     }
@@ -345,7 +345,7 @@ impl Store {
         &self.bootstrap
     }
 
-    /// The snapshot files, for [`Job`](crate::replica::Job)s.
+    /// The snapshot files, for [`Job`](crate::Job)s.
     pub fn files(&self) -> &SnapshotFiles {
         &self.files
     }

@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 
 use super::error::StoreError;
 use super::snapshot::SnapshotFiles;
+use zmesh_base::polling::{Contention, Saturation};
+
 use super::worker::{Pending, Worker};
 use crate::consensus::Persist;
 use crate::consensus::membership::decode_level;
-use crate::node::contention::Contention;
-use crate::node::saturation::Saturation;
-use crate::replica::machine::FEATURE_LEVEL;
-use crate::replica::options::SyncMode;
+use crate::machine::FEATURE_LEVEL;
+use crate::options::SyncMode;
 use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
 use crate::wal::{Entry, EntryKind, FORMAT_VERSION, HardState, Wal};
@@ -45,7 +45,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// See [`Store::persist`](crate::replica::Store::persist). `readable` is called once the
+    /// See [`Store::persist`](crate::Store::persist). `readable` is called once the
     /// entries are written and only the sync remains; the log can be read from then on.
     pub(crate) fn persist(
         &self,
@@ -87,12 +87,12 @@ impl Writer {
         Ok(())
     }
 
-    /// See [`Store::find_room`](crate::replica::Store::find_room).
+    /// See [`Store::find_room`](crate::Store::find_room).
     pub(crate) fn find_room(&self) -> Result<bool, StoreError> {
         Ok(self.wal.lock().find_room()?)
     }
 
-    /// See [`Store::compact`](crate::replica::Store::compact).
+    /// See [`Store::compact`](crate::Store::compact).
     pub(crate) fn compact(&self, index: u64) -> Result<(), StoreError> {
         let mut wal = self.wal.lock();
         // Only synced entries can be dropped.

@@ -1,9 +1,8 @@
-//! Shell: State shared by a replica's handles, service and [driver](super::driver): the driver's
-//! inbox, the current leader and the replica's phase.
+//! Shell: What others hold of a [driver](super): its inbox, and what it publishes, such as the
+//! current leader and the replica's phase.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -12,19 +11,15 @@ use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 use zmesh_base::watch;
 
-use super::ack::Acks;
-use super::admission::Admission;
-use super::core::Reply;
-use super::error::{ReplicaError, StopCause, Stopped};
-use super::locator::Locator;
-use super::operation::Verb;
-use super::status::{InSync, Status};
 use super::ticket::Ticket;
+use crate::ack::Acks;
 use crate::consensus::Role;
+use crate::core::Reply;
+use crate::error::{ReplicaError, StopCause, Stopped, stopped_by};
 use crate::id::NodeId;
-use crate::node::Node;
-use crate::node::trace::Span;
-use crate::replica::submission::CommandId;
+use crate::operation::Verb;
+use crate::status::{InSync, Status};
+use crate::submission::CommandId;
 use crate::time::histogram::Histogram;
 use crate::time::{Clock, Time};
 
@@ -36,10 +31,6 @@ const INBOX_MAX: usize = 65_536;
 const FRAMES_MAX: usize = 4_096;
 /// Maximum total size of the frames in the inbox, in bytes.
 const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
-
-/// Maximum total size of the client operations that a replica holds while waiting for a leader or
-/// its response. Further operations are rejected.
-pub(super) const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The current leader, as seen by this replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -63,7 +54,7 @@ pub enum Progress {
     },
     /// The replica may have lost acknowledged writes, and does not participate until the others
     /// have a leader. It then rejoins as a learner. If all members crashed together, an operator
-    /// must [recover](super::recover()) one of the directories.
+    /// must [recover](crate::recover()) one of the directories.
     Doubtful,
     /// The replica is participating in the cluster.
     Running(Box<Status>),
@@ -72,7 +63,8 @@ pub enum Progress {
 }
 
 /// An input for the driver.
-pub(super) enum Input {
+#[expect(missing_docs, reason = "each is the method of the core with its arguments")]
+pub enum Input {
     Frame { from: NodeId, frame: Bytes },
     Inquire { id: CommandId, owner: Bytes, deadline: Time, reply: Ticket },
     Member { verb: Verb, name: Bytes, deadline: Time, reply: Ticket },
@@ -87,7 +79,7 @@ pub(super) enum Input {
 
 impl Input {
     /// Rejects an operation that has had no effect.
-    pub(super) fn refuse(self, error: ReplicaError) {
+    fn refuse(self, error: ReplicaError) {
         match self {
             Self::Inquire { reply, .. }
             | Self::Member { reply, .. }
@@ -101,83 +93,73 @@ impl Input {
     }
 }
 
-/// The state that the handle, the handlers and the driver share.
-pub(super) struct Shared {
-    pub(super) admission: Admission,
-    pub(super) clock: Clock,
+/// The inbox of a driver, and the state that it publishes.
+pub struct DriverHandle {
+    /// The clock of all deadlines.
+    pub clock: Clock,
     inbox: Mutex<Inbox>,
-    pub(super) wake: Notify,
-    /// Bytes of the operations that are held for clients and not answered yet.
-    held_bytes: Arc<AtomicUsize>,
-    held_bytes_max: usize,
-    pub(super) leadership: watch::Sender<Leadership>,
+    /// Wakes the driver.
+    pub wake: Notify,
+    /// The current leader. Only [`set_leadership`](Self::set_leadership) changes it.
+    pub leadership: watch::Sender<Leadership>,
     leadership_changed: Notify,
-    pub(super) in_sync: watch::Sender<InSync>,
+    /// The in-sync set.
+    pub in_sync: watch::Sender<InSync>,
     /// Whether the driver has been blocked on the disk for so long that it counts as hung.
     pub(super) is_hung: watch::Sender<bool>,
     /// The number of fire-and-forget commands dropped on this replica.
-    pub(super) unanswered_dropped: AtomicU64,
-    pub(super) progress: Mutex<Phase>,
+    pub unanswered_dropped: AtomicU64,
+    /// The phase.
+    pub progress: Mutex<Phase>,
     /// The agreed feature level; zero until known.
-    pub(super) agreed: AtomicU32,
+    pub agreed: AtomicU32,
     /// How far the wall clock is ahead of the other voters' clocks, in milliseconds.
-    pub(super) clock_skew: Mutex<Option<i64>>,
+    pub clock_skew: Mutex<Option<i64>>,
     /// The applied index that was last announced.
-    pub(super) applied: AtomicU64,
+    pub applied: AtomicU64,
     /// The Raft id, once the driver runs.
-    pub(super) raft_id: OnceLock<u64>,
+    pub raft_id: OnceLock<u64>,
     /// An upper bound on the terms in which this replica has sent votes, served to parallel reads.
     /// Zero while no driver owns the directory.
-    pub(super) term: AtomicU64,
+    pub term: AtomicU64,
     /// The initial members, once the cluster has formed.
-    pub(super) bootstrap: OnceLock<Bytes>,
+    pub bootstrap: OnceLock<Bytes>,
     /// The cluster that the directory belongs to, once known.
-    pub(super) cluster: OnceLock<Uuid>,
-    /// The node's locator for that cluster, once an operation has been forwarded.
-    pub(super) locator: OnceLock<Arc<Locator>>,
+    pub cluster: OnceLock<Uuid>,
     /// The cluster that superseded this replica's cluster, if any.
-    pub(super) successor: OnceLock<Uuid>,
-    /// The timeout of requests that the replica makes to answer an operation.
-    pub(super) request_timeout: Duration,
-    pub(super) timings: Timings,
+    pub successor: OnceLock<Uuid>,
+    /// The latency histograms.
+    pub timings: Timings,
 }
 
 /// Latency histograms.
 #[derive(Default)]
-pub(super) struct Timings {
+pub struct Timings {
     /// The time from submitting a command to its commit, while this replica is the leader.
-    pub(super) commits: Histogram,
+    pub commits: Histogram,
     /// The time from losing a leader to having a new one.
-    pub(super) elections: Histogram,
+    pub elections: Histogram,
     /// When the last leader was lost.
     leaderless: Mutex<Option<Time>>,
     /// Disk sync latency, once the store is open.
-    pub(super) syncs: OnceLock<Arc<Histogram>>,
-}
-
-/// A guard that accounts for a held client operation until dropped. See [`Shared::hold`].
-pub(super) struct Held {
-    total: Arc<AtomicUsize>,
-    bytes: usize,
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
+    pub syncs: OnceLock<Arc<Histogram>>,
 }
 
 /// The internal form of [`Progress`], without the status.
-pub(super) enum Phase {
+pub enum Phase {
+    /// See [`Progress::Doubtful`].
     Doubtful,
+    /// The cluster is forming, and these members have not been seen.
     Forming(Vec<NodeId>),
+    /// The driver runs.
     Running,
+    /// The replica has stopped.
     Stopped(Stopped),
 }
 
 #[derive(Default)]
 struct Inbox {
-    gate: Gate,
+    state: InboxState,
     inputs: Vec<Input>,
     frames: usize,
     frame_bytes: usize,
@@ -186,23 +168,21 @@ struct Inbox {
 
 /// Whether a driver is reading the inbox. Without one, queued operations would wait forever.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-enum Gate {
+enum InboxState {
     #[default]
     NotYet,
     Open,
     Closed,
 }
 
-impl Shared {
-    pub(super) fn new(clock: Clock, admission: Admission, missing: Vec<NodeId>) -> Self {
+impl DriverHandle {
+    /// Creates the handle of a driver that does not run yet, because these members are `missing`.
+    pub fn new(clock: Clock, missing: Vec<NodeId>) -> Self {
         let no_leader = Leadership { role: None, term: 0, leader: None };
         Self {
-            admission,
             clock,
             inbox: Mutex::default(),
             wake: Notify::new(),
-            held_bytes: Arc::default(),
-            held_bytes_max: HELD_BYTES_MAX,
             leadership: watch::Sender::new(no_leader),
             leadership_changed: Notify::new(),
             in_sync: watch::Sender::new(InSync::default()),
@@ -216,25 +196,23 @@ impl Shared {
             term: AtomicU64::new(0),
             bootstrap: OnceLock::new(),
             cluster: OnceLock::new(),
-            locator: OnceLock::new(),
             successor: OnceLock::new(),
-            request_timeout: Duration::from_secs(5),
             timings: Timings::default(),
         }
     }
 
     /// The current leader, as seen by this replica.
-    pub(super) fn leadership(&self) -> Leadership {
+    pub fn leadership(&self) -> Leadership {
         self.leadership.borrow().clone()
     }
 
     /// Whether this replica considers itself the leader.
-    pub(super) fn leads(&self) -> bool {
+    pub fn leads(&self) -> bool {
         self.leadership.borrow().role == Some(Role::Leader)
     }
 
     /// Sets the current leader.
-    pub(super) fn set_leadership(&self, leadership: Leadership) {
+    pub fn set_leadership(&self, leadership: Leadership) {
         let has_leader = leadership.leader.is_some();
         let had_leader = self.leadership.send_replace(leadership).leader.is_some();
         let (now, mut leaderless) = (self.clock.now(), self.timings.leaderless.lock());
@@ -250,12 +228,12 @@ impl Shared {
 
     /// Completes at the next leader change. Waiting operations resume in arrival order, which a
     /// `watch` does not guarantee.
-    pub(super) fn leadership_changed(&self) -> Notified<'_> {
+    pub fn leadership_changed(&self) -> Notified<'_> {
         self.leadership_changed.notified()
     }
 
     /// Puts an input into the inbox, or refuses it.
-    pub(super) fn push(&self, input: Input) {
+    pub fn push(&self, input: Input) {
         match self.inbox_for(&input) {
             Ok(mut inbox) => inbox.inputs.push(input),
             Err(error) => return input.refuse(error),
@@ -266,13 +244,13 @@ impl Shared {
     /// Locks the inbox, if it accepts this input.
     fn inbox_for(&self, input: &Input) -> Result<MutexGuard<'_, Inbox>, ReplicaError> {
         let mut inbox = self.inbox.lock();
-        match inbox.gate {
-            Gate::NotYet => {
+        match inbox.state {
+            InboxState::NotYet => {
                 drop(inbox);
                 return Err(self.not_formed());
             }
-            Gate::Open => {}
-            Gate::Closed => return Err(self.why_stopped()),
+            InboxState::Open => {}
+            InboxState::Closed => return Err(self.why_stopped()),
         }
         match input {
             Input::Frame { frame, .. } => {
@@ -300,7 +278,8 @@ impl Shared {
         Ok(inbox)
     }
 
-    pub(super) fn why_stopped(&self) -> ReplicaError {
+    /// The error for an operation that arrives after the replica has stopped.
+    pub fn why_stopped(&self) -> ReplicaError {
         match (self.cluster.get(), self.successor.get()) {
             (Some(&was), Some(&by)) => ReplicaError::Superseded { was, by },
             (Some(_) | None, _) => ReplicaError::Stopped,
@@ -308,7 +287,7 @@ impl Shared {
     }
 
     /// Since when this replica has had no leader; zero if it has never had one.
-    pub(super) fn leaderless_since(&self) -> Time {
+    pub fn leaderless_since(&self) -> Time {
         self.timings.leaderless.lock().unwrap_or_default()
     }
 
@@ -319,23 +298,6 @@ impl Shared {
             // stopped.
             Phase::Doubtful | Phase::Running | Phase::Stopped(_) => ReplicaError::NoQuorum,
         }
-    }
-
-    /// Counts this replica against the node's memory, whose limit for held operations then applies
-    /// to all its replicas together.
-    pub(super) fn on(mut self, node: &Node) -> Self {
-        if let Some((held_bytes, bytes_max)) = node.memory().add_replica() {
-            (self.held_bytes, self.held_bytes_max) = (held_bytes, bytes_max.min(HELD_BYTES_MAX));
-        }
-        self
-    }
-
-    /// Reserves `bytes` for a client operation, unless that exceeds the budget.
-    pub(super) fn hold(&self, bytes: usize) -> Option<Held> {
-        let before = self.held_bytes.fetch_add(bytes, Ordering::Relaxed);
-        // On rejection the guard is dropped here, which releases the bytes.
-        let held = Held { total: Arc::clone(&self.held_bytes), bytes };
-        (before == 0 || before + bytes <= self.held_bytes_max).then_some(held)
     }
 
     /// Takes all inputs that have arrived.
@@ -367,12 +329,14 @@ impl Shared {
         requests
     }
 
-    pub(super) fn is_closed(&self) -> bool {
-        self.inbox.lock().gate == Gate::Closed
+    /// Whether the replica has stopped, or is about to.
+    pub fn is_closed(&self) -> bool {
+        self.inbox.lock().state == InboxState::Closed
     }
 
-    pub(super) fn close(&self) {
-        self.inbox.lock().gate = Gate::Closed;
+    /// Closes the inbox, which makes the driver stop.
+    pub fn close(&self) {
+        self.inbox.lock().state = InboxState::Closed;
         self.wake.notify_one();
     }
 
@@ -381,17 +345,17 @@ impl Shared {
     pub(super) fn run(&self, frame_bytes_max: usize) {
         let mut inbox = self.inbox.lock();
         inbox.frame_bytes_max = frame_bytes_max.min(FRAME_BYTES_MAX);
-        if inbox.gate == Gate::NotYet {
-            inbox.gate = Gate::Open;
+        if inbox.state == InboxState::NotYet {
+            inbox.state = InboxState::Open;
         }
         drop(inbox);
         *self.progress.lock() = Phase::Running;
     }
 
     /// Closes the inbox and rejects the operations still in it, which had no effect.
-    pub(super) fn stop(&self, stopped: Stopped) {
+    pub fn stop(&self, stopped: Stopped) {
         let mut inbox = self.inbox.lock();
-        inbox.gate = Gate::Closed;
+        inbox.state = InboxState::Closed;
         let inputs = std::mem::take(&mut inbox.inputs);
         drop(inbox);
         // Set the reason first, because callers woken by the leadership change read it.
@@ -405,17 +369,14 @@ impl Shared {
     /// Performs one operation on this replica, which must be the leader.
     ///
     /// The input is queued immediately, which keeps the future small.
-    pub(super) fn operate(
-        &self,
-        input: impl FnOnce(Ticket) -> Input,
-    ) -> impl Future<Output = Reply> {
+    pub fn operate(&self, input: impl FnOnce(Ticket) -> Input) -> impl Future<Output = Reply> {
         let (ticket, answer) = Ticket::awaited();
         self.push(input(ticket));
         answer
     }
 
     /// Runs a blocking query. A hung driver cannot reject it, so that is done here.
-    pub(super) async fn wait(&self, query: Bytes, deadline: Time) -> Reply {
+    pub async fn wait(&self, query: Bytes, deadline: Time) -> Reply {
         let mut is_hung = self.is_hung.subscribe();
         let reply = async { self.operate(|reply| Input::Wait { query, deadline, reply }).await };
         tokio::select! {
@@ -425,29 +386,8 @@ impl Shared {
         }
     }
 
-    /// Proposes a command on this replica, which must be the leader.
-    pub(super) async fn propose(&self, command: Bytes, acks: Acks, deadline: Time) -> Reply {
-        let input = |reply| Input::Propose { command, acks, deadline, reply };
-        self.committing(self.operate(input)).await
-    }
-
-    /// Waits for the answer to a command that was just queued.
-    pub(super) async fn committing(&self, answer: impl Future<Output = Reply>) -> Reply {
-        let began = self.clock.now();
-        let reply = Span::commit().run(answer).await;
-        self.note_commit(began, &reply);
-        reply
-    }
-
-    /// Records the latency of a command, if it was committed.
-    pub(super) fn note_commit(&self, began: Time, reply: &Reply) {
-        if reply.as_ref().is_ok_and(|applied| applied.level.reaches(Acks::Quorum)) {
-            self.timings.commits.record(self.clock.now() - began);
-        }
-    }
-
     /// The replica's phase and status.
-    pub(super) async fn status(&self) -> Progress {
+    pub async fn status(&self) -> Progress {
         match &*self.progress.lock() {
             Phase::Doubtful => return Progress::Doubtful,
             Phase::Forming(missing) => return Progress::Forming { missing: missing.clone() },
@@ -458,29 +398,7 @@ impl Shared {
         self.push(Input::Status { reply });
         match answer.await {
             Ok(status) => Progress::Running(status),
-            Err(_) => Progress::Stopped(Stopped::new(StopCause::Asked, &"the replica is stopping")),
+            Err(_) => Progress::Stopped(stopped_by(StopCause::Asked, &"the replica is stopping")),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Operations wait while there is no leader, so their total size is limited. A single operation
-    /// always fits.
-    #[tokio::test]
-    async fn held_operations_are_limited_in_bytes_and_released_when_answered() {
-        let guard = Arc::new(crate::guard::Guard::new(Clock::start()));
-        let admission = Admission::new("s", guard, None);
-        let shared = Arc::new(Shared::new(Clock::start(), admission, Vec::new()));
-        let first = shared.hold(HELD_BYTES_MAX + 1).expect("nothing else is held");
-        assert!(shared.hold(1).is_none(), "over the limit");
-        drop(first);
-        let half = shared.hold(HELD_BYTES_MAX / 2).expect("the budget was released");
-        let other = shared.hold(HELD_BYTES_MAX / 2).expect("exactly the limit");
-        assert!(shared.hold(1).is_none(), "rejected operations must not count");
-        drop((half, other));
-        assert!(shared.hold(1).is_some());
     }
 }

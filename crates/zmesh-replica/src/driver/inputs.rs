@@ -3,20 +3,20 @@
 use bytes::Bytes;
 
 use super::Driver;
+use super::handle::Input;
+use super::mesh::{Announced, Mesh};
 use crate::consensus::wire;
+use crate::core::MemberChange;
+use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::replica::core::MemberChange;
-use crate::replica::error::ReplicaError;
-use crate::replica::labels;
-use crate::replica::machine::Machine;
-use crate::replica::operation::Verb;
-use crate::replica::shared::Input;
+use crate::machine::Machine;
+use crate::operation::Verb;
 
 /// With at least this many inputs per turn, one shared read round is cheaper than parallel reads by
 /// clients.
 const BUSY_FROM: usize = 4;
 
-impl<M: Machine> Driver<M> {
+impl<M: Machine, N: Mesh> Driver<'_, M, N> {
     pub(super) fn take_inputs(&mut self) {
         let mut inputs = std::mem::take(&mut self.inputs);
         self.shared.take(&mut inputs);
@@ -95,18 +95,17 @@ impl<M: Machine> Driver<M> {
         let is_leaderless = consensus.leader().is_none();
         let outside = !consensus.membership().contains(self.core.raft_id());
         if (is_leaderless || outside)
-            && let Some((raft_id, _)) = self.announced(node)
+            && let Some(Announced { raft_id, .. }) = self.announced(node)
         {
             self.core.admit(raft_id);
             self.names.insert(raft_id, node.clone());
         }
     }
 
-    /// The Raft id and the newest supported feature level that a connected node announces, if its
-    /// directory belongs to this cluster.
-    fn announced(&self, node: &NodeId) -> Option<(u64, u32)> {
+    /// What a connected node announces, if its directory belongs to this cluster.
+    fn announced(&self, node: &NodeId) -> Option<Announced> {
         let cluster = self.core.consensus().cluster().to_string();
-        labels::announced_by(&self.node, self.name, node, &cluster)
+        self.mesh.announced_by(node, &cluster)
     }
 
     fn member_change(&self, verb: Verb, name: &Bytes) -> Result<MemberChange, ReplicaError> {
@@ -120,10 +119,10 @@ impl<M: Machine> Driver<M> {
         Ok(match verb {
             Verb::Add | Verb::Replace => {
                 let known = self.core.consensus().membership();
-                let is_free = |(raft_id, _): &(u64, u32)| {
-                    known.contains(*raft_id) || !labels::was_member(&self.node, self.name, &node)
-                };
-                let Some((raft_id, level)) = self.announced(&node).filter(is_free) else {
+                let is_free =
+                    |it: &Announced| known.contains(it.raft_id) || !self.mesh.was_member(&node);
+                let Some(Announced { raft_id, level }) = self.announced(&node).filter(is_free)
+                else {
                     return Err(ReplicaError::MemberUnknown { node });
                 };
                 let agreed = self.core.level();

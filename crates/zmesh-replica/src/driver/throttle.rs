@@ -8,7 +8,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use super::machine::Image;
+use crate::machine::Image;
 
 /// The chunk size: small enough that no other write waits long.
 const CHUNK_BYTES: usize = 64 * 1024;

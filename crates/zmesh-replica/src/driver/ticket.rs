@@ -2,36 +2,37 @@
 
 use tokio::sync::oneshot;
 
-use super::core::Reply;
-use super::error::ReplicaError;
+use crate::core::Reply;
+use crate::error::ReplicaError;
 
 /// Delivers exactly one reply. If dropped unanswered, it reports that the replica stopped during
 /// the operation.
-pub(super) struct Ticket(Option<Receiver>);
+pub struct Ticket(Option<Recipient>);
 
-enum Receiver {
+enum Recipient {
     Channel(oneshot::Sender<Reply>),
     Function(Box<dyn FnOnce(Reply) + Send>),
 }
 
 impl Ticket {
     /// Creates a ticket and a future for its reply.
-    pub(super) fn awaited() -> (Self, impl Future<Output = Reply>) {
+    pub fn awaited() -> (Self, impl Future<Output = Reply>) {
         let (sender, answer) = oneshot::channel();
         let answer = async { answer.await.unwrap_or_else(|_| stopped()) };
-        (Self(Some(Receiver::Channel(sender))), answer)
+        (Self(Some(Recipient::Channel(sender))), answer)
     }
 
     /// Creates a ticket that passes its reply to a callback, which must not block.
-    pub(super) fn calling(function: impl FnOnce(Reply) + Send + 'static) -> Self {
-        Self(Some(Receiver::Function(Box::new(function))))
+    pub fn calling(function: impl FnOnce(Reply) + Send + 'static) -> Self {
+        Self(Some(Recipient::Function(Box::new(function))))
     }
 
-    pub(super) fn answer(mut self, reply: Reply) {
+    /// Delivers the reply.
+    pub fn answer(mut self, reply: Reply) {
         match self.0.take() {
             // The caller may have stopped waiting.
-            Some(Receiver::Channel(sender)) => drop(sender.send(reply)),
-            Some(Receiver::Function(function)) => function(reply),
+            Some(Recipient::Channel(sender)) => drop(sender.send(reply)),
+            Some(Recipient::Function(function)) => function(reply),
             None => {}
         }
     }
@@ -39,7 +40,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if let Some(Receiver::Function(function)) = self.0.take() {
+        if let Some(Recipient::Function(function)) = self.0.take() {
             function(stopped());
         }
     }

@@ -7,12 +7,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use super::Driver;
+use super::handle::DriverHandle;
+use super::mesh::Mesh;
 use crate::consensus::Persist;
-use crate::replica::disk::writer::{Begun, Syncing, Written};
-use crate::replica::machine::Machine;
-use crate::replica::shared::Shared;
-use crate::replica::status::Status;
-use crate::replica::turn::{TaskDone, Work};
+use crate::disk::writer::{Begun, Syncing, Written};
+use crate::machine::Machine;
+use crate::status::Status;
+use crate::turn::{TaskDone, Work};
 
 /// How often a replica that is blocked on disk answers status requests.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
@@ -21,12 +22,12 @@ const HUNG_AFTER: Duration = Duration::from_secs(1);
 /// The number of committed entries from which applying them during a sync is worth a wake-up.
 const OVERLAPPED_FROM: u64 = 16;
 
-impl<M: Machine> Driver<M> {
+impl<M: Machine, N: Mesh> Driver<'_, M, N> {
     /// Starts a write, and returns once the log can be read again.
     pub(super) async fn write(&mut self, work: &mut Work, persist: Persist) {
         let has_work = self.core.has_more() || self.core.unapplied() >= OVERLAPPED_FROM;
         let sleeps_through = self.waiting.is_fast() && !has_work && self.arm_timer();
-        self.node.expect_pause(self.waiting.worth_polling());
+        self.mesh.expect_pause(self.waiting.worth_polling());
         let mut syncing = match self.waiting.write(self.store.writer(), persist).await {
             Begun::Done(written) => return self.written(work, written),
             Begun::Syncing(syncing) => syncing,
@@ -34,13 +35,13 @@ impl<M: Machine> Driver<M> {
         if sleeps_through && let Some(written) = self.sleep_through(&mut syncing).await {
             return self.written(work, written);
         }
-        serve_status_during(&self.cached_status.0, &self.shared, syncing.readable()).await;
+        serve_status_during(&self.cached_status.0, self.shared, syncing.readable()).await;
         self.syncing = Some(syncing);
         work.writing();
     }
 
     pub(super) fn written(&mut self, work: &mut Work, (persist, result): Written) {
-        self.node.expect_pause(Duration::ZERO);
+        self.mesh.expect_pause(Duration::ZERO);
         let done = TaskDone::Written(persist, result);
         work.done(&mut self.core, &self.store, &mut self.unwritten, done);
     }
@@ -64,7 +65,7 @@ impl<M: Machine> Driver<M> {
 /// would need the log, which the writing thread has locked.
 pub(super) async fn serve_status_during<D>(
     status: &Status,
-    shared: &Shared,
+    shared: &DriverHandle,
     done: impl Future<Output = D>,
 ) -> D {
     let (mut done, mut blocked) = (pin!(done), Duration::ZERO);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::SessionLimits;
 use crate::cow::Queue;
-use crate::replica::submission::{CommandId, SessionError};
+use crate::submission::{CommandId, SessionError};
 
 /// The cache limits, as multiples of the session count limit and of the per-session byte limit: by
 /// default 65,536 names and 16 MiB.

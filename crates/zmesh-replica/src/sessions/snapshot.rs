@@ -24,7 +24,7 @@ use super::super::machine::InvalidSnapshot;
 use super::names::{Named, Names};
 use super::{Fingerprint, Kept, Session, SessionLimits};
 use crate::cow::Queue;
-use crate::replica::submission::{CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
+use crate::submission::{self, CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
 /// The format versions. `LIFTED` adds the offset between log indexes and assigned numbers,
 /// `NAMED` the cache of named commands, and `OWNED` the owners.
@@ -131,7 +131,7 @@ fn read_names(
         let (index, began, response_bytes) =
             (input.take_u64()?, input.take_u64()?, input.take_u64()?);
         let response = input.take_bytes(response_bytes)?.into();
-        if !id.is_name() || index <= last || names.find(id, owner).is_some() {
+        if !submission::is_name(id) || index <= last || names.find(id, owner).is_some() {
             return Err(InvalidSnapshot::new("invalid command name"));
         }
         last = index;

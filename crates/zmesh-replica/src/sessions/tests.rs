@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::replica::machine::image_bytes;
+use crate::machine::image_bytes;
 
 mod names;
 

@@ -1,6 +1,5 @@
 //! Shell: The outbox: feeds, and what waits in the store for the log.
 
-#[cfg(feature = "replica")]
 mod json;
 mod transaction;
 

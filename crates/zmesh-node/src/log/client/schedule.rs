@@ -160,7 +160,6 @@ impl ScheduledRecord {
     /// The JSON form used by `zmesh log scheduled list --json` and the HTTP API: that of a
     /// [stored record](super::Stored::to_json), with `id` and `due` instead of `offset` and
     /// `timestamp`.
-    #[cfg(feature = "replica")]
     pub fn to_json(&self) -> serde_json::Value {
         let mut json = self.record.clone().map_or_else(
             || serde_json::json!({}),

@@ -24,7 +24,6 @@ use crate::log::record::{InvalidRecord, Record, WithHeaders};
 use crate::log::request;
 use crate::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
 use crate::protocol::headers::Headers;
-#[cfg(feature = "replica")]
 use crate::protocol::json;
 use crate::replica::session::IdempotencyKey;
 use crate::replica::{Acknowledged, Acks, Applied, Client, ClientError, delegate};
@@ -515,7 +514,6 @@ impl Topic {
 impl Stored {
     /// The JSON form used by `zmesh log read --json` and the HTTP API. Binary data is
     /// base64-encoded and marked as such.
-    #[cfg(feature = "replica")]
     pub fn to_json(&self) -> serde_json::Value {
         let (value, encoding) = json::encoded(self.value());
         let mut record = serde_json::json!({
@@ -531,7 +529,6 @@ impl Stored {
     }
 
     /// Like [`to_json`](Self::to_json), but includes the record's headers, if any.
-    #[cfg(feature = "replica")]
     pub fn to_json_with(&self, headers: &Headers) -> serde_json::Value {
         let mut record = self.to_json();
         if !headers.is_empty() {

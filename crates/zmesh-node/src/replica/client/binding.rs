@@ -25,7 +25,7 @@ use crate::id::NodeId;
 use crate::protocol::system::Labels;
 use crate::replica::error::ClientError;
 use crate::replica::locator::{Locator, Locators};
-use crate::replica::{labels, levels, successor};
+use crate::replica::{labels, levels};
 use crate::time::Time;
 
 /// How long a cluster's replicas may be disconnected before the cluster is considered gone. Links
@@ -138,10 +138,7 @@ impl LabelNames {
             raft_id: u64::from_str_radix(labels.get(&self.raft_id)?, 16).unwrap_or(0),
             node: node.clone(),
             cluster: self.cluster(labels),
-            former: labels
-                .get(&self.former)
-                .map(|ids| successor::clusters(ids))
-                .unwrap_or_default(),
+            former: labels.get(&self.former).map(|ids| labels::clusters(ids)).unwrap_or_default(),
             leads: labels.get(&self.role).is_some_and(|role| role == "leader"),
             level: levels::agreed(labels, self.service),
             supported: levels::understood(labels),

@@ -13,7 +13,7 @@ use super::{Client, answered};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::node::mark::Kind;
-use crate::replica::ack::{AckLevel, Acks, Applied};
+use crate::replica::ack::{self, AckLevel, Acks, Applied};
 use crate::replica::error::ClientError;
 use crate::replica::operation::{self, Operation};
 use crate::time::Time;
@@ -61,7 +61,7 @@ impl Client {
         let raft_ids = followers.clone().map(|(_, raft_id)| *raft_id);
         let Some(query) = operation::with_followers(raft_ids, query) else { return Ok(None) };
         let send = |to: &NodeId, subject: &str, bytes, timeout| {
-            route.locator.request(&self.node, (to, subject), bytes, Kind::Repeatable, timeout)
+            route.locator.request(&self.node, to, subject, bytes, Kind::Repeatable, timeout)
         };
         let left = deadline.saturating_since(began);
         let (subject, term_timeout) =
@@ -98,7 +98,7 @@ impl Client {
             }
         }
         note(true);
-        let level = AckLevel::Quorum.held(applied.level == AckLevel::Leader);
+        let level = ack::held(AckLevel::Quorum, applied.level == AckLevel::Leader);
         Ok(Some((node, Applied { level, ..applied })))
     }
 }

@@ -8,16 +8,16 @@ use uuid::Uuid;
 
 use super::attempts::{Attempts, PAUSE_MIN};
 use super::binding::{Route, Undecided};
+use super::local::LocalReplica;
 use super::{Client, answered};
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::mark::Kind;
-use crate::replica::Replica;
 use crate::replica::ack::Applied;
 use crate::replica::caller::has_caller_left;
 use crate::replica::error::ClientError;
-use crate::replica::locator::Locators;
+use crate::replica::locator::{Locators, kind_of};
 use crate::replica::operation::Operation;
 use crate::time::{Clock, Time};
 
@@ -68,10 +68,10 @@ impl Client {
             ClientError::check(belongs_to, cluster)?;
             if operation == Operation::Wait {
                 // Boxed to keep the future of reads and writes small.
-                let (node, applied) = Box::pin(self.wait_locally(replica, bytes, limit)).await?;
+                let (node, applied) = Box::pin(self.wait_locally(&**replica, bytes, limit)).await?;
                 return Ok(Answer { node, cluster, applied });
             }
-            let done = replica.operate(&self.node, self.name, operation, bytes, limit).await;
+            let done = replica.operate(&self.node, operation, bytes, limit).await;
             let answer = done.map_err(|error| ClientError::answered(error.code, error.message))?;
             let node = self.node.id().clone();
             let Some(applied) = answer.decode() else {
@@ -94,12 +94,12 @@ impl Client {
     /// Runs a blocking query on the local replica, and on another if the local one refuses.
     async fn wait_locally(
         &self,
-        replica: &Replica,
+        replica: &dyn LocalReplica,
         query: Bytes,
         limit: Duration,
     ) -> Result<(NodeId, Applied), ClientError> {
         let (deadline, own) = (self.clock.now() + limit, self.node.id());
-        let error = match replica.wait_as(&self.node, query.clone(), limit).await {
+        let error = match replica.wait(&self.node, query.clone(), limit).await {
             Ok(applied) => return Ok((own.clone(), applied)),
             Err(error) => ClientError::answered(error.code, error.message),
         };
@@ -111,7 +111,7 @@ impl Client {
         let locator = Locators::of(&self.node).get(self.name, replica.cluster());
         let Some(other) = locator.choose(&self.node, Some(own)) else { return Err(error) };
         let (subject, left) = (Operation::Wait.subject(self.name), deadline - self.clock.now());
-        let answer = locator.request(&self.node, (&other, &subject), query, Kind::LongPoll, left);
+        let answer = locator.request(&self.node, &other, &subject, query, Kind::LongPoll, left);
         answered(other, answer.await?)
     }
 
@@ -123,11 +123,11 @@ impl Client {
         bytes: Bytes,
         deadline: Time,
     ) -> Result<(NodeId, Applied), ClientError> {
-        let (replica, kind) = (self.choose(route)?, operation.kind(&bytes));
+        let (replica, kind) = (self.choose(route)?, kind_of(operation, &bytes));
         let left = deadline.saturating_since(self.clock.now());
         let answer = {
             let subject = operation.subject(self.name);
-            route.locator.request(&self.node, (&replica, &subject), bytes, kind, left)
+            route.locator.request(&self.node, &replica, &subject, bytes, kind, left)
         };
         answered(replica, answer.await?)
     }
@@ -193,7 +193,7 @@ impl Client {
         ClientError::check(self.cluster, cluster)?;
         let left = deadline.saturating_since(self.clock.now());
         let locator = Locators::of(&self.node).get(self.name, cluster);
-        let answer = locator.request(&self.node, (replica, subject), query, kind, left).await;
+        let answer = locator.request(&self.node, replica, subject, query, kind, left).await;
         match answer.map_err(|error| self.or_stopped(error.into())) {
             Ok(answer) => {
                 let (node, applied) = answered(replica.clone(), answer)?;

@@ -11,11 +11,12 @@ use super::request::Answer;
 use super::sequence::Sequencer;
 use super::{Client, ClusterInfo};
 use crate::error::{Effect, ErrorCode};
+use crate::feature::Feature;
 use crate::id::NodeId;
-use crate::replica::ack::{Acks, Applied};
+use crate::replica::ack::{self, Acks, Applied};
 use crate::replica::error::ClientError;
 use crate::replica::operation::Operation;
-use crate::replica::submission::{CommandId, NAMES_LEVEL, Outcome, SessionError, Submission};
+use crate::replica::submission::{self, CommandId, Outcome, SessionError, Submission};
 use crate::time::Time;
 
 /// The idle timeout of a session.
@@ -34,10 +35,10 @@ impl Client {
     }
 
     async fn send_once(&self, command: Bytes) -> Result<NodeId, ClientError> {
-        let bytes = Acks::None.around(Submission::Once { command }.encode());
+        let bytes = ack::prefix(Acks::None, Submission::Once { command }.encode());
         if let Some(replica) = &self.local {
             ClientError::check(self.cluster, replica.cluster())?;
-            let sent = replica.send(&self.node, self.name, bytes).await;
+            let sent = replica.send(&self.node, bytes).await;
             sent.map_err(|error| ClientError::answered(error.code, error.message))?;
             return Ok(self.node.id().clone());
         }
@@ -66,7 +67,7 @@ impl Client {
         // `leader` writes use no session: a session may reject a command at apply time, after the
         // client has already been answered.
         if self.key.is_none() && (self.at_most_once || acks == Acks::Leader) {
-            let bytes = acks.around(Submission::Once { command }.encode());
+            let bytes = ack::prefix(acks, Submission::Once { command }.encode());
             let mut attempts = Attempts::once().of(self.cluster).sending(bytes.len());
             let Answer { node, applied, .. } =
                 self.repeat(Operation::Command, bytes, deadline, &mut attempts).await?;
@@ -113,8 +114,8 @@ impl Client {
                 self.await_cluster(deadline).await?;
             let ours = self.cluster.unwrap_or(cluster);
             match self.key {
-                Some(key) if level >= NAMES_LEVEL => {
-                    let (id, began) = (key.id(), key.began());
+                Some(key) if Feature::NamedCommands.is_enabled_at(level) => {
+                    let (id, began) = (submission::id_of_key(key), submission::began_of_key(key));
                     return Ok(Some(Name { id, cluster: ours, began, is_early: false }));
                 }
                 Some(_) if self.node.is_stopped() => {
@@ -131,8 +132,11 @@ impl Client {
                 }
                 // The members may not have agreed on the level yet. They then either agree before
                 // the command is applied, or reject the command.
-                None if supported.max(level) >= NAMES_LEVEL && ours == cluster => {
-                    let (id, is_early) = (self.generate_name(), level < NAMES_LEVEL);
+                None if Feature::NamedCommands.is_enabled_at(supported.max(level))
+                    && ours == cluster =>
+                {
+                    let (id, is_early) =
+                        (self.generate_name(), !Feature::NamedCommands.is_enabled_at(level));
                     let name = Name { id, cluster, began: applied, is_early };
                     let mut names = self.shared.names.lock();
                     let has_capacity = names.len() < NAMES_MAX;
@@ -148,7 +152,7 @@ impl Client {
     /// clock is mixed in to distinguish nodes with the same seed.
     fn generate_name(&self) -> CommandId {
         let run = self.node.incarnation().0.wrapping_add(self.node.wall().unix_ms());
-        CommandId::named(u128::from(self.node.random_nonzero()) << 64 | u128::from(run))
+        submission::named_id(u128::from(self.node.random_nonzero()) << 64 | u128::from(run))
     }
 
     /// Submits a command until its outcome is known or the deadline passes. Returns `None` if the
@@ -164,7 +168,7 @@ impl Client {
         let mut attempts = Attempts::numbered().of(Some(identity.cluster())).sending(command.len());
         loop {
             let (lowest, command) = (identity.lowest(), command.clone());
-            let bytes = acks.around(Submission::Numbered { id, lowest, command }.encode());
+            let bytes = ack::prefix(acks, Submission::Numbered { id, lowest, command }.encode());
             let answer = self.repeat(Operation::Command, bytes, deadline, &mut attempts).await;
             let error = match answer {
                 Err(ClientError::OtherCluster { was, is }) if attempts.is_uncertain() => {
@@ -311,7 +315,10 @@ mod tests {
         let replica = Node::builder("replica").bind("tcp://127.0.0.1:0").start().unwrap();
         replica.set_system_label(&labels::raft_id_label("s"), Some("1".to_owned()));
         replica.set_system_label(&labels::cluster_label("s"), Some(uuid::Uuid::max().to_string()));
-        replica.set_system_label(levels::LEVEL_LABEL, Some(NAMES_LEVEL.to_string()));
+        replica.set_system_label(
+            levels::LEVEL_LABEL,
+            Some(Feature::NamedCommands.level().to_string()),
+        );
         let attempts = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&attempts);
         let handler = move |call: crate::node::Call| {

@@ -9,15 +9,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use zmesh_protocol::access::{Cause, Denied, Identity, Rights, Verb};
+use zmesh_protocol::replica::owner;
+use zmesh_replica::__private::{Enforcer, inspection};
+use zmesh_replica::{Checked, Inspection, Inspector};
 
-use super::ack::{Acks, Applied};
-use super::inspection::{Checked, Inspection, Inspector};
-use super::operation::{Operation, split_followers};
-use super::owner;
-use super::submission::{Outcome, Submission};
 use crate::guard::Guard;
 use crate::keys::Role;
 use crate::node::{HandlerError, Node, Sender};
+use crate::replica::ack::{self, Applied};
+use crate::replica::operation::{Operation, split_followers};
+use crate::replica::submission::{self, Outcome};
 
 /// The checks of one replicated service.
 pub(super) struct Admission {
@@ -89,7 +90,8 @@ impl Admission {
     /// Checks an operation in its wire format, and records a denial.
     pub(super) fn admit(
         &self,
-        (node, asker): (&Node, &Asker),
+        node: &Node,
+        asker: &Asker,
         operation: Operation,
         bytes: Bytes,
         purpose: Purpose,
@@ -100,7 +102,7 @@ impl Admission {
             (Asker::Local, Some(identity)) => {
                 let rights = node.own_rights().of(node.acts_for());
                 let client = Some(identity).filter(|identity| !identity.is_admin());
-                self.admit_as((&rights, client), operation, bytes, purpose)
+                self.admit_as(&rights, client, operation, bytes, purpose)
             }
         }
     }
@@ -115,7 +117,7 @@ impl Admission {
         purpose: Purpose,
     ) -> Result<Admitted, HandlerError> {
         let client = sender.identity().filter(|_| is_client(sender));
-        self.admit_as((sender.rights(), client), operation, bytes, purpose)
+        self.admit_as(sender.rights(), client, operation, bytes, purpose)
     }
 
     /// Records the denials that only the state machine could decide.
@@ -127,7 +129,7 @@ impl Admission {
         if let Some((rights, inspector)) = rights.zip(self.inspector)
             && let Some(Outcome::Done { response, .. }) = Outcome::decode(&applied.response)
         {
-            let inspection = Inspection::new(rights, &self.guard, false);
+            let inspection = inspection(rights, &*self.guard, false);
             inspector.review(&inspection, &response).map_err(|denied| self.refuse(&denied))?;
         }
         Ok(applied)
@@ -137,7 +139,8 @@ impl Admission {
     #[inline]
     fn admit_as(
         &self,
-        (rights, client): (&Rights, Option<&Identity>),
+        rights: &Rights,
+        client: Option<&Identity>,
         operation: Operation,
         bytes: Bytes,
         purpose: Purpose,
@@ -148,14 +151,14 @@ impl Admission {
         if rights.allows_every_topic() {
             return Ok(Admitted { bytes, review: None });
         }
-        let mut inspection = Inspection::new(rights, &self.guard, purpose == Purpose::Run);
+        let mut inspection = inspection(rights, &*self.guard, purpose == Purpose::Run);
         let admitted = self.inspect(&mut inspection, operation, bytes);
         let charged = admitted.and_then(|admitted| inspection.charge().map(|()| admitted));
         charged.map_err(|denied| self.refuse(&denied))
     }
 
     fn check_reserved(&self, client: &Identity, bytes: &Bytes) -> Result<(), Denied> {
-        let command = Acks::split(bytes.clone()).and_then(|(_, it)| Submission::command_of(&it));
+        let command = ack::split(bytes.clone()).and_then(|(_, it)| submission::command_of(&it));
         match self.inspector.zip(command).and_then(|(it, command)| it.reserved(&command)) {
             Some(what) => {
                 Err(Denied::new(client.clone(), Verb::Write, what.as_bytes(), Cause::Reserved))
@@ -210,11 +213,11 @@ impl Admission {
         inspection: &mut Inspection<'_>,
         bytes: Bytes,
     ) -> Result<Admitted, Denied> {
-        let submission = Acks::split(bytes.clone()).unwrap_or_default().1;
-        if !Submission::is_of_client(&submission) {
+        let submission = ack::split(bytes.clone()).unwrap_or_default().1;
+        if !submission::is_of_client(&submission) {
             inspection.require_administrator(Verb::Manage, "the replicas")?;
         }
-        let (command, replaced) = match Submission::command_of(&submission) {
+        let (command, replaced) = match submission::command_of(&submission) {
             Some(command) => (command.len(), self.inspect_command(inspection, &command)?),
             // A session changes no data, but it can displace those of others.
             None => (0, self.inspect_session(inspection).map(|()| None)?),
@@ -248,6 +251,16 @@ impl Admission {
             self.guard.denied(denied);
         }
         HandlerError::new(denied.code(), denied.to_string())
+    }
+}
+
+impl Enforcer for Guard {
+    fn charge(&self, rights: &Rights, uses: &[(Verb, Bytes)]) -> Result<(), Denied> {
+        Self::charge(self, rights, uses)
+    }
+
+    fn denied(&self, denied: &Denied) {
+        Self::denied(self, denied);
     }
 }
 

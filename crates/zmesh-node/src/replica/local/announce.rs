@@ -1,14 +1,128 @@
-//! The node labels through which a replica announces its state.
+//! Shell: A replica's place in the mesh: the labels through which it announces its state, and what
+//! its driver learns from those of the peers.
 
-use super::labels::{
-    MEMBERS_LABEL, cluster_label, former_label, raft_id_label, role_label, with_name,
-};
-use super::levels::{AGREED_LABEL, APPLIED_LABEL, LEVEL_LABEL, with_number};
-use super::machine::own_level;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use zmesh_replica::__private::{Announced, Mesh, Resources, own_level};
+use zmesh_replica::Leadership;
+
+use super::state::ReplicaState;
 use crate::consensus::membership::Bootstrap;
 use crate::feature::LEVEL_MIN;
+use crate::id::NodeId;
+use crate::member::Role;
 use crate::node::Node;
-use crate::protocol::system::LABELS_MAX;
+use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
+use crate::protocol::system::{LABELS_MAX, Labels};
+use crate::replica::labels::{
+    MEMBERS_LABEL, cluster_label, former_label, raft_id_label, raft_id_of, role_label, with_name,
+};
+use crate::replica::levels::{AGREED_LABEL, APPLIED_LABEL, LEVEL_LABEL, understood, with_number};
+use crate::replica::operation::frames_subject;
+
+/// A node, as the driver of one of its replicas uses it.
+pub(super) struct NodeMesh<'a> {
+    node: &'a Node,
+    shared: &'a ReplicaState,
+    /// The subject of the frames.
+    subject: String,
+}
+
+impl<'a> NodeMesh<'a> {
+    pub(super) fn new(node: &'a Node, shared: &'a ReplicaState) -> Self {
+        Self { node, shared, subject: frames_subject(shared.name) }
+    }
+
+    fn announced_in(&self, labels: &Labels, cluster: &str) -> Option<Announced> {
+        let raft_id = raft_id_of(labels, self.shared.name, cluster)?;
+        Some(Announced { raft_id, level: understood(labels) })
+    }
+}
+
+impl Mesh for NodeMesh<'_> {
+    fn resources(&self) -> Resources {
+        Resources {
+            incarnation: self.node.incarnation(),
+            frame_bytes_max: self.node.system_bytes_max(),
+            replication_bytes_max: self.node.memory().replication_bytes_max(),
+            responses: self.node.memory().responses().clone(),
+        }
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.node.wall().unix_ms()
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.node.is_stopped()
+    }
+
+    fn send(&self, to: &NodeId, frame: Bytes) -> bool {
+        self.node.system_tick(to, &self.subject, frame).is_ok()
+    }
+
+    fn expect_pause(&self, at_most: Duration) {
+        self.node.expect_pause(at_most);
+    }
+
+    fn announced_by(&self, node: &NodeId, cluster: &str) -> Option<Announced> {
+        self.announced_in(&self.node.peer(node.as_str())?.labels, cluster)
+    }
+
+    fn announced_levels(&self, cluster: &str) -> BTreeMap<u64, u32> {
+        let peers = self.node.peers().into_iter();
+        let announced = peers.filter_map(|peer| self.announced_in(&peer.labels, cluster));
+        announced.map(|it| (it.raft_id, it.level)).collect()
+    }
+
+    fn was_member(&self, node: &NodeId) -> bool {
+        let peer = self.node.peer(node.as_str());
+        let names = peer.and_then(|peer| peer.labels.get(MEMBERS_LABEL).cloned());
+        names.is_some_and(|names| names.split(' ').any(|one| one == self.shared.name))
+    }
+
+    /// Those in the preferred leader zone, if this node is outside it. Nodes that prefer a
+    /// different zone are excluded, because they would transfer leadership back.
+    fn preferred_leaders(&self) -> Vec<NodeId> {
+        let (own, mut preferred) = (self.node.labels(), Vec::new());
+        let wanted = own.get(LEADER_ZONE_LABEL);
+        if wanted.is_some() && wanted != own.get(ZONE_LABEL) {
+            self.node.for_each_peer(|peer, labels| {
+                let agrees = labels.get(LEADER_ZONE_LABEL).or(wanted) == wanted;
+                if agrees && labels.get(ZONE_LABEL) == wanted {
+                    preferred.push(peer.clone());
+                }
+            });
+        }
+        preferred
+    }
+
+    fn announce_member(&self) {
+        announce_member(self.node, self.shared.name);
+    }
+
+    fn announce_agreed(&self, level: u32) {
+        announce_agreed(self.node, self.shared.name, level);
+    }
+
+    fn announce_applied(&self, index: u64) {
+        announce_applied(self.node, self.shared.name, Some(index));
+    }
+
+    fn announce_leadership(&self, leadership: Leadership) {
+        let Self { node, shared, .. } = self;
+        let role = (leadership.role == Some(Role::Leader)).then(|| "leader".to_owned());
+        node.set_system_label(&role_label(shared.name), role);
+        let former = shared.driver.leadership().leader;
+        let former = former.filter(|it| it != node.id() && leadership.leader.as_ref() != Some(it));
+        shared.driver.set_leadership(leadership);
+        if let (Some(former), Some(locator)) = (former, shared.locator.get()) {
+            locator.leave(node, &former);
+        }
+    }
+}
 
 /// Announces the Raft id of a data directory and the cluster it belongs to.
 pub(super) fn announce(node: &Node, name: &str, raft_id: u64, cluster: Option<String>) {
@@ -46,12 +160,12 @@ pub(super) fn announce_member(node: &Node, name: &str) {
 }
 
 /// Announces the feature level that the members of a service have agreed on.
-pub(super) fn announce_agreed(node: &Node, name: &str, level: u32) {
+fn announce_agreed(node: &Node, name: &str, level: u32) {
     let level = (level > LEVEL_MIN).then_some(level.into());
     node.change_system_label(AGREED_LABEL, |all| with_number(all, name, level));
 }
 
 /// Announces an applied log index.
-pub(super) fn announce_applied(node: &Node, name: &str, index: Option<u64>) {
+fn announce_applied(node: &Node, name: &str, index: Option<u64>) {
     node.change_system_label(APPLIED_LABEL, |all| with_number(all, name, index));
 }

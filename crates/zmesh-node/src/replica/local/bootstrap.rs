@@ -6,29 +6,26 @@
 //! announced as a label. Once every initial member has announced an id, each computes the same
 //! member list. A replica that starts later fetches this list from a running one. A replica whose
 //! new Raft id is not in the list must have lost its disk, and does not participate unless it
-//! [enrolls](super::Admin::enroll) as a new member.
+//! [enrolls](crate::replica::Admin::enroll) as a new member.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::disk::StoreError;
-use super::disk::join_mark;
-use super::disk::snapshot::SnapshotError;
-use super::disk::store::Store;
-use super::disk::unsynced_mark::Confidence;
-use super::labels::{ENROLLS_LABEL, cluster_label, former_label, raft_id_label};
-use super::operation::bootstrap_subject;
-use super::options::ReplicaSettings;
-use super::rejoin::Rejoin;
-use super::shared::{Phase, Shared};
+use zmesh_protocol::replica::error::StopCause;
+use zmesh_replica::__private::{JOIN_MARK, Phase, Rejoin, must_join, stop_cause};
+use zmesh_replica::{Confidence, ReplicaSettings, Store, StoreError};
+
+use super::announce::{announce, announce_former, announce_member};
+use super::rejoin::Rejoining;
+use super::state::ReplicaState;
 use crate::consensus::membership::{Bootstrap, InvalidBootstrap, Member};
 use crate::consensus::{Log, LogError};
 use crate::id::NodeId;
 use crate::node::Node;
-use crate::replica::announce::{announce, announce_former, announce_member};
-use crate::replica::error::{StopCause, Stopped};
+use crate::replica::labels::{ENROLLS_LABEL, cluster_label, former_label, raft_id_label};
+use crate::replica::operation::bootstrap_subject;
 use crate::wal::{Disk, OpenMode};
 
 /// The timeout for fetching the initial members from a peer, and the interval between searches for
@@ -82,21 +79,8 @@ impl BootstrapError {
             | Self::Owner { .. } => StopCause::Configuration,
             Self::Closed => StopCause::Asked,
             Self::Io { .. } | Self::Log(_) => StopCause::Failed,
-            Self::Malformed { .. }
-            | Self::Store(StoreError::Bootstrap(_) | StoreError::Condemned { .. }) => {
-                StopCause::Corrupt
-            }
-            Self::Store(StoreError::Incomplete { .. }) => StopCause::Configuration,
-            Self::Store(StoreError::Snapshot(error)) if error.is_damage() => StopCause::Corrupt,
-            Self::Store(StoreError::Snapshot(
-                SnapshotError::Foreign { .. } | SnapshotError::NewerFormat { .. },
-            )) => StopCause::Configuration,
-            Self::Store(StoreError::Snapshot(_)) => StopCause::Failed,
-            Self::Store(StoreError::Mark { .. }) => StopCause::Failed,
-            Self::Store(StoreError::Copy { .. } | StoreError::Restore(_)) => StopCause::Corrupt,
-            Self::Store(StoreError::Wal(error)) if error.is_damage() => StopCause::Corrupt,
-            Self::Store(StoreError::Wal(error)) if error.is_of_others() => StopCause::Configuration,
-            Self::Store(StoreError::Wal(_)) => StopCause::Failed,
+            Self::Malformed { .. } => StopCause::Corrupt,
+            Self::Store(error) => stop_cause(error),
         }
     }
 }
@@ -107,7 +91,7 @@ pub(super) async fn form(
     node: &Node,
     name: &str,
     settings: &ReplicaSettings,
-    shared: &Shared,
+    shared: &ReplicaState,
 ) -> Result<Store, BootstrapError> {
     let mut store = open_or_create(disk, node, name, settings, shared).await?;
     store.begin(settings.sync)?;
@@ -119,7 +103,7 @@ async fn open_or_create(
     node: &Node,
     name: &str,
     settings: &ReplicaSettings,
-    shared: &Shared,
+    shared: &ReplicaState,
 ) -> Result<Store, BootstrapError> {
     let dir = settings.data_dir.as_path();
     let io = |error| BootstrapError::Io { file: dir.to_owned(), error };
@@ -131,10 +115,10 @@ async fn open_or_create(
                 return adopt(disk.as_ref(), dir, node, name, store);
             };
             // The others may not have formed the cluster yet, and need this replica's member list.
-            let _ = shared.bootstrap.set(store.bootstrap().encode());
+            let _ = shared.driver.bootstrap.set(store.bootstrap().encode());
             let cluster = store.identity().cluster.to_string();
             node.set_system_label(&cluster_label(name), Some(cluster));
-            if !rejoin.wait_for_leader(node, name, shared).await {
+            if !(Rejoining { node, shared }).wait_for_leader(&rejoin).await {
                 return Err(BootstrapError::Closed);
             }
             Some(rejoin.quarantine(disk.as_ref(), dir).map_err(io)?)
@@ -150,7 +134,7 @@ async fn open_or_create(
         let store = Store::create(Arc::clone(&disk), dir, settings.wal, id, raft_id, &bootstrap)?;
         return adopt(disk.as_ref(), dir, node, name, store);
     }
-    if join_mark::exists(disk.as_ref(), dir).map_err(io)? {
+    if must_join(disk.as_ref(), dir).map_err(io)? {
         return Err(BootstrapError::MustJoin { dir: dir.to_owned() });
     }
     if !settings.members.contains(node.id()) {
@@ -208,36 +192,17 @@ fn required_rejoin(
     Ok(rejoin)
 }
 
-/// Completes a pending rejoin by replacing the old Raft id in the membership. Returns only if that
-/// fails.
-pub(super) async fn finish(
-    (disk, dir): (Arc<dyn Disk>, PathBuf),
-    node: Node,
-    name: &'static str,
-    joins: bool,
-    shared: &Arc<Shared>,
-) -> Stopped {
-    match Rejoin::read(disk.as_ref(), &dir) {
-        Ok(Some(rejoin)) => {
-            let reason = rejoin.finish((disk, dir), node, name, joins, Arc::clone(shared)).await;
-            Stopped::new(StopCause::Configuration, &reason)
-        }
-        Ok(None) => std::future::pending().await,
-        Err(error) => Stopped::new(StopCause::Failed, &error),
-    }
-}
-
 /// Waits until a connected node runs a replica, and fetches the initial members from it. A new
 /// directory starts from the same members and then follows the log.
 async fn find_cluster(
     node: &Node,
     name: &str,
-    shared: &Shared,
+    shared: &ReplicaState,
     rejoin: Option<&Rejoin>,
 ) -> Result<Bootstrap, BootstrapError> {
     let label = cluster_label(name);
     let mut events = node.events();
-    *shared.progress.lock() = Phase::Forming(Vec::new());
+    *shared.driver.progress.lock() = Phase::Forming(Vec::new());
     loop {
         let peers = node.peers();
         // Members of a superseded cluster may still be running.
@@ -288,7 +253,7 @@ async fn wait_for_initial_members(
     name: &str,
     raft_id: u64,
     settings: &ReplicaSettings,
-    shared: &Shared,
+    shared: &ReplicaState,
 ) -> Result<Bootstrap, BootstrapError> {
     let mut events = node.events();
     loop {
@@ -320,10 +285,11 @@ async fn wait_for_initial_members(
             }
             PeerCluster::ExcludesUs { .. } | PeerCluster::Unanswered => {}
         }
-        if !matches!(&*shared.progress.lock(), Phase::Forming(before) if *before == missing) {
+        if !matches!(&*shared.driver.progress.lock(), Phase::Forming(before) if *before == missing)
+        {
             tracing::debug!(?missing, "waiting for the initial members");
         }
-        *shared.progress.lock() = Phase::Forming(missing);
+        *shared.driver.progress.lock() = Phase::Forming(missing);
         if node.is_stopped() {
             return Err(BootstrapError::Closed);
         }
@@ -419,7 +385,7 @@ fn raft_id(node: &Node, disk: &dyn Disk, dir: &Path) -> Result<u64, BootstrapErr
 /// Removes the file written by [`raft_id`] and the join marker, if they exist.
 fn remove_bootstrap_files(disk: &dyn Disk, dir: &Path) -> Result<(), BootstrapError> {
     let files = disk.list(dir).map_err(|error| BootstrapError::Io { file: dir.into(), error })?;
-    for file in [RAFT_ID_FILE, join_mark::FILE].map(|name| dir.join(name)) {
+    for file in [RAFT_ID_FILE, JOIN_MARK].map(|name| dir.join(name)) {
         if files.contains(&file) {
             let removed = disk.remove(&file).and_then(|()| disk.sync_dir(dir));
             removed.map_err(|error| BootstrapError::Io { file, error })?;

@@ -9,24 +9,22 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 use zmesh_base::watch;
+use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped, stopped_by};
+use zmesh_replica::__private::{DriverHandle, Input, Phase, run};
+use zmesh_replica::{InSync, Leadership, Machine, Progress, ReplicaSettings, Reply, Sessions};
 
-use super::ack::Applied;
-use super::ack::{Acknowledged, Acks};
 use super::admission::{Admission, Asker};
-use super::core::Reply;
-use super::error::ReplicaError;
+use super::announce::NodeMesh;
 use super::free_space::FreeSpace;
-use super::machine::Machine;
-use super::operation::{Operation, Response};
-use super::options::ReplicaSettings;
-use super::sessions::Sessions;
-use super::shared::{Input, Leadership, Phase, Progress, Shared};
-use super::status::InSync;
+use super::rejoin::Rejoining;
+use super::state::ReplicaState;
 use super::successor::successor;
-use super::{announce, bootstrap, driver, service};
+use super::{announce, bootstrap, service};
 use crate::id::NodeId;
-use crate::node::{HandlerError, Node, RegisterError, WeakNode};
-use crate::replica::error::{StopCause, Stopped};
+use crate::node::{Node, RegisterError, WeakNode};
+use crate::replica::ack::{self, Acknowledged, Acks, Applied};
+use crate::replica::client::local::{LocalFuture, LocalReplica};
+use crate::replica::operation::{Operation, Response};
 use crate::replica::submission::{Outcome, Submission};
 use crate::time::histogram::Durations;
 use crate::wal::{Disk, RealDisk};
@@ -37,20 +35,58 @@ use crate::wal::{Disk, RealDisk};
 /// acknowledged writes are on disk.
 #[derive(Clone)]
 pub struct Replica {
-    pub(super) handle: Arc<Handle>,
+    pub(super) handle: Arc<ReplicaOwner>,
 }
 
-pub(super) struct Handle {
-    shared: Arc<Shared>,
+/// Keeps a replica running.
+pub(super) struct ReplicaOwner {
+    shared: Arc<ReplicaState>,
     /// Weak, since the node keeps handlers that refer to the replica.
     pub(super) node: WeakNode,
-    pub(super) name: &'static str,
     free_space: Arc<FreeSpace>,
 }
 
-impl Drop for Handle {
+impl Drop for ReplicaOwner {
     fn drop(&mut self) {
-        self.shared.close();
+        self.shared.driver.close();
+    }
+}
+
+impl LocalReplica for ReplicaOwner {
+    fn cluster(&self) -> Option<Uuid> {
+        self.shared.driver.cluster.get().copied()
+    }
+
+    fn agreed_level(&self) -> u32 {
+        self.shared.driver.agreed.load(Ordering::Relaxed)
+    }
+
+    fn announced_applied(&self) -> u64 {
+        self.shared.driver.applied.load(Ordering::Relaxed)
+    }
+
+    fn operate<'a>(
+        &'a self,
+        node: &'a Node,
+        operation: Operation,
+        bytes: Bytes,
+        timeout: Duration,
+    ) -> LocalFuture<'a, Response> {
+        Box::pin(service::operate(node, &self.shared, operation, bytes, timeout))
+    }
+
+    fn send<'a>(&'a self, node: &'a Node, bytes: Bytes) -> LocalFuture<'a, ()> {
+        Box::pin(service::send(node, &self.shared, bytes))
+    }
+
+    fn wait<'a>(
+        &'a self,
+        node: &'a Node,
+        query: Bytes,
+        timeout: Duration,
+    ) -> LocalFuture<'a, Applied> {
+        let deadline = self.shared.driver.clock.now() + timeout;
+        Box::pin(service::wait(&self.shared, node, &Asker::Local, query, deadline))
     }
 }
 
@@ -118,41 +154,40 @@ impl Replica {
         let others = settings.members.iter().filter(|_| !settings.join);
         let others = others.filter(|member| *member != node.id());
         let admission = Admission::new(name, Arc::clone(node.guard()), machine.inspector());
-        let shared =
-            Arc::new(Shared::new(node.clock(), admission, others.cloned().collect()).on(node));
-        service::register(node, name, &shared)?;
+        let driver = DriverHandle::new(node.clock(), others.cloned().collect());
+        let held = node.memory().add_replica();
+        let shared = Arc::new(ReplicaState::new(name, driver, admission, held));
+        service::register(node, &shared)?;
         let free_space = FreeSpace::new(Arc::clone(&disk), settings.data_dir.clone());
         let (running, of_node) = (Arc::clone(&shared), node.clone());
         node.spawn_replica(name, async move {
             // Waiting callers must also be notified of a panic.
             let _guard = PanicGuard(Arc::clone(&running));
-            let files = (Arc::clone(&disk), settings.data_dir.clone());
             let started = tokio::select! {
                 biased;
-                started = bootstrap::form(disk, &of_node, name, &settings, &running) => started,
+                started = bootstrap::form(Arc::clone(&disk), &of_node, name, &settings, &running) => started,
                 () = closed(&running) => Err(bootstrap::BootstrapError::Closed),
             };
             let ended = match started {
                 Ok(store) => {
                     let cluster = store.identity().cluster;
                     // A replica has only one store, so the cell is still empty.
-                    let _ = running.cluster.set(cluster);
-                    let node = of_node.clone();
-                    let machine = Sessions::new(machine);
-                    let rejoined =
-                        bootstrap::finish(files, node.clone(), name, settings.join, &running);
+                    let _ = running.driver.cluster.set(cluster);
+                    let (mesh, machine) = (NodeMesh::new(&of_node, &running), Sessions::new(machine));
+                    let rejoining = Rejoining { node: &of_node, shared: &running };
+                    let rejoined = rejoining.finish(disk.as_ref(), &settings);
                     let superseded = superseded(&running, &of_node, name, cluster);
-                    let options = settings.options;
+                    let options = settings.options.clone();
                     tokio::select! {
                         biased;
-                        ended = driver::run(node, name, options, store, machine, &running) => ended,
+                        ended = run(mesh, name, options, store, machine, &running.driver) => ended,
                         stopped = rejoined => Err(stopped),
                         stopped = superseded => Err(stopped),
                     }
                 }
-                Err(error) => Err(Stopped::new(error.cause(), &error)),
+                Err(error) => Err(stopped_by(error.cause(), &error)),
             };
-            let asked = || Stopped::new(StopCause::Asked, &"the replica was stopped");
+            let asked = || stopped_by(StopCause::Asked, &"the replica was stopped");
             let stopped = ended.err().unwrap_or_else(asked);
             match stopped.cause {
                 StopCause::Asked => tracing::info!("the replica has stopped"),
@@ -162,32 +197,32 @@ impl Replica {
             }
             // Withdraw the labels so that clients stop sending requests to this node.
             announce::withdraw(&of_node, name);
-            running.stop(stopped);
+            running.driver.stop(stopped);
         });
         let node = node.downgrade();
-        Ok(Self { handle: Arc::new(Handle { shared, node, name, free_space }) })
+        Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, free_space }) })
     }
 
     /// Watches the current leader.
     pub fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership> {
-        self.handle.shared.leadership.subscribe_unordered()
+        self.handle.shared.driver.leadership.subscribe_unordered()
     }
 
     /// Like [`leadership`](Self::leadership), for tasks that a simulation must replay.
     #[doc(hidden)]
     pub fn leadership_in_order(&self) -> watch::Receiver<Leadership> {
-        self.handle.shared.leadership.subscribe()
+        self.handle.shared.driver.leadership.subscribe()
     }
 
     /// The cluster that this replica belongs to, once formed. It does not change while the node
     /// runs.
     pub fn cluster(&self) -> Option<Uuid> {
-        self.handle.shared.cluster.get().copied()
+        self.handle.cluster()
     }
 
     /// Watches the set of in-sync voters, which is empty while this replica is not the leader.
     pub fn in_sync(&self) -> tokio::sync::watch::Receiver<InSync> {
-        self.handle.shared.in_sync.subscribe_unordered()
+        self.handle.shared.driver.in_sync.subscribe_unordered()
     }
 
     /// Waits until the cluster has formed and this replica has a leader.
@@ -219,11 +254,11 @@ impl Replica {
     }
 
     fn is_stopped(&self) -> bool {
-        matches!(&*self.handle.shared.progress.lock(), Phase::Stopped(_))
+        matches!(&*self.handle.shared.driver.progress.lock(), Phase::Stopped(_))
     }
 
     fn why_not_ready(&self) -> ReplicaError {
-        match &*self.handle.shared.progress.lock() {
+        match &*self.handle.shared.driver.progress.lock() {
             Phase::Stopped(stopped) => ReplicaError::Io { reason: stopped.reason.clone() },
             Phase::Forming(missing) => ReplicaError::NotFormed { missing: missing.clone() },
             Phase::Doubtful | Phase::Running => ReplicaError::NoQuorum,
@@ -232,7 +267,7 @@ impl Replica {
 
     /// Proposes a command on this replica, which must be the leader, and waits until it is applied.
     /// The command has no session, so proposing it again applies it again. See
-    /// [`Client`](super::Client).
+    /// [`Client`](crate::replica::Client).
     ///
     /// # Errors
     ///
@@ -270,15 +305,15 @@ impl Replica {
         if command.is_empty() {
             return Err(ReplicaError::CommandEmpty);
         }
-        let deadline = self.handle.shared.clock.now() + timeout;
+        let deadline = self.handle.shared.driver.clock.now() + timeout;
         let command = Submission::Once { command }.encode();
         let applied = self.handle.shared.propose(command, acks, deadline).await?;
         if !applied.level.reaches(Acks::Quorum) {
-            return Ok(Acknowledged::of(applied));
+            return Ok(ack::classify(applied));
         }
         match Outcome::decode(&applied.response) {
             Some(Outcome::Done { response, .. }) => {
-                Ok(Acknowledged::of(Applied { response, ..applied }))
+                Ok(ack::classify(Applied { response, ..applied }))
             }
             Some(Outcome::Refused(_)) | None => {
                 unreachable!("a submission without a session is applied")
@@ -297,9 +332,9 @@ impl Replica {
     ///
     /// Dropping the future changes nothing.
     pub async fn read(&self, query: Bytes, timeout: Duration) -> Reply {
-        let deadline = self.handle.shared.clock.now() + timeout;
+        let deadline = self.handle.shared.driver.clock.now() + timeout;
         let input = |reply| Input::Read { query, deadline, reply };
-        self.handle.shared.operate(input).await
+        self.handle.shared.driver.operate(input).await
     }
 
     /// Queries this replica's applied state, which may be arbitrarily stale. The result carries the
@@ -314,7 +349,7 @@ impl Replica {
     /// Dropping the future changes nothing.
     pub async fn read_stale(&self, query: Bytes) -> Result<Applied, ReplicaError> {
         let input = |reply| Input::ReadStale { query, reply };
-        self.handle.shared.operate(input).await
+        self.handle.shared.driver.operate(input).await
     }
 
     /// Runs a blocking query. Returns as soon as its condition is met on this replica, or after
@@ -330,8 +365,8 @@ impl Replica {
     ///
     /// Dropping the future changes nothing.
     pub async fn wait(&self, query: Bytes, timeout: Duration) -> Reply {
-        let deadline = self.handle.shared.clock.now() + timeout;
-        self.handle.shared.wait(query, deadline).await
+        let deadline = self.handle.shared.driver.clock.now() + timeout;
+        self.handle.shared.driver.wait(query, deadline).await
     }
 
     /// The phase of the replica, and its full status if it is running.
@@ -340,13 +375,13 @@ impl Replica {
     ///
     /// Dropping the future changes nothing.
     pub async fn status(&self) -> Progress {
-        self.handle.shared.status().await
+        self.handle.shared.driver.status().await
     }
 
     /// The latency histograms of commits, disk syncs and elections.
     #[doc(hidden)]
     pub fn durations(&self) -> [Durations; 3] {
-        let timings = &self.handle.shared.timings;
+        let timings = &self.handle.shared.driver.timings;
         let syncs = timings.syncs.get().map(|syncs| syncs.totals()).unwrap_or_default();
         [timings.commits.totals(), syncs, timings.elections.totals()]
     }
@@ -359,7 +394,7 @@ impl Replica {
     pub async fn stopped(&self) -> Stopped {
         let mut leadership = self.leadership_in_order();
         loop {
-            if let Phase::Stopped(stopped) = &*self.handle.shared.progress.lock() {
+            if let Phase::Stopped(stopped) = &*self.handle.shared.driver.progress.lock() {
                 return stopped.clone();
             }
             // The handle owns the sender, so the channel cannot close and this waits for a change.
@@ -367,51 +402,18 @@ impl Replica {
         }
     }
 
-    /// Performs an operation locally, or forwards it if another replica is the leader.
-    pub(crate) async fn operate(
-        &self,
-        node: &Node,
-        name: &'static str,
-        operation: Operation,
-        bytes: Bytes,
-        timeout: Duration,
-    ) -> Result<Response, HandlerError> {
-        service::operate(node, name, &self.handle.shared, operation, bytes, timeout).await
-    }
-
-    /// Submits a command, locally or to the leader, without waiting for its outcome.
-    pub(crate) async fn send(
-        &self,
-        node: &Node,
-        name: &'static str,
-        bytes: Bytes,
-    ) -> Result<(), HandlerError> {
-        service::send(node, name, &self.handle.shared, bytes).await
-    }
-
-    /// Like [`wait`](Self::wait), with the rights of whomever `node` acts for.
-    pub(crate) async fn wait_as(
-        &self,
-        node: &Node,
-        query: Bytes,
-        timeout: Duration,
-    ) -> Result<Applied, HandlerError> {
-        let shared = &self.handle.shared;
-        service::wait(shared, (node, &Asker::Local), query, shared.clock.now() + timeout).await
-    }
-
     /// The agreed feature level as of this replica's applied index; see
-    /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). Zero before the cluster has formed.
+    /// [`FEATURE_LEVEL`](crate::replica::FEATURE_LEVEL). Zero before the cluster has formed.
     pub fn agreed_level(&self) -> u32 {
-        self.handle.shared.agreed.load(Ordering::Relaxed)
+        self.handle.agreed_level()
     }
 
     /// How far this node's wall clock is ahead of the cluster's time, which is the median of the
     /// voters' clocks, in milliseconds. A negative number means that it is behind. `None` if the
     /// service has no replicated clock, or too few voters have reported theirs. See
-    /// [`CLOCK_SKEW_MAX`](super::CLOCK_SKEW_MAX).
+    /// [`CLOCK_SKEW_MAX`](crate::replica::CLOCK_SKEW_MAX).
     pub fn clock_skew_ms(&self) -> Option<i64> {
-        *self.handle.shared.clock_skew.lock()
+        *self.handle.shared.driver.clock_skew.lock()
     }
 
     /// The free bytes of the disk, as measured after the previous call.
@@ -419,10 +421,9 @@ impl Replica {
         self.handle.free_space.bytes(node)
     }
 
-    /// The applied index last announced to clients, who use it as the start index of named
-    /// commands.
-    pub(crate) fn announced_applied(&self) -> u64 {
-        self.handle.shared.applied.load(Ordering::Relaxed)
+    /// The replica as its node's clients use it.
+    pub(crate) fn as_local(&self) -> Arc<dyn LocalReplica> {
+        Arc::<ReplicaOwner>::clone(&self.handle)
     }
 
     /// A handle that does not keep the replica running.
@@ -441,21 +442,21 @@ impl Replica {
     /// Dropping the future cancels nothing.
     pub fn resign(&self, timeout: Duration) -> impl Future<Output = ()> + use<> {
         let (reply, resigned) = oneshot::channel();
-        self.handle.shared.push(Input::Resign { reply });
+        self.handle.shared.driver.push(Input::Resign { reply });
         // An error means that the replica has stopped or has not started.
         async move { drop(tokio::time::timeout(timeout, resigned).await) }
     }
 
     /// Stops the replica. Acknowledged writes are on disk.
     pub fn stop(&self) {
-        self.handle.shared.close();
+        self.handle.shared.driver.close();
     }
 }
 
 /// See [`Replica::downgrade`].
 #[derive(Clone)]
 #[doc(hidden)]
-pub struct WeakReplica(std::sync::Weak<Handle>);
+pub struct WeakReplica(std::sync::Weak<ReplicaOwner>);
 
 impl WeakReplica {
     #[doc(hidden)]
@@ -467,44 +468,50 @@ impl WeakReplica {
     #[doc(hidden)]
     pub async fn wait(&self, query: Bytes, timeout: Duration) -> Reply {
         let shared = Arc::clone(&self.0.upgrade().ok_or(ReplicaError::Stopped)?.shared);
-        shared.wait(query, shared.clock.now() + timeout).await
+        shared.driver.wait(query, shared.driver.clock.now() + timeout).await
     }
 }
 
 /// Marks the replica as stopped if its task panics.
-struct PanicGuard(Arc<Shared>);
+struct PanicGuard(Arc<ReplicaState>);
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.stop(Stopped::new(StopCause::Failed, &"the replica panicked; see the log"));
+            self.0.driver.stop(stopped_by(StopCause::Failed, &"the replica panicked; see the log"));
         }
     }
 }
 
 /// Waits until another cluster announces that it superseded `cluster`. Returns the stop reason,
 /// which describes how to join the new cluster.
-async fn superseded(shared: &Shared, node: &Node, name: &str, cluster: Uuid) -> Stopped {
+async fn superseded(shared: &ReplicaState, node: &Node, name: &str, cluster: Uuid) -> Stopped {
     let by = successor(node, name, cluster).await;
     // Only one task waits for this, so the cell is still empty.
-    let _ = shared.successor.set(by);
+    let _ = shared.driver.successor.set(by);
     let reason = format!(
         "{}: data held only in this directory is not in the new cluster; to join it, start with an empty \
          directory and --join, then add the member: zmesh member add {}",
-        shared.why_stopped(),
+        shared.driver.why_stopped(),
         node.id(),
     );
     Stopped { cause: StopCause::Configuration, reason }
 }
 
 /// Returns when the handle is gone.
-async fn closed(shared: &Shared) {
-    while !shared.is_closed() {
-        shared.wake.notified().await;
+async fn closed(shared: &ReplicaState) {
+    while !shared.driver.is_closed() {
+        shared.driver.wake.notified().await;
     }
 }
 
 impl fmt::Debug for Replica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.handle.fmt(f)
+    }
+}
+
+impl fmt::Debug for ReplicaOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica").finish_non_exhaustive()
     }

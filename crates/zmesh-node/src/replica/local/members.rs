@@ -5,17 +5,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_protocol::replica::error::ReplicaError;
 
-use super::error::{ClientError, ReplicaError};
+use super::handle::Replica;
 use crate::id::NodeId;
-use crate::replica::Replica;
 use crate::replica::ack::Applied;
+use crate::replica::client::local::LocalReplica;
+use crate::replica::error::ClientError;
 use crate::replica::operation::{Operation, Verb};
 
 impl Replica {
-    /// Adds a node as a learner. The node must run a [joining](super::ReplicaSettings::joining)
+    /// Adds a node as a learner. The node must run a [joining](crate::replica::ReplicaSettings::joining)
     /// replica and be connected to the leader. It receives all entries but does not vote until it
-    /// is [promoted](Self::promote). The leader's [`Status::followers`](super::Status::followers)
+    /// is [promoted](Self::promote). The leader's [`Status::followers`](crate::replica::Status::followers)
     /// shows its progress.
     ///
     /// Like all membership changes, this can be called on any replica, which forwards it to the
@@ -60,7 +62,7 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: `MEMBER_LAGS` if the learner is unresponsive or more than [`Options::promote_lag_max`](super::Options::promote_lag_max) entries or 8 MiB behind, since the quorum would have to wait for it.
+    /// [`ClientError`]: `MEMBER_LAGS` if the learner is unresponsive or more than [`Options::promote_lag_max`](crate::replica::Options::promote_lag_max) entries or 8 MiB behind, since the quorum would have to wait for it.
     ///
     /// # Cancel safety
     ///
@@ -107,7 +109,7 @@ impl Replica {
         let node = node.ok_or(ReplicaError::Stopped)?;
         let name = Bytes::copy_from_slice(member.as_str().as_bytes());
         let operation = Operation::Member(verb);
-        let answer = self.operate(&node, self.handle.name, operation, name, timeout).await;
+        let answer = self.handle.operate(&node, operation, name, timeout).await;
         let response = answer.map_err(|error| ClientError::answered(error.code, error.message))?;
         response.decode().ok_or_else(|| ClientError::InvalidAnswer { node: node.id().clone() })
     }

@@ -30,26 +30,24 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use zmesh_protocol::replica::error::ReplicaError;
+use zmesh_replica::__private::{Input, Ticket, hash_report, roster};
+use zmesh_replica::{Progress, Reply, Status};
 
-use super::ack::Acks;
 use super::admission::{Admitted, Asker, Purpose};
-use super::caller::has_caller_left;
-use super::core::Reply;
-use super::error::ReplicaError;
-use super::locator::{Locator, Locators, PROBE};
-use super::operation::{
-    Operation, Response, Verb, bootstrap_subject, encode_term, frames_subject, hash_subject,
-    list_subject, split_followers, stale_subject, term_subject,
-};
-use super::roster::{HashReport, Roster};
-use super::shared::{Input, Progress, Shared};
-use super::status::Status;
-use super::ticket::Ticket;
+use super::state::ReplicaState;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::keys::Role;
 use crate::node::shortcut::Offer;
 use crate::node::{Call, HandlerError, Node, RegisterError, RequestError, WeakNode};
+use crate::replica::ack::{self, Acks};
+use crate::replica::caller::has_caller_left;
+use crate::replica::locator::{Locator, Locators, PROBE, kind_of};
+use crate::replica::operation::{
+    Operation, Response, Verb, bootstrap_subject, encode_term, frames_subject, hash_subject,
+    list_subject, split_followers, stale_subject, term_subject,
+};
 use crate::replica::submission::CommandId;
 use crate::time::Time;
 use large_replies::{encode_if_fits, encode_when_fits};
@@ -66,6 +64,8 @@ const OPERATIONS_MAX: usize = 65_536;
 /// upper bound.
 const RETURN_SHARE: u32 = 10;
 const RETURN_MAX: Duration = Duration::from_millis(100);
+/// The time for an operation whose caller has set no deadline.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a retry when the leader has not changed.
 const RETRY_WAIT: Duration = Duration::from_millis(20);
 
@@ -75,12 +75,8 @@ const RETRY_WAIT: Duration = Duration::from_millis(20);
 /// # Errors
 ///
 /// [`RegisterError`]: a replica of this name was already registered on this node.
-pub(super) fn register(
-    node: &Node,
-    name: &'static str,
-    shared: &Arc<Shared>,
-) -> Result<(), RegisterError> {
-    let replica = Arc::downgrade(shared);
+pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), RegisterError> {
+    let (name, replica) = (shared.name, Arc::downgrade(shared));
     let for_role = |role, subject: &str| node.on_system(subject, role).concurrent(OPERATIONS_MAX);
     let on = |subject: &str| for_role(Role::Client, subject);
     let weak = replica.clone();
@@ -100,17 +96,17 @@ pub(super) fn register(
     let (weak, id) = (replica.clone(), node.id().clone());
     on(&list_subject(name)).request_raw(move |_| {
         let (shared, id) = (weak.upgrade(), id.clone());
-        serve_status(shared, move |status| Roster::new(name, id, status))
+        serve_status(shared, move |status| roster(name, id, status))
     })?;
     let (weak, id) = (replica.clone(), node.id().clone());
     on(&hash_subject(name)).request_raw(move |_| {
         let (shared, id) = (weak.upgrade(), id.clone());
-        serve_status(shared, move |status| HashReport::new(id, status))
+        serve_status(shared, move |status| hash_report(id, status))
     })?;
     for direct in [false, true] {
         let subject = Operation::Command.subject(name) + if direct { ".direct" } else { "" };
         let (node, weak) = (node.downgrade(), replica.clone());
-        let service = Service { name, operation: Operation::Command, node, replica: weak };
+        let service = OperationHandler { operation: Operation::Command, node, replica: weak };
         on(&subject).tick_raw(move |call| service.clone().take_unanswered(call, direct))?;
     }
     let members = Verb::ALL.map(Operation::Member);
@@ -120,7 +116,7 @@ pub(super) fn register(
         for direct in [false, true] {
             let subject = operation.subject(name) + if direct { ".direct" } else { "" };
             let replica = replica.clone();
-            let service = Service { name, operation, node: node.downgrade(), replica };
+            let service = OperationHandler { operation, node: node.downgrade(), replica };
             let fast_path = Arc::new(service.clone());
             let shortcut = Arc::new(move |offer: &mut Offer<'_>| fast_path.take(offer, direct));
             let handler = move |call: Call| service.clone().handle(call, direct);
@@ -130,33 +126,33 @@ pub(super) fn register(
     Ok(())
 }
 
-async fn take_frame(shared: Option<Arc<Shared>>, call: Call) -> Result<Bytes, HandlerError> {
+async fn take_frame(shared: Option<Arc<ReplicaState>>, call: Call) -> Result<Bytes, HandlerError> {
     if let Some(shared) = shared {
         let from = call.peer.id().clone();
         // If the inbox is full, the frame is dropped and counted; the sender retransmits.
-        shared.push(Input::Frame { from, frame: call.payload });
+        shared.driver.push(Input::Frame { from, frame: call.payload });
     }
     Ok(Bytes::new())
 }
 
-async fn serve_bootstrap(shared: Option<Arc<Shared>>) -> Result<Bytes, HandlerError> {
-    let bootstrap = shared.and_then(|shared| shared.bootstrap.get().cloned());
+async fn serve_bootstrap(shared: Option<Arc<ReplicaState>>) -> Result<Bytes, HandlerError> {
+    let bootstrap = shared.and_then(|shared| shared.driver.bootstrap.get().cloned());
     bootstrap.ok_or_else(|| HandlerError::new(ErrorCode::NoReplica, "the cluster has not formed"))
 }
 
-async fn serve_term(shared: Option<Arc<Shared>>) -> Result<Bytes, HandlerError> {
+async fn serve_term(shared: Option<Arc<ReplicaState>>) -> Result<Bytes, HandlerError> {
     let shared = shared.ok_or_else(gone)?;
-    let raft_id = shared.raft_id.get().copied().unwrap_or(0);
-    Ok(Bytes::copy_from_slice(&encode_term(raft_id, shared.term.load(Ordering::SeqCst))))
+    let raft_id = shared.driver.raft_id.get().copied().unwrap_or(0);
+    Ok(Bytes::copy_from_slice(&encode_term(raft_id, shared.driver.term.load(Ordering::SeqCst))))
 }
 
 /// Responds with JSON derived from the current status.
 async fn serve_status<T: serde::Serialize>(
-    shared: Option<Arc<Shared>>,
+    shared: Option<Arc<ReplicaState>>,
     answer: impl FnOnce(&Status) -> T,
 ) -> Result<Bytes, HandlerError> {
     let shared = shared.ok_or_else(gone)?;
-    match shared.status().await {
+    match shared.driver.status().await {
         Progress::Running(status) => {
             let json = serde_json::to_vec(&answer(&status));
             json.map(Bytes::from).map_err(|error| HandlerError::failed(error.to_string()))
@@ -168,42 +164,48 @@ async fn serve_status<T: serde::Serialize>(
 }
 
 async fn query_stale(
-    shared: Weak<Shared>,
+    shared: Weak<ReplicaState>,
     node: WeakNode,
     call: Call,
 ) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let (sender, admission) = (call.peer.sender(), &shared.admission);
     let query = admission.admit_sender(sender, Operation::Query, call.payload, Purpose::Run)?.bytes;
-    let reply = shared.operate(|reply| Input::ReadStale { query, reply }).await;
+    let reply = shared.driver.operate(|reply| Input::ReadStale { query, reply }).await;
     let applied = reply.map_err(|error| refusal(&error, None))?;
     encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
 }
 
 async fn query_wait(
-    shared: Weak<Shared>,
+    shared: Weak<ReplicaState>,
     node: WeakNode,
     call: Call,
 ) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
-    let deadline = shared.clock.now() + time_to_work(&shared, call.peer.time_left());
+    let deadline = shared.driver.clock.now() + time_to_work(call.peer.time_left());
     let (own, asker) =
         (node.upgrade().ok_or_else(gone)?, Asker::Remote(call.peer.sender().clone()));
-    let applied = wait(&shared, (&own, &asker), call.payload, deadline).await?;
+    let applied = wait(&shared, &own, &asker, call.payload, deadline).await?;
     encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
 }
 
 /// The caller's remaining time, minus the reserve for delivering the response.
-fn time_to_work(shared: &Shared, left: Option<Duration>) -> Duration {
-    let left = left.unwrap_or(shared.request_timeout);
+fn time_to_work(left: Option<Duration>) -> Duration {
+    let left = left.unwrap_or(REQUEST_TIMEOUT);
     left.saturating_sub((left / RETURN_SHARE).min(RETURN_MAX))
 }
 
 /// Passes an operation to the driver, or rejects it.
-fn submit(shared: &Shared, operation: Operation, bytes: Bytes, deadline: Time, reply: Ticket) {
+fn submit(
+    shared: &ReplicaState,
+    operation: Operation,
+    bytes: Bytes,
+    deadline: Time,
+    reply: Ticket,
+) {
     let malformed = |reply: Ticket| reply.answer(Err(ReplicaError::CommandEmpty));
-    shared.push(match operation {
-        Operation::Command => match Acks::split(bytes) {
+    shared.driver.push(match operation {
+        Operation::Command => match ack::split(bytes) {
             Some((acks, command)) => Input::Propose { command, acks, deadline, reply },
             None => return malformed(reply),
         },
@@ -227,22 +229,21 @@ fn gone() -> HandlerError {
 
 /// The handler for one kind of operation, from clients and other replicas.
 #[derive(Clone)]
-struct Service {
-    name: &'static str,
+struct OperationHandler {
     operation: Operation,
     node: WeakNode,
-    replica: Weak<Shared>,
+    replica: Weak<ReplicaState>,
 }
 
-impl Service {
+impl OperationHandler {
     async fn handle(self, call: Call, direct: bool) -> Result<Bytes, HandlerError> {
         let (bytes, left) = (call.payload, call.peer.time_left());
         let shared = self.replica.upgrade().ok_or_else(gone)?;
         let node = self.node.upgrade().ok_or_else(gone)?;
-        let deadline = shared.clock.now() + time_to_work(&shared, left);
+        let deadline = shared.driver.clock.now() + time_to_work(left);
         let asker = Asker::Remote(call.peer.sender().clone());
         let forwarder =
-            Forwarder { name: self.name, operation: self.operation, node, shared, asker };
+            Forwarder { operation: self.operation, node: &node, shared: &shared, asker };
         let held = forwarder.shared.hold(bytes.len());
         let Some(_held) = held else { return Err(forwarder.refuse(&ReplicaError::ProposalsFull)) };
         let response = if direct {
@@ -261,8 +262,7 @@ impl Service {
         };
         let asker = Asker::Remote(call.peer.sender().clone());
         let forwarder =
-            Forwarder { name: self.name, operation: self.operation, node, shared, asker };
-        let shared = Arc::clone(&forwarder.shared);
+            Forwarder { operation: self.operation, node: &node, shared: &shared, asker };
         let held = shared.hold(call.payload.len());
         let taken = match held {
             Some(_) => forwarder.send_unacknowledged(call.payload, direct).await,
@@ -270,7 +270,7 @@ impl Service {
         };
         if let Err(error) = taken {
             tracing::debug!(%error, "dropped a fire-and-forget command");
-            shared.unanswered_dropped.fetch_add(1, Ordering::Relaxed);
+            shared.driver.unanswered_dropped.fetch_add(1, Ordering::Relaxed);
         }
         Ok(Bytes::new())
     }
@@ -283,12 +283,10 @@ impl Service {
 /// [`HandlerError`]: the command was not submitted.
 pub(super) async fn send(
     node: &Node,
-    name: &'static str,
-    shared: &Arc<Shared>,
+    shared: &ReplicaState,
     bytes: Bytes,
 ) -> Result<(), HandlerError> {
-    let (node, shared) = (node.clone(), Arc::clone(shared));
-    Forwarder { name, operation: Operation::Command, node, shared, asker: Asker::Local }
+    Forwarder { operation: Operation::Command, node, shared, asker: Asker::Local }
         .send_unacknowledged(bytes, false)
         .await
 }
@@ -296,23 +294,20 @@ pub(super) async fn send(
 /// Performs an operation through the local replica, which forwards it to the leader if necessary.
 pub(super) async fn operate(
     node: &Node,
-    name: &'static str,
-    shared: &Arc<Shared>,
+    shared: &ReplicaState,
     operation: Operation,
     bytes: Bytes,
     timeout: Duration,
 ) -> Result<Response, HandlerError> {
-    let deadline = shared.clock.now() + timeout;
-    let (node, shared) = (node.clone(), Arc::clone(shared));
-    Forwarder { name, operation, node, shared, asker: Asker::Local }.route(bytes, deadline).await
+    let deadline = shared.driver.clock.now() + timeout;
+    Forwarder { operation, node, shared, asker: Asker::Local }.route(bytes, deadline).await
 }
 
 /// Routes one operation to the leader.
-struct Forwarder {
-    name: &'static str,
+struct Forwarder<'a> {
     operation: Operation,
-    node: Node,
-    shared: Arc<Shared>,
+    node: &'a Node,
+    shared: &'a ReplicaState,
     asker: Asker,
 }
 
@@ -323,17 +318,17 @@ struct Hop<'a> {
     subject: String,
 }
 
-impl Forwarder {
+impl Forwarder<'_> {
     fn admit(&self, bytes: Bytes, purpose: Purpose) -> Result<Admitted, HandlerError> {
-        self.shared.admission.admit((&self.node, &self.asker), self.operation, bytes, purpose)
+        self.shared.admission.admit(self.node, &self.asker, self.operation, bytes, purpose)
     }
 
     /// Returns the replica's reply, or a denial.
     async fn run_locally(&self, bytes: Bytes, deadline: Time) -> Result<Reply, HandlerError> {
-        let purpose = if self.shared.leads() { Purpose::Run } else { Purpose::Verify };
+        let purpose = if self.shared.driver.leads() { Purpose::Run } else { Purpose::Verify };
         let Admitted { bytes, review } = self.admit(bytes, purpose)?;
         let (ticket, answer) = Ticket::awaited();
-        submit(&self.shared, self.operation, bytes, deadline, ticket);
+        submit(self.shared, self.operation, bytes, deadline, ticket);
         let reply = if self.operation == Operation::Command {
             self.shared.committing(answer).await
         } else {
@@ -347,24 +342,24 @@ impl Forwarder {
 
     /// Proposes a command locally or forwards it to the leader, without reporting the outcome.
     async fn send_unacknowledged(&self, bytes: Bytes, direct: bool) -> Result<(), HandlerError> {
-        let leader = self.shared.leadership().leader;
+        let leader = self.shared.driver.leadership().leader;
         let sent = match leader {
             Some(leader) if leader != *self.node.id() && !direct => {
                 self.admit(bytes.clone(), Purpose::Verify)?;
-                let subject = self.operation.subject(self.name) + ".direct";
+                let subject = self.operation.subject(self.shared.name) + ".direct";
                 let announced = self.locator().and_then(|locator| locator.announced());
-                let node = self.asker.forwarding(&self.node);
+                let node = self.asker.forwarding(self.node);
                 let sent = node.system_tick_if_announced(&leader, &subject, &bytes, announced);
                 sent.map_err(|_| ReplicaError::NotLeader { leader: Some(leader) })
             }
             Some(_) | None => {
                 // The requested level is irrelevant, because no caller waits for a response.
                 let (_, command) =
-                    Acks::split(self.admit(bytes, Purpose::Run)?.bytes).unwrap_or_default();
-                let deadline = self.shared.clock.now() + self.shared.request_timeout;
+                    ack::split(self.admit(bytes, Purpose::Run)?.bytes).unwrap_or_default();
+                let deadline = self.shared.driver.clock.now() + REQUEST_TIMEOUT;
                 let acks = Acks::None;
                 let input = |reply| Input::Propose { command, acks, deadline, reply };
-                self.shared.operate(input).await.map(drop)
+                self.shared.driver.operate(input).await.map(drop)
             }
         };
         sent.map_err(|error| refusal(&error, None))
@@ -373,7 +368,7 @@ impl Forwarder {
     /// Tries locally or at the leader until the operation succeeds, fails permanently or times out.
     async fn route(&self, bytes: Bytes, deadline: Time) -> Result<Response, HandlerError> {
         loop {
-            let changed = self.shared.leadership_changed();
+            let changed = self.shared.driver.leadership_changed();
             let refusal = match self.next_hop(&bytes) {
                 // Boxed to keep this future small: most clients contact the leader directly.
                 Some(hop) => match Box::pin(self.forward(hop, bytes.clone(), deadline)).await {
@@ -386,14 +381,14 @@ impl Forwarder {
                     Err(error) => self.refuse(&error),
                 },
             };
-            let now = self.shared.clock.now();
+            let now = self.shared.driver.clock.now();
             if !should_retry(self.operation, &refusal) || now >= deadline {
                 return Err(refusal);
             }
             let wait = RETRY_WAIT.min(deadline.saturating_since(now));
             // Retry on a leader change, or after a delay.
             drop(Box::pin(tokio::time::timeout(wait, changed)).await);
-            if self.shared.clock.now() >= deadline {
+            if self.shared.driver.clock.now() >= deadline {
                 let not_formed = refusal.code == ErrorCode::NotFormed;
                 let late = || self.refuse(&ReplicaError::NoQuorum);
                 return Err(if not_formed { refusal } else { late() });
@@ -406,22 +401,22 @@ impl Forwarder {
 
     /// The locator of this replica's cluster, once that has formed.
     fn locator(&self) -> Option<&Arc<Locator>> {
-        let cluster = self.shared.cluster.get().copied()?;
-        let find = || Locators::of(&self.node).get(self.name, Some(cluster));
+        let cluster = self.shared.driver.cluster.get().copied()?;
+        let find = || Locators::of(self.node).get(self.shared.name, Some(cluster));
         Some(self.shared.locator.get_or_init(find))
     }
 
     /// Where to send the operation; `None` if only this replica can try it.
     fn next_hop(&self, bytes: &Bytes) -> Option<Hop<'_>> {
-        let (to, suffix) = match self.shared.leadership().leader {
+        let (to, suffix) = match self.shared.driver.leadership().leader {
             Some(leader) if leader == *self.node.id() => return None,
             Some(leader) => (leader, ".direct"),
             // The answer to a probe states that this replica reaches the leader without a relay.
             None if self.operation == Operation::Inquire && bytes[..] == *PROBE => return None,
-            None if self.shared.is_closed() => return None,
-            None => (self.locator()?.relay(&self.node, self.shared.leaderless_since())?, ""),
+            None if self.shared.driver.is_closed() => return None,
+            None => (self.locator()?.relay(self.node, self.shared.driver.leaderless_since())?, ""),
         };
-        let subject = self.operation.subject(self.name) + suffix;
+        let subject = self.operation.subject(self.shared.name) + suffix;
         Some(Hop { locator: self.locator()?, to, subject })
     }
 
@@ -432,15 +427,15 @@ impl Forwarder {
         deadline: Time,
     ) -> Result<Bytes, HandlerError> {
         self.admit(bytes.clone(), Purpose::Verify)?;
-        let left = deadline.saturating_since(self.shared.clock.now());
-        let (kind, node) = (self.operation.kind(&bytes), self.asker.forwarding(&self.node));
-        let reply = locator.request(&node, (&to, &subject), bytes, kind, left).await;
+        let left = deadline.saturating_since(self.shared.driver.clock.now());
+        let (kind, node) = (kind_of(self.operation, &bytes), self.asker.forwarding(self.node));
+        let reply = locator.request(&node, &to, &subject, bytes, kind, left).await;
         reply.map_err(|error| failed(self.operation, error))
     }
 
     /// Converts an error for the wire, with the leader if it is known.
     fn refuse(&self, error: &ReplicaError) -> HandlerError {
-        let leader = self.shared.leadership().leader;
+        let leader = self.shared.driver.leadership().leader;
         let address = leader.as_ref().and_then(|leader| {
             let peer = self.node.peer(leader.as_str())?;
             Some((leader.clone(), peer.address?.to_string()))

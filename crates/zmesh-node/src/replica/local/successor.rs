@@ -7,14 +7,9 @@
 
 use uuid::Uuid;
 
-use super::labels::{cluster_label, former_label};
 use crate::node::{Event, Node};
 use crate::protocol::system::Labels;
-
-/// Parses the cluster ids in a former-clusters label.
-pub(super) fn clusters(label: &str) -> Vec<Uuid> {
-    label.split(' ').filter_map(|id| id.parse().ok()).collect()
-}
+use crate::replica::labels::{cluster_label, clusters, former_label};
 
 /// Waits until a peer announces that its cluster has superseded `cluster`, and returns the new
 /// cluster's id.

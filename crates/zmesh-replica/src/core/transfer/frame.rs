@@ -29,18 +29,18 @@ const HEADER_BYTES: usize = 1 + 1 + 2 + 16 + 4 * 8;
 
 /// One frame.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::replica) struct Frame {
-    pub(in crate::replica) cluster: Uuid,
-    pub(in crate::replica) from: u64,
-    pub(in crate::replica) to: u64,
+pub(crate) struct Frame {
+    pub(crate) cluster: Uuid,
+    pub(crate) from: u64,
+    pub(crate) to: u64,
     /// The snapshot or state that the frame refers to.
-    pub(in crate::replica) point: Point,
-    pub(in crate::replica) content: Content,
+    pub(crate) point: Point,
+    pub(crate) content: Content,
 }
 
 /// The content of a frame.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::replica) enum Content {
+pub(crate) enum Content {
     /// Requests the chunk at `offset`.
     Ask { offset: u64, bytes: u32 },
     /// The response to a probe, with the wall clock in milliseconds since the Unix epoch.
@@ -59,11 +59,11 @@ pub(in crate::replica) enum Content {
 
 impl Frame {
     /// Whether the bytes are a transfer frame rather than a consensus frame.
-    pub(in crate::replica) fn is_one(bytes: &Bytes) -> bool {
+    pub(crate) fn is_one(bytes: &Bytes) -> bool {
         bytes.first() == Some(&VERSION)
     }
 
-    pub(in crate::replica) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let data = match &self.content {
             Content::Part { data, .. } => data.len(),
             Content::Ask { .. }
@@ -125,7 +125,7 @@ impl Frame {
     /// # Errors
     ///
     /// [`WireError`]: it is not a valid frame, or not for this replica.
-    pub(in crate::replica) fn decode(bytes: &Bytes, expected: Envelope) -> Result<Self, WireError> {
+    pub(crate) fn decode(bytes: &Bytes, expected: Envelope) -> Result<Self, WireError> {
         let mut input = bytes.clone();
         let (version, kind) = (input.try_get_u8()?, input.try_get_u8()?);
         if version != VERSION {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::Store;
 use crate::consensus::Persist;
 use crate::consensus::membership::{Bootstrap, Member, Membership};
-use crate::replica::Store;
 use crate::wal::{self, Entry, EntryKind, MemoryDisk, Point};
 
 const DIR: &str = "/data";

@@ -85,7 +85,7 @@ impl SnapshotError {
 
     /// Whether the error is permanent: the file is damaged, is missing, belongs to another cluster
     /// or has a newer format.
-    pub(in crate::replica) fn is_lasting(&self) -> bool {
+    pub(crate) fn is_lasting(&self) -> bool {
         match self {
             Self::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,
             Self::Corrupt { .. }
@@ -96,7 +96,7 @@ impl SnapshotError {
     }
 
     /// Whether the error was caused by a full disk.
-    pub(in crate::replica) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if wal::is_full(source))
     }
 

@@ -5,8 +5,8 @@
 use super::{SnapshotError, SnapshotFiles};
 use crate::consensus::Snapshot;
 use crate::consensus::membership::Membership;
-use crate::replica::hashes::{self, StateHash};
-use crate::replica::machine::Image;
+use crate::hashes::{self, StateHash};
+use crate::machine::Image;
 use crate::wal::Point;
 
 /// A background job. Only one runs at a time.
@@ -70,7 +70,7 @@ pub enum JobDone {
 
 impl Job {
     /// Wraps the job's image, if it has one, with `change`.
-    pub(in crate::replica) fn with_image(self, change: impl FnOnce(Image) -> Image) -> Self {
+    pub(crate) fn with_image(self, change: impl FnOnce(Image) -> Image) -> Self {
         match self {
             Self::Sum { point, image } => Self::Sum { point, image: change(image) },
             Self::Write { point, membership, image } => {

@@ -1,8 +1,9 @@
 //! Tests of named commands: deduplication without a session, and rejection after eviction.
 
 use super::*;
-use crate::replica::session::IdempotencyKey;
+use crate::submission::IdempotencyKey;
 
+const NAMES_LEVEL: u32 = Feature::NamedCommands.level();
 /// The number of names cached with the test limits.
 const KEPT: u64 = 5;
 
@@ -13,13 +14,14 @@ impl World {
 
     /// Submits a named command from a client with the start index `began`.
     fn add_named(&mut self, name: u128, began: u64, amount: u8) -> Outcome {
-        let CommandId { session, serial } = CommandId::named(name);
+        let CommandId { session, serial } = submission::named_id(name);
         self.add(session, serial, began, amount)
     }
 
     fn inquire(&self, name: u128, began: u64, is_in_flight: bool) -> Inquiry {
-        let id = CommandId::named(name);
-        Inquiry::decode_about(id, &self.sessions.inquire(id, is_in_flight), began).unwrap()
+        let id = submission::named_id(name);
+        submission::decode_inquiry_about(id, &self.sessions.inquire(id, is_in_flight), began)
+            .unwrap()
     }
 
     /// The same state, restored from a snapshot.
@@ -77,7 +79,12 @@ fn command_is_refused_only_if_it_may_have_been_forgotten() {
 fn key_is_shared_by_all_clients_and_bound_to_one_command() {
     let mut world = World::of_level(NAMES_LEVEL);
     let add = |world: &mut World, key: IdempotencyKey, amount| {
-        world.add(key.id().session, key.id().serial, key.began(), amount)
+        world.add(
+            submission::id_of_key(key).session,
+            submission::id_of_key(key).serial,
+            submission::began_of_key(key),
+            amount,
+        )
     };
     let key = IdempotencyKey::new(7, 1);
     assert_eq!(add(&mut world, key, 5), done(2, "5"));

@@ -5,31 +5,34 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use zmesh_protocol::access::Rights;
+use zmesh_replica::__private::Ticket;
+use zmesh_replica::Reply;
 
 use super::large_replies::encode_if_fits;
 use super::{
-    Forwarder, OPERATIONS_MAX, Service, is_gone, refusal, should_retry, submit, time_to_work,
+    Forwarder, OPERATIONS_MAX, OperationHandler, is_gone, refusal, should_retry, submit,
+    time_to_work,
 };
 use crate::node::Sender;
 use crate::node::shortcut::{Offer, Responder};
-use crate::replica::admission::{Admitted, Asker, Purpose};
-use crate::replica::core::Reply;
+use crate::replica::local::admission::{Admitted, Asker, Purpose};
+use crate::replica::local::state::{HELD_BYTES_MAX, Held};
 use crate::replica::operation::{Operation, Response};
-use crate::replica::shared::{HELD_BYTES_MAX, Held};
-use crate::replica::ticket::Ticket;
 use crate::time::Time;
 
 /// The minimum size that a fast-path operation counts against `HELD_BYTES_MAX`. This limits the
 /// number of such operations to `OPERATIONS_MAX`.
 const HELD_BYTES_MIN: usize = HELD_BYTES_MAX / OPERATIONS_MAX;
 
-impl Service {
+impl OperationHandler {
     /// Accepts a request on the fast path if this replica is the leader.
     pub(super) fn take(self: &Arc<Self>, offer: &mut Offer<'_>, direct: bool) {
-        let Some(shared) = self.replica.upgrade().filter(|shared| shared.leads()) else { return };
+        let Some(shared) = self.replica.upgrade().filter(|shared| shared.driver.leads()) else {
+            return;
+        };
         let Some(held) = shared.hold(offer.payload().len().max(HELD_BYTES_MIN)) else { return };
-        let (began, bytes) = (shared.clock.now(), offer.payload().clone());
-        let deadline = began + time_to_work(&shared, offer.deadline().map(|end| end - began));
+        let (began, bytes) = (shared.driver.clock.now(), offer.payload().clone());
+        let deadline = began + time_to_work(offer.deadline().map(|end| end - began));
         let (sender, responder) = (offer.sender().clone(), offer.take());
         let admitted =
             shared.admission.admit_sender(&sender, self.operation, bytes.clone(), Purpose::Run);
@@ -55,7 +58,7 @@ impl Service {
 
 /// An operation that the leader's driver responds to directly.
 struct FastOperation {
-    service: Arc<Service>,
+    service: Arc<OperationHandler>,
     sender: Sender,
     review: Option<Rights>,
     direct: bool,
@@ -73,7 +76,7 @@ impl FastOperation {
     fn complete(self, reply: Reply) {
         let Self { service, sender, review, direct, bytes, began, deadline, responder, held } =
             self;
-        let Service { name, operation, .. } = *service;
+        let operation = service.operation;
         if operation == Operation::Command
             && let Some(shared) = service.replica.upgrade()
         {
@@ -95,13 +98,15 @@ impl FastOperation {
         let (Some(shared), Some(node)) = (service.replica.upgrade(), service.node.upgrade()) else {
             return responder.send(Err(refusal(&error, None)));
         };
-        let forwarder = Forwarder { name, operation, node, shared, asker: Asker::Remote(sender) };
-        let refusal = forwarder.refuse(&error);
-        let is_late = forwarder.shared.clock.now() >= deadline;
+        let asker = Asker::Remote(sender);
+        let forwarder = Forwarder { operation, node: &node, shared: &shared, asker };
+        let (refusal, asker) = (forwarder.refuse(&error), forwarder.asker);
+        let is_late = shared.driver.clock.now() >= deadline;
         if direct || is_late || is_gone(&error) || !should_retry(operation, &refusal) {
             return responder.send(Err(refusal));
         }
         tokio::spawn(async move {
+            let forwarder = Forwarder { operation, node: &node, shared: &shared, asker };
             let response = forwarder.route(bytes, deadline).await;
             responder
                 .send(response.and_then(|it| encode_if_fits(&service.node, route, operation, it)));

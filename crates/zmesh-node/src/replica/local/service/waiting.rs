@@ -5,30 +5,32 @@ use bytes::Bytes;
 use super::refusal;
 use crate::node::{HandlerError, Node};
 use crate::replica::ack::Applied;
-use crate::replica::admission::{Asker, Purpose};
+use crate::replica::local::admission::{Asker, Purpose};
+use crate::replica::local::state::ReplicaState;
 use crate::replica::operation::Operation;
-use crate::replica::shared::Shared;
 use crate::time::Time;
 
 /// Runs a blocking query on the local replica. It starts again if the caller's rights change what
 /// it may see.
-pub(in crate::replica) async fn wait(
-    shared: &Shared,
-    (node, asker): (&Node, &Asker),
+pub(in crate::replica::local) async fn wait(
+    shared: &ReplicaState,
+    node: &Node,
+    asker: &Asker,
     query: Bytes,
     deadline: Time,
 ) -> Result<Applied, HandlerError> {
     if !asker.is_named(node) {
-        return shared.wait(query, deadline).await.map_err(|error| refusal(&error, None));
+        return shared.driver.wait(query, deadline).await.map_err(|error| refusal(&error, None));
     }
     let mut changes = node.rights_changes();
     let admit = |purpose| {
-        let asker = (node, &asker.current(node));
-        let admitted = shared.admission.admit(asker, Operation::Wait, query.clone(), purpose);
+        let asker = asker.current(node);
+        let admitted =
+            shared.admission.admit(node, &asker, Operation::Wait, query.clone(), purpose);
         admitted.map(|admitted| admitted.bytes)
     };
     let mut running = admit(Purpose::Run)?;
-    let mut reply = Box::pin(shared.wait(running.clone(), deadline));
+    let mut reply = Box::pin(shared.driver.wait(running.clone(), deadline));
     loop {
         tokio::select! {
             biased;
@@ -37,7 +39,7 @@ pub(in crate::replica) async fn wait(
         }
         let admitted = admit(Purpose::Verify)?;
         if admitted != running {
-            reply = Box::pin(shared.wait(admitted.clone(), deadline));
+            reply = Box::pin(shared.driver.wait(admitted.clone(), deadline));
             running = admitted;
         }
     }

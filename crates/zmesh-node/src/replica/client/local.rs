@@ -1,0 +1,49 @@
+//! What a client needs from a replica on its own node, which a light build cannot run.
+
+use std::fmt::Debug;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use crate::node::{HandlerError, Node};
+use crate::replica::ack::Applied;
+use crate::replica::operation::{Operation, Response};
+
+/// An operation on a [`LocalReplica`].
+pub(crate) type LocalFuture<'a, T> =
+    Pin<Box<dyn Future<Output = Result<T, HandlerError>> + Send + 'a>>;
+
+/// A replica on the client's node. Operations have the rights of whomever `node` acts for.
+pub(crate) trait LocalReplica: Debug + Send + Sync {
+    /// The replica's cluster, once formed.
+    fn cluster(&self) -> Option<Uuid>;
+
+    /// The agreed feature level; zero before the cluster has formed.
+    fn agreed_level(&self) -> u32;
+
+    /// The applied index last announced to clients, who use it as the start index of named
+    /// commands.
+    fn announced_applied(&self) -> u64;
+
+    /// Performs an operation locally, or forwards it if another replica is the leader.
+    fn operate<'a>(
+        &'a self,
+        node: &'a Node,
+        operation: Operation,
+        bytes: Bytes,
+        timeout: Duration,
+    ) -> LocalFuture<'a, Response>;
+
+    /// Submits a command, locally or to the leader, without waiting for its outcome.
+    fn send<'a>(&'a self, node: &'a Node, bytes: Bytes) -> LocalFuture<'a, ()>;
+
+    /// Runs a blocking query.
+    fn wait<'a>(
+        &'a self,
+        node: &'a Node,
+        query: Bytes,
+        timeout: Duration,
+    ) -> LocalFuture<'a, Applied>;
+}

@@ -1,0 +1,35 @@
+//! A replica on this node: connects the driver of `zmesh-replica` to the mesh, and serves clients.
+//!
+//! The parent module exports everything that is public here.
+
+mod admission;
+mod announce;
+mod bootstrap;
+mod free_space;
+mod handle;
+mod members;
+mod placement;
+mod rejoin;
+mod service;
+mod state;
+mod successor;
+
+pub use bootstrap::new_raft_id;
+#[doc(hidden)]
+pub use handle::WeakReplica;
+pub use handle::{Replica, block_on};
+pub use zmesh_replica::{
+    Acknowledging, Action, Alarm, AppliedCommands, AppliedLog, AppliedLogError, Confidence, Core,
+    Done, Effects, Event, FEATURE_LEVEL, FileWork, Hashes, Image, InSync, InvalidSnapshot, Job,
+    JobDone, Leadership, Machine, MemberChange, NoAppliedLog, Options, Progress, RecoverError,
+    Recovered, Repair, RepairError, ReplicaSettings, Reply, Report, Scrub, Sessions, Setup,
+    SharedLog, SnapshotError, SnapshotFiles, Snapshots, StateHash, Status, Store, StoreError,
+    SyncMode, Transfer, VerifyError, Waiting, apply_repair, do_file_work, image_bytes, may_rejoin,
+    name_aside, plan_repair, prepare_rejoin, recover, settle, understand_only, verify,
+};
+#[doc(hidden)]
+pub use zmesh_replica::{
+    AppliedCommands as PastCommands, AppliedLog as Past, AppliedLogError as PastError, Attempt,
+    Checked, Inspection, Inspector, LogReader, NoAppliedLog as NoPast, Preparer, Stage, Writer,
+    count_voters, require_join,
+};

@@ -1,0 +1,111 @@
+//! Shell: The state that a replica's handles and handlers share.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use zmesh_replica::__private::{DriverHandle, Input};
+use zmesh_replica::Reply;
+
+use super::admission::Admission;
+use crate::node::trace::Span;
+use crate::replica::ack::Acks;
+use crate::replica::locator::Locator;
+use crate::time::Time;
+
+/// Maximum total size of the client operations that a replica holds while waiting for a leader or
+/// its response. Further operations are rejected.
+pub(super) const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// A replica as its node sees it.
+pub(super) struct ReplicaState {
+    /// The name of the service.
+    pub(super) name: &'static str,
+    pub(super) driver: DriverHandle,
+    pub(super) admission: Admission,
+    /// The node's locator for the replica's cluster, once an operation has been forwarded.
+    pub(super) locator: OnceLock<Arc<Locator>>,
+    /// Bytes of the operations that are held for clients and not answered yet.
+    held_bytes: Arc<AtomicUsize>,
+    held_bytes_max: usize,
+}
+
+impl ReplicaState {
+    /// If the node's memory is limited, `held` has the counter and the limit of held operations
+    /// that all its replicas share.
+    pub(super) fn new(
+        name: &'static str,
+        driver: DriverHandle,
+        admission: Admission,
+        held: Option<(Arc<AtomicUsize>, usize)>,
+    ) -> Self {
+        let (held_bytes, bytes_max) = held.unwrap_or_else(|| (Arc::default(), HELD_BYTES_MAX));
+        let (locator, held_bytes_max) = (OnceLock::new(), bytes_max.min(HELD_BYTES_MAX));
+        Self { name, driver, admission, locator, held_bytes, held_bytes_max }
+    }
+
+    /// Reserves `bytes` for a client operation, unless that exceeds the budget.
+    pub(super) fn hold(&self, bytes: usize) -> Option<Held> {
+        let before = self.held_bytes.fetch_add(bytes, Ordering::Relaxed);
+        // On rejection the guard is dropped here, which releases the bytes.
+        let held = Held { total: Arc::clone(&self.held_bytes), bytes };
+        (before == 0 || before + bytes <= self.held_bytes_max).then_some(held)
+    }
+
+    /// Proposes a command on this replica, which must be the leader.
+    pub(super) async fn propose(&self, command: Bytes, acks: Acks, deadline: Time) -> Reply {
+        let input = |reply| Input::Propose { command, acks, deadline, reply };
+        self.committing(self.driver.operate(input)).await
+    }
+
+    /// Waits for the answer to a command that was just queued.
+    pub(super) async fn committing(&self, answer: impl Future<Output = Reply>) -> Reply {
+        let began = self.driver.clock.now();
+        let reply = Span::commit().run(answer).await;
+        self.note_commit(began, &reply);
+        reply
+    }
+
+    /// Records the latency of a command, if it was committed.
+    pub(super) fn note_commit(&self, began: Time, reply: &Reply) {
+        if reply.as_ref().is_ok_and(|applied| applied.level.reaches(Acks::Quorum)) {
+            self.driver.timings.commits.record(self.driver.clock.now() - began);
+        }
+    }
+}
+
+/// A guard that accounts for a held client operation until dropped. See [`ReplicaState::hold`].
+pub(super) struct Held {
+    total: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::Clock;
+
+    /// Operations wait while there is no leader, so their total size is limited. A single operation
+    /// always fits.
+    #[tokio::test]
+    async fn held_operations_are_limited_in_bytes_and_released_when_answered() {
+        let guard = Arc::new(crate::guard::Guard::new(Clock::start()));
+        let admission = Admission::new("s", guard, None);
+        let shared =
+            ReplicaState::new("s", DriverHandle::new(Clock::start(), Vec::new()), admission, None);
+        let first = shared.hold(HELD_BYTES_MAX + 1).expect("nothing else is held");
+        assert!(shared.hold(1).is_none(), "over the limit");
+        drop(first);
+        let half = shared.hold(HELD_BYTES_MAX / 2).expect("the budget was released");
+        let other = shared.hold(HELD_BYTES_MAX / 2).expect("exactly the limit");
+        assert!(shared.hold(1).is_none(), "rejected operations must not count");
+        drop((half, other));
+        assert!(shared.hold(1).is_some());
+    }
+}

@@ -1,0 +1,54 @@
+//! A replica of a state machine: sessions, the core that decides, the disk, and their driver.
+//!
+//! Nothing here knows a node or a socket. The driver reaches the other replicas through a
+//! [`Mesh`](__private::Mesh), which `zmesh-node` implements.
+//!
+//! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
+
+pub mod __private;
+mod applied_log;
+mod core;
+mod disk;
+mod driver;
+mod hashes;
+mod inspection;
+mod machine;
+mod options;
+mod preparation;
+mod sessions;
+mod setup;
+mod status;
+mod turn;
+
+pub use self::core::transfer::FileWork;
+pub use self::core::{Core, Done, Event, MemberChange, Reply};
+pub use applied_log::{AppliedCommands, AppliedLog, AppliedLogError, LogReader, NoAppliedLog};
+pub use disk::StoreError;
+pub use disk::join_mark::require_join;
+pub use disk::members::count_voters;
+pub use disk::recover::{RecoverError, Recovered, recover};
+pub use disk::rejoin::{may_rejoin, prepare_rejoin};
+pub use disk::repair::{Action, RepairError, apply_repair, name_aside, plan_repair};
+pub use disk::snapshot::{Job, JobDone, SnapshotError, SnapshotFiles};
+pub use disk::store::{SharedLog, Store};
+pub use disk::unsynced_mark::Confidence;
+pub use disk::verify::{Report, VerifyError, verify};
+pub use disk::writer::Writer;
+pub use driver::handle::{Leadership, Progress};
+pub use hashes::StateHash;
+pub use inspection::{Checked, Inspection, Inspector};
+pub use machine::{
+    Alarm, Effects, FEATURE_LEVEL, Image, InvalidSnapshot, Machine, image_bytes, understand_only,
+};
+pub use options::{Options, ReplicaSettings, SyncMode};
+pub use preparation::{Attempt, Preparer, Stage};
+pub use sessions::{SessionLimits, Sessions};
+pub use setup::Setup;
+pub use status::{
+    Acknowledging, Hashes, InSync, Repair, Scrub, Snapshots, Status, Transfer, Waiting,
+};
+pub use turn::{do_file_work, settle};
+
+use zmesh_base::{feature, id, memory, time};
+use zmesh_protocol::replica::{ack, error, operation, owner, roster, stamp, submission};
+use zmesh_storage::{consensus, cow, wal};
