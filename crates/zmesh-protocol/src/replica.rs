@@ -8,7 +8,6 @@
 pub mod ack;
 pub mod error;
 pub mod labels;
-pub mod levels;
 pub mod operation;
 pub mod owner;
 pub mod roster;

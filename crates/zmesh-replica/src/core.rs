@@ -5,59 +5,65 @@
 //! send, the writes to persist and the completed operations. The module [`turn`](crate::turn)
 //! has the order in which a driver handles these.
 //!
+//! The core consists of parts, one per module. Each owns its state, which only its own module can
+//! touch: the module also has the methods of [`Core`] that decide about that state. This file has
+//! the order of a turn.
+//!
 //! Pure: time enters as `now`, effects leave through the `take` functions. Invariants: every
 //! accepted ticket is answered exactly once; a quorum write succeeds only when its entry is
 //! committed with the term in which it was proposed; a read is served from a state that contains
 //! every write acknowledged before the read started.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::ack::{Acks, Applied};
+use super::ack::Applied;
 use super::applied_log::LogReader;
 use super::disk::store::SharedLog;
 use super::error::ReplicaError;
-use super::machine::{Effects, Machine};
+use super::machine::Machine;
 use super::options::Options;
-use super::status::{Repair, Scrub, Status, Waiting};
+use super::status::{Status, Waiting};
 use crate::consensus::membership::{Bootstrap, Change};
+use crate::consensus::wire::Envelope;
 use crate::consensus::{self, Consensus, Log, Persist, ProposeError, Refusal, Role, StartError};
+use crate::hashes::StateHash;
 use crate::id::NodeId;
 use crate::setup::Setup;
-use crate::submission::CommandId;
-use crate::time::Time;
+use crate::time::{Time, earliest};
 use crate::wal;
 use acks::Acknowledgements;
-use contact::Contact;
-use leadership::LeadershipTransfer;
-use preparing::Preparing;
-use responses::Responses;
-use slow_disk::SlowDiskDetector;
+use applying::Applier;
+use catch_up::CatchUpMeter;
+use damage::Damage;
+use free_space::FreeSpace;
+use leadership::LeadershipTransfers;
+use operation::Answers;
+use proposals::Proposals;
+use reads::Reads;
+use role::RoleChanges;
 use snapshots::Snapshots;
 use stamping::Stamping;
 use state_hashes::Marks;
 use timers::Timers;
-use transfer::Frame;
+use transfer::{Content, Frame};
 
 mod acks;
-mod agreement;
 mod applying;
+mod catch_up;
 mod clock;
-mod contact;
 mod damage;
-mod deadlines;
-mod inquiry;
+mod free_space;
 mod leadership;
+mod levels;
 mod members;
-mod preparing;
+mod operation;
 mod proposals;
 mod reads;
-mod responses;
-mod retention;
-mod slow_disk;
+mod role;
 mod snapshots;
 mod stamping;
 mod state_hashes;
@@ -65,10 +71,6 @@ mod timers;
 pub(super) mod transfer;
 
 pub use members::MemberChange;
-
-/// Maximum number of entries applied in one turn before yielding to other work. Small entries may
-/// exceed it slightly.
-const APPLIED_MAX: u64 = 16_384;
 
 /// Maximum number of commands or queries per prefetch, chosen so that their data fits in the CPU
 /// cache.
@@ -85,94 +87,24 @@ pub struct Core<M, T, L: Log = SharedLog> {
     machine: M,
     options: Options,
     now: Time,
-    applied: u64,
-    /// The applied index at the start of the turn.
-    applied_before: u64,
-    /// The term of the last applied entry.
-    applied_term: u64,
-    snapshots: Snapshots,
-    marks: Marks,
-    scrub: Scrub,
-    leadership_transfer: LeadershipTransfer,
-    slow_disk: SlowDiskDetector,
-    has_space: bool,
-    /// Whether committed entries are left for the next turn.
+    /// Whether work is left for the next turn.
     has_more: bool,
-    /// Commands accepted for the next proposal.
-    queued: Vec<Operation<T>>,
-    preparing: Preparing<T>,
-    /// Proposed commands, by index and term.
-    proposed: BTreeMap<(u64, u64), Operation<T>>,
-    acks: Acknowledgements<T>,
-    /// Bytes of the commands in `preparing`, `queued` and `proposed`.
-    command_bytes: usize,
-    /// Reads accepted for the next read round.
-    reads: Vec<Operation<T>>,
-    /// Reads waiting for a quorum, by read round.
-    rounds: BTreeMap<u64, Vec<Operation<T>>>,
-    /// Confirmed reads, by the index that must be applied first.
-    confirmed: BTreeMap<u64, Vec<Operation<T>>>,
-    /// Blocking queries waiting for their condition. Any replica can serve them.
-    pending: Vec<Operation<T>>,
-    /// The applied index at which `pending` was last checked.
-    pending_seen: u64,
-    contact: Contact,
-    /// Leadership transfers in progress, with the Raft id of the target.
-    transfer_requests: Vec<(u64, Operation<T>)>,
-    /// The total number of reads in `reads`, `rounds`, `confirmed` and `pending`.
-    read_count: usize,
-    responses: Responses,
-    timers: Timers,
-    stamping: Stamping,
-    effects: Effects,
-    /// A lower bound on the deadlines of all accepted operations.
-    expiry: Option<Time>,
+    /// The writes that the driver has not taken yet.
     persists: VecDeque<Persist>,
-    /// Batches of committed entries, each with the write that must be persisted first, if any.
-    to_apply: VecDeque<(Option<u64>, Vec<wal::Entry>)>,
-    /// The size of the commands in `to_apply`.
-    unapplied_bytes: usize,
-    done: Vec<Done<T>>,
-    events: Vec<Event>,
-    seen: Event,
-    repair: Repair,
-    repair_due: Time,
-    repair_matched: BTreeMap<u64, u64>,
-    failure: Option<String>,
-    /// Whether the state or the files are known to be corrupt.
-    condemned: bool,
-}
-
-/// A command or query, with the caller's ticket.
-#[derive(Debug)]
-struct Operation<T> {
-    /// The id of the command or, for an inquiry, of the command being looked up.
-    id: Option<CommandId>,
-    bytes: Bytes,
-    size: usize,
-    deadline: Time,
-    acks: Acks,
-    /// What this read has waited for, beyond its read round.
-    waited: Waited,
-    /// `None` if the caller was answered before the operation was decided.
-    ticket: Option<T>,
-}
-
-impl<T> Operation<T> {
-    /// Creates an operation with the default acknowledgement level.
-    fn new(bytes: Bytes, deadline: Time, ticket: T) -> Self {
-        let size = bytes.len();
-        let (id, acks, ticket) = (None, Acks::Quorum, Some(ticket));
-        Self { id, bytes, size, deadline, acks, waited: Waited::No, ticket }
-    }
-}
-
-/// An entry of this leader for which a read waits. It waits at most once for each, in this order.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Waited {
-    No,
-    StalledTtl,
-    Tick,
+    acks: Acknowledgements<T>,
+    answers: Answers<T>,
+    applier: Applier,
+    catch_up: CatchUpMeter,
+    damage: Damage,
+    leadership: LeadershipTransfers<T>,
+    marks: Marks,
+    proposals: Proposals<T>,
+    reads: Reads<T>,
+    role: RoleChanges,
+    snapshots: Snapshots,
+    space: FreeSpace,
+    stamping: Stamping,
+    timers: Timers,
 }
 
 /// A completed operation.
@@ -206,12 +138,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     ///
     /// [`StartError`]: the options or the persisted state are invalid.
     pub fn new(setup: Setup<M, L>) -> Result<Self, StartError> {
-        let repair_due = setup.now + setup.options.repair_interval;
-        let mark_due = setup.now + setup.options.hash_interval;
         let times = &setup.options.consensus;
         let grace = times.election_timeout_max.saturating_mul(GRACE_ELECTIONS);
         let pause_max = times.election_timeout_min / 2;
-        let acks = Acknowledgements::new(setup.options.in_sync_lag_max, grace, pause_max);
         let consensus = Consensus::new(consensus::Setup {
             raft_id: setup.raft_id,
             incarnation: setup.incarnation,
@@ -225,52 +154,28 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         })?;
         let bootstrap = wal::Point { index: Bootstrap::INDEX, term: Bootstrap::TERM };
         let start = setup.snapshot.as_ref().map_or(bootstrap, |snapshot| snapshot.point);
-        let transfers = Self::new_transfers(&consensus, &setup.options);
-        let seen = Event { role: Role::Follower, term: consensus.term(), leader: None };
+        let Setup { machine, options, now, snapshot, older_snapshots, .. } = setup;
         let mut core = Self {
-            consensus,
-            machine: setup.machine,
-            options: setup.options,
-            now: setup.now,
-            applied: start.index,
-            applied_before: start.index,
-            applied_term: start.term,
-            snapshots: Snapshots::new(transfers, setup.snapshot, setup.older_snapshots),
-            marks: Marks::new(start.index, mark_due),
-            scrub: Scrub::default(),
-            leadership_transfer: LeadershipTransfer::new(),
-            slow_disk: SlowDiskDetector::new(pause_max),
-            has_space: true,
             has_more: false,
-            queued: Vec::new(),
-            preparing: Preparing::default(),
-            proposed: BTreeMap::new(),
-            acks,
-            command_bytes: 0,
-            reads: Vec::new(),
-            rounds: BTreeMap::new(),
-            confirmed: BTreeMap::new(),
-            pending: Vec::new(),
-            pending_seen: start.index,
-            contact: Contact::new(setup.now, grace),
-            transfer_requests: Vec::new(),
-            read_count: 0,
-            responses: Responses::default(),
-            timers: Timers::default(),
-            stamping: Stamping::default(),
-            effects: Effects::default(),
-            expiry: None,
             persists: VecDeque::new(),
-            to_apply: VecDeque::new(),
-            unapplied_bytes: 0,
-            done: Vec::new(),
-            events: Vec::new(),
-            seen,
-            repair: Repair::default(),
-            repair_due,
-            repair_matched: BTreeMap::new(),
-            failure: None,
-            condemned: false,
+            acks: Acknowledgements::new(options.in_sync_lag_max, grace, pause_max),
+            answers: Answers::new(),
+            applier: Applier::new(start),
+            catch_up: CatchUpMeter::new(now, options.repair_interval),
+            damage: Damage::default(),
+            leadership: LeadershipTransfers::new(pause_max),
+            marks: Marks::new(start.index, now + options.hash_interval),
+            proposals: Proposals::new(),
+            reads: Reads::new(start.index, now, grace),
+            role: RoleChanges::new(consensus.term()),
+            snapshots: Snapshots::new(&consensus, &options, snapshot, older_snapshots),
+            space: FreeSpace::default(),
+            stamping: Stamping::default(),
+            timers: Timers::default(),
+            consensus,
+            machine,
+            options,
+            now,
         };
         core.update_offered_snapshot();
         Ok(core)
@@ -282,7 +187,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     ///
     /// [`Refusal`]: the frame was rejected and counted.
     pub fn handle_frame(&mut self, from: u64, frame: &Bytes) -> Result<(), Refusal> {
-        if self.failure.is_some() {
+        if self.damage.has_failed() {
             return Ok(());
         }
         if !Frame::is_one(frame) {
@@ -293,7 +198,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             }
             return taken;
         }
-        let result = self.handle_transfer(from, frame);
+        let result = self.handle_own_frame(from, frame);
         if let Err(refusal) = &result {
             self.consensus.count(refusal);
         }
@@ -329,39 +234,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.propose_changes(changes).map(|_| ())
     }
 
-    /// Sets whether the disk has free space for more entries. While it has none, entries from a
-    /// leader are dropped, and proposals are rejected unless leadership moves to a member with free
-    /// space. The remaining space is reserved for writes already in progress, because a write that
-    /// does not fit would block every later vote.
-    pub fn set_room(&mut self, has_space: bool) {
-        if has_space != self.has_space {
-            if has_space {
-                tracing::info!("disk space is available again: accepting writes")
-            } else {
-                tracing::warn!("no space left for the log: rejecting writes")
-            }
-        }
-        let was_full = !std::mem::replace(&mut self.has_space, has_space);
-        self.snapshots.set_full(!has_space);
-        self.consensus.set_room(has_space);
-        if !has_space && !was_full {
-            self.request_space_reports();
-        }
-    }
-
     /// Performs all work that is due given the inputs so far and the current time.
     pub fn turn(&mut self, now: Time) {
-        if self.failure.is_some() {
+        if self.damage.has_failed() {
             return;
         }
         self.now = now;
-        (self.applied_before, self.has_more) = (self.applied, false);
-        self.responses.begin_turn();
+        self.has_more = false;
+        self.applier.begin_turn();
+        self.reads.begin_turn();
         if self.consensus.tick(now) {
             // Responses to rounds started before a pause may be stale, so start a new round.
-            for (_, reads) in std::mem::take(&mut self.rounds) {
-                self.reads.extend(reads);
-            }
+            self.reads.restart_rounds();
         }
         self.observe();
         self.observe_contact();
@@ -374,22 +258,22 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.advance_transfers();
         self.drain();
         self.follow_up();
-        self.observe_followers();
+        self.catch_up.observe(now, &self.consensus);
     }
 
     /// The time at which [`Self::turn`] must be called even without input.
     pub fn poll_timeout(&self) -> Option<Time> {
-        if self.failure.is_some() {
+        if self.damage.has_failed() {
             return None;
         }
         if self.has_more {
             return Some(self.now);
         }
-        let due = crate::time::earliest(Some(self.consensus.poll_timeout()), self.expiry);
-        let due = crate::time::earliest(due, self.snapshots.transfers.poll_timeout());
-        let due = crate::time::earliest(due, self.mark_due());
-        let due = crate::time::earliest(due, self.clock_due());
-        crate::time::earliest(due, self.timers.poll_timeout())
+        let due = earliest(Some(self.consensus.poll_timeout()), self.answers.poll_timeout());
+        let due = earliest(due, self.snapshots.poll_timeout());
+        let due = earliest(due, self.mark_due());
+        let due = earliest(due, self.clock_due());
+        earliest(due, self.timers.poll_timeout())
     }
 
     /// Whether the last turn left work undone. The driver should yield and then run another turn.
@@ -399,13 +283,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Reports that a write, and all earlier ones, are on disk.
     pub fn persisted(&mut self, number: u64) {
-        if self.failure.is_some() {
+        if self.damage.has_failed() {
             return;
         }
         self.consensus.persisted(number);
-        for (barrier, _) in &mut self.to_apply {
-            *barrier = barrier.filter(|barrier| *barrier > number);
-        }
+        self.applier.persisted(number);
         self.drain();
         self.follow_up();
     }
@@ -431,30 +313,6 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.consensus.set_synced(synced);
     }
 
-    /// Stops the core permanently after a failed write or sync. No pending operation may be
-    /// acknowledged.
-    pub fn fail(&mut self, reason: String) {
-        if self.failure.is_some() {
-            return;
-        }
-        self.failure = Some(reason.clone());
-        self.persists.clear();
-        self.has_more = false;
-        let mut waiting = std::mem::take(&mut self.queued);
-        waiting.extend(std::mem::take(&mut self.proposed).into_values());
-        waiting.append(&mut self.preparing.take_all());
-        waiting.extend(self.take_unconfirmed_reads());
-        waiting.extend(std::mem::take(&mut self.confirmed).into_values().flatten());
-        waiting.append(&mut self.pending);
-        waiting.extend(std::mem::take(&mut self.transfer_requests).into_iter().map(|(_, it)| it));
-        self.timers.follow();
-        self.fail_acks(&reason);
-        (self.command_bytes, self.read_count, self.expiry) = (0, 0, None);
-        for operation in waiting {
-            self.answer(operation.ticket, Err(ReplicaError::Io { reason: reason.clone() }));
-        }
-    }
-
     /// Takes the next write to persist, in order. See [`Persist`].
     pub fn take_persist(&mut self) -> Option<Persist> {
         self.persists.pop_front()
@@ -463,35 +321,20 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Whether this replica is about to spend time writing or applying. Outgoing frames should be
     /// flushed first, because peers are waiting for them.
     pub fn is_busy(&self) -> bool {
-        !self.persists.is_empty() || (self.may_apply() && !self.is_leader())
-    }
-
-    /// Whether this replica is the leader.
-    pub fn is_leader(&self) -> bool {
-        self.consensus.role() == Role::Leader
+        !self.persists.is_empty() || (self.applier.may_apply() && !self.is_leader())
     }
 
     /// Takes the frames to send, each with the Raft id of its recipient.
     pub fn take_frames(&mut self) -> Vec<(u64, Bytes)> {
         let mut sums = self.marks.take_frames();
-        if self.failure.is_some() {
+        if self.damage.has_failed() {
             return sums;
         }
         let mut frames = self.consensus.take_frames();
         frames.append(&mut sums);
         frames.append(&mut self.stamping.take_frames());
-        frames.append(&mut self.snapshots.transfers.take_frames());
+        frames.append(&mut self.snapshots.take_frames());
         frames
-    }
-
-    /// Takes the completed operations, in order of completion.
-    pub fn take_done(&mut self) -> Vec<Done<T>> {
-        std::mem::take(&mut self.done)
-    }
-
-    /// Takes the changes of role, term or leader, in order.
-    pub fn take_events(&mut self) -> Vec<Event> {
-        std::mem::take(&mut self.events)
     }
 
     /// Raft id of this replica.
@@ -501,7 +344,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// The highest index that has been applied.
     pub fn applied(&self) -> u64 {
-        self.applied
+        self.applier.index()
     }
 
     /// The commit index that is safe to persist. A leader may have committed entries that it holds
@@ -524,12 +367,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     #[doc(hidden)]
     pub fn past(&self) -> LogReader<'_, L> {
         let (now, depends_on_now) = (self.log_now(), Cell::new(false));
-        LogReader { consensus: &self.consensus, applied: self.applied, now, depends_on_now }
-    }
-
-    /// The reason the replica stopped, if it has.
-    pub fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
+        LogReader { consensus: &self.consensus, applied: self.applier.index(), now, depends_on_now }
     }
 
     /// The status of this replica.
@@ -542,98 +380,35 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             first_index: self.consensus.first_index(),
             last_index: self.consensus.last_index(),
             commit: self.consensus.commit(),
-            applied: self.applied,
+            applied: self.applier.index(),
             members: self.consensus.membership().members().collect(),
             followers: self.consensus.followers(),
-            repair: self.repair,
+            repair: self.catch_up.status(),
             acks: self.acks_status(),
             snapshots: self.snapshots.status(),
             hashes: self.marks.status(),
-            scrub: self.scrub.clone(),
+            scrub: self.damage.scrub().clone(),
             waiting: Waiting {
-                proposals: self.undecided(),
-                bytes: self.command_bytes,
-                reads: self.read_count,
+                proposals: self.proposals.len(),
+                bytes: self.proposals.bytes(),
+                reads: self.reads.len(),
             },
             refusals: self.consensus.refusals(),
-            has_room: self.has_space,
-            failure: self.failure.clone(),
+            has_room: !self.space.is_full(),
+            failure: self.failure().map(str::to_owned),
         }
     }
 
-    fn leads(&self) -> Result<(), ReplicaError> {
-        if let Some(reason) = &self.failure {
-            return Err(ReplicaError::Io { reason: reason.clone() });
+    /// Passes a frame that is not one of the consensus layer to the part that it is for.
+    fn handle_own_frame(&mut self, from: u64, frame: &Bytes) -> Result<(), Refusal> {
+        let (cluster, to) = (self.consensus.cluster(), self.raft_id());
+        self.consensus.check_sender(from)?;
+        let frame = Frame::decode(frame, Envelope { cluster, from, to })?;
+        if let Content::Hash { hash, bytes, format } = frame.content {
+            self.handle_peer_hash(from, StateHash { point: frame.point, hash, bytes }, format);
+        } else if !self.handle_clock_frame(&frame) {
+            self.snapshots.handle_frame(frame, self.now);
         }
-        if self.consensus.role() == Role::Leader { Ok(()) } else { Err(self.not_leader()) }
-    }
-
-    fn not_leader(&self) -> ReplicaError {
-        if self.consensus.live_leader().is_none() {
-            return ReplicaError::NoQuorum;
-        }
-        ReplicaError::NotLeader { leader: self.leader() }
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        self.consensus.membership().node(self.consensus.live_leader()?).cloned()
-    }
-
-    /// Reports a change of role, term or leader. When leadership is lost, unconfirmed reads fail.
-    /// Proposals keep waiting, because the log will show whether they were committed.
-    fn observe(&mut self) {
-        let (role, term) = (self.consensus.role(), self.consensus.term());
-        let event = Event { role, term, leader: self.leader() };
-        if event == self.seen {
-            return;
-        }
-        let led = self.seen.role == Role::Leader;
-        if led && (event.role, event.term) != (Role::Leader, self.seen.term) {
-            for operation in self.take_unconfirmed_reads() {
-                self.read_count -= 1;
-                self.answer(operation.ticket, Err(self.not_leader()));
-            }
-            self.stamping.end_term();
-            self.repair = Repair::default();
-            self.repair_matched.clear();
-        }
-        if event.role != Role::Leader {
-            self.timers.follow();
-        } else if !led || event.term != self.seen.term {
-            // Committed but unapplied entries update the timers when they are applied.
-            self.timers.lead(self.now, self.machine.alarms());
-            if !self.has_space {
-                self.request_space_reports();
-            }
-        }
-        self.seen = event.clone();
-        self.events.push(event);
-    }
-
-    /// Completes an operation, unless it was already answered.
-    fn answer(&mut self, ticket: impl Into<Option<T>>, result: Reply) {
-        self.done.extend(ticket.into().map(|ticket| Done { ticket, result }));
-    }
-
-    /// Measures, at every repair interval, how far lagging followers have caught up.
-    fn observe_followers(&mut self) {
-        if self.now < self.repair_due {
-            return;
-        }
-        self.repair_due = self.now + self.options.repair_interval;
-        let followers = self.consensus.followers();
-        if followers.is_empty() {
-            return;
-        }
-        self.repair.rounds += 1;
-        for follower in &followers {
-            if let Some(before) = self.repair_matched.remove(&follower.raft_id) {
-                self.repair.entries += follower.matched.saturating_sub(before);
-            }
-            if follower.lag > 0 {
-                self.repair_matched.insert(follower.raft_id, follower.matched);
-            }
-        }
-        self.repair.behind = self.repair_matched.len();
+        Ok(())
     }
 }

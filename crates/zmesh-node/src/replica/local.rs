@@ -3,11 +3,11 @@
 //! The parent module exports everything that is public here.
 
 mod admission;
-mod announce;
 mod bootstrap;
-mod free_space;
+mod disk_gauge;
 mod handle;
 mod members;
+mod mesh;
 mod placement;
 mod rejoin;
 mod service;

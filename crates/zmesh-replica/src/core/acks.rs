@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Core, Done};
+use super::Core;
+use super::operation::Answers;
 use crate::ack::{self, AckLevel, Acks, Applied};
 use crate::consensus::{Log, Role};
 use crate::error::ReplicaError;
@@ -43,6 +44,13 @@ struct Held<T> {
     min_insync: u8,
     deadline: Time,
     ticket: T,
+}
+
+impl<T> Held<T> {
+    fn refuse(self, answers: &mut Answers<T>) {
+        let Self { index, term, ticket, .. } = self;
+        answers.push(ticket, Err(ReplicaError::NotOnAll { index, term }));
+    }
 }
 
 /// Tracks which followers of the current leader are in sync.
@@ -182,8 +190,43 @@ impl<T> Acknowledgements<T> {
         Self { tracker, on_leader: VecDeque::new(), on_all: VecDeque::new(), change: None }
     }
 
+    /// Registers a proposal to be acknowledged as soon as this replica has persisted it.
+    pub(super) fn await_leader(&mut self, at: (u64, u64)) {
+        self.on_leader.push_back(at);
+    }
+
+    /// Fails writes whose deadline has passed. They are committed, but not on all in-sync replicas.
+    pub(super) fn expire(&mut self, now: Time, answers: &mut Answers<T>) {
+        self.refuse_where(answers, |held| held.deadline <= now);
+    }
+
+    /// Fails all waiting writes, because the replica is stopping.
+    pub(super) fn fail(&mut self, error: &ReplicaError, answers: &mut Answers<T>) {
+        self.on_all.drain(..).for_each(|held| answers.push(held.ticket, Err(error.clone())));
+    }
+
+    /// Fails all waiting writes after a loss of leadership, since the new leader now owns the
+    /// in-sync set.
+    fn follow(&mut self, answers: &mut Answers<T>) {
+        if self.tracker.term.is_some() {
+            self.tracker.follow();
+            self.change = Some(InSync::default());
+            self.refuse_where(answers, |_| true);
+        }
+    }
+
+    fn refuse_where(&mut self, answers: &mut Answers<T>, is_refused: impl Fn(&Held<T>) -> bool) {
+        if !self.on_all.iter().any(&is_refused) {
+            return;
+        }
+        let waiting = std::mem::take(&mut self.on_all);
+        let (refused, kept): (VecDeque<_>, VecDeque<_>) = waiting.into_iter().partition(is_refused);
+        self.on_all = kept;
+        refused.into_iter().for_each(|held| held.refuse(answers));
+    }
+
     /// The number of applied writes waiting for the remaining in-sync replicas.
-    pub(super) fn waiting(&self) -> usize {
+    fn waiting(&self) -> usize {
         self.on_all.len()
     }
 
@@ -204,15 +247,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Ok(())
     }
 
-    /// Registers a proposal to be acknowledged as soon as this replica has persisted it.
-    pub(super) fn await_leader(&mut self, at: (u64, u64)) {
-        self.acks.on_leader.push_back(at);
-    }
-
     /// Acknowledges an applied write, or holds it until the other in-sync replicas have it too.
     pub(super) fn acknowledge(&mut self, applied: Applied, acks: Acks, deadline: Time, ticket: T) {
         let Acks::All { min_insync } = acks else {
-            return self.done.push(Done { ticket, result: Ok(applied) });
+            return self.answers.push(ticket, Ok(applied));
         };
         let Applied { index, term, response, .. } = applied;
         let leads = self.acks.tracker.term == Some(self.consensus.term());
@@ -220,7 +258,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if leads && self.may_acknowledge(acks).is_ok() {
             self.acks.on_all.push_back(held);
         } else {
-            self.refuse_held(held);
+            held.refuse(&mut self.answers);
         }
     }
 
@@ -228,7 +266,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     pub(super) fn settle_acks(&mut self) {
         self.answer_on_leader();
         if self.consensus.role() != Role::Leader {
-            return self.follow_acks();
+            return self.acks.follow(&mut self.answers);
         }
         let at = (self.consensus.term(), self.consensus.last_index());
         let voters = self.consensus.followers().into_iter();
@@ -237,7 +275,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let voters = voters.map(|voter| (voter.raft_id, voter.matched, voter.active));
         if self.acks.tracker.observe(self.now, at, voters) {
             self.acks.change = Some(self.in_sync());
-            self.refuse_insufficient_isr();
+            let in_sync = self.acks.tracker.count();
+            self.acks
+                .refuse_where(&mut self.answers, |held| in_sync < usize::from(held.min_insync));
         }
         let min_index = self.acks.tracker.min_index(self.consensus.persisted_index());
         while self.acks.on_all.front().is_some_and(|held| held.index <= min_index) {
@@ -247,12 +287,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             };
             let level = ack::held(AckLevel::All, self.consensus.is_durable());
             let result = Ok(Applied { index, term, level, response });
-            self.done.push(Done { ticket, result });
+            self.answers.push(ticket, result);
         }
     }
 
     /// The current in-sync set; empty unless this replica is the leader.
-    pub(super) fn in_sync(&self) -> InSync {
+    fn in_sync(&self) -> InSync {
         let tracker = &self.acks.tracker;
         if tracker.term.is_none() {
             return InSync::default();
@@ -290,27 +330,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Fails writes whose deadline has passed. They are committed, but not on all in-sync replicas.
-    pub(super) fn expire_acks(&mut self) {
-        let now = self.now;
-        self.refuse_where(|held| held.deadline <= now);
-    }
-
-    /// Fails all waiting writes, because the replica is stopping.
-    pub(super) fn fail_acks(&mut self, reason: &str) {
-        for held in std::mem::take(&mut self.acks.on_all) {
-            let error = ReplicaError::Io { reason: reason.to_owned() };
-            self.done.push(Done { ticket: held.ticket, result: Err(error) });
-        }
-    }
-
     fn answer_on_leader(&mut self) {
         while let Some(&(index, term)) = self.acks.on_leader.front() {
             // The write was applied, overwritten or timed out, and has already been answered.
-            let Some(operation) = self.proposed.get_mut(&(index, term)) else {
+            if !self.proposals.is_proposed((index, term)) {
                 self.acks.on_leader.pop_front();
                 continue;
-            };
+            }
             if !self.consensus.has_persisted(index, term) {
                 // If a new leader overwrote the entry, the write is answered when the replacement
                 // commits.
@@ -320,45 +346,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 self.acks.on_leader.pop_front();
                 continue;
             }
-            if let Some(ticket) = operation.ticket.take() {
+            if let Some(ticket) = self.proposals.take_ticket((index, term)) {
                 let level = ack::held(AckLevel::Leader, self.consensus.is_synced());
                 let result = Ok(Applied { index, term, level, response: Bytes::new() });
-                self.done.push(Done { ticket, result });
+                self.answers.push(ticket, result);
             }
             self.acks.on_leader.pop_front();
         }
-    }
-
-    /// Fails all waiting writes after a loss of leadership, since the new leader now owns the
-    /// in-sync set.
-    fn follow_acks(&mut self) {
-        if self.acks.tracker.term.is_none() {
-            return;
-        }
-        self.acks.tracker.follow();
-        self.acks.change = Some(InSync::default());
-        self.refuse_where(|_| true);
-    }
-
-    /// Fails writes that require more in-sync replicas than there are.
-    fn refuse_insufficient_isr(&mut self) {
-        let in_sync = self.acks.tracker.count();
-        self.refuse_where(|held| in_sync < usize::from(held.min_insync));
-    }
-
-    fn refuse_where(&mut self, is_refused: impl Fn(&Held<T>) -> bool) {
-        if !self.acks.on_all.iter().any(&is_refused) {
-            return;
-        }
-        let waiting = std::mem::take(&mut self.acks.on_all);
-        let (refused, kept): (VecDeque<_>, VecDeque<_>) = waiting.into_iter().partition(is_refused);
-        self.acks.on_all = kept;
-        refused.into_iter().for_each(|held| self.refuse_held(held));
-    }
-
-    fn refuse_held(&mut self, held: Held<T>) {
-        let Held { index, term, ticket, .. } = held;
-        self.done.push(Done { ticket, result: Err(ReplicaError::NotOnAll { index, term }) });
     }
 }
 

@@ -8,33 +8,53 @@
 
 use std::time::Duration;
 
-use super::{Core, Operation};
+use super::Core;
+use super::operation::{Answers, OpenOperation};
 use crate::consensus::{Log, Role};
 use crate::error::ReplicaError;
 use crate::id::NodeId;
 use crate::machine::Machine;
 use crate::time::Time;
+use slow_disk::SlowDiskDetector;
+
+mod slow_disk;
 
 /// The cooldown, in election timeouts, between two automatic transfers and after a failed one.
 const COOLDOWN_ELECTIONS: u32 = 20;
 
-/// The state of leadership transfers.
-#[derive(Debug)]
-pub(super) struct LeadershipTransfer {
+/// The leadership transfers of a replica, and what it knows about reasons for one.
+pub(super) struct LeadershipTransfers<T> {
     /// The target of the transfer in progress.
     target: Option<u64>,
     /// The replica that failed to take over, and the time until which transfers to it are rejected.
     declined: Option<(u64, Time)>,
     /// When this replica may start the next automatic transfer.
     due: Time,
-    /// The time until which a leader with a full disk waits for the followers to report their free
-    /// space.
-    space_reports_deadline: Time,
+    /// The callers that wait for a transfer, with the Raft id of its target.
+    requests: Vec<(u64, OpenOperation<T>)>,
+    slow_disk: SlowDiskDetector,
 }
 
-impl LeadershipTransfer {
-    pub(super) const fn new() -> Self {
-        Self { target: None, declined: None, due: Time::ZERO, space_reports_deadline: Time::ZERO }
+impl<T> LeadershipTransfers<T> {
+    /// A disk counts as slow once a single write is late by `stall_timeout`.
+    pub(super) const fn new(stall_timeout: Duration) -> Self {
+        let slow_disk = SlowDiskDetector::new(stall_timeout);
+        Self { target: None, declined: None, due: Time::ZERO, requests: Vec::new(), slow_disk }
+    }
+
+    pub(super) fn requests(&self) -> impl Iterator<Item = &OpenOperation<T>> {
+        self.requests.iter().map(|(_, request)| request)
+    }
+
+    pub(super) fn take_requests(&mut self) -> Vec<OpenOperation<T>> {
+        self.requests.drain(..).map(|(_, request)| request).collect()
+    }
+
+    /// Fails the requests whose deadline has passed.
+    pub(super) fn expire(&mut self, now: Time, answers: &mut Answers<T>) {
+        for (_, request) in self.requests.extract_if(.., |(_, it)| it.deadline <= now) {
+            answers.push(request.ticket, Err(ReplicaError::NoQuorum));
+        }
     }
 }
 
@@ -49,22 +69,23 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Whether a replica that has resigned can stop: no transfer is in progress, and all waiting
     /// operations have completed.
     pub fn may_leave(&self) -> bool {
-        let writes = self.undecided();
-        let reads = self.reads.len() + self.rounds.len() + self.confirmed.len();
-        !self.consensus.is_transferring() && writes + reads == 0
+        !self.consensus.is_transferring()
+            && self.proposals.len() == 0
+            && !self.reads.awaits_quorum()
     }
 
     /// Starts a leadership transfer to the requested voter, or rejects the request.
     pub(super) fn request_transfer(&mut self, node: &NodeId, deadline: Time, ticket: T) {
         match self.may_transfer_to(node) {
             Ok(to) => {
-                self.expire_at(deadline);
-                self.transfer_requests
-                    .push((to, Operation::new(bytes::Bytes::new(), deadline, ticket)));
+                self.answers.expire_at(deadline);
+                self.leadership
+                    .requests
+                    .push((to, OpenOperation::new(bytes::Bytes::new(), deadline, ticket)));
                 self.begin_transfer(to);
                 self.answer_transfer_requests();
             }
-            Err(error) => self.answer(ticket, Err(error)),
+            Err(error) => self.answers.push(ticket, Err(error)),
         }
     }
 
@@ -78,7 +99,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return Err(ReplicaError::ChangePending);
         }
         let declined = self
-            .leadership_transfer
+            .leadership
             .declined
             .is_some_and(|(replica, until)| replica == to && self.now < until);
         let is_near = self.lag(to).is_some_and(|lag| lag <= lag_max);
@@ -91,24 +112,24 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Responds to the callers of finished transfers.
     pub(super) fn answer_transfer_requests(&mut self) {
         let transferee = self.consensus.transferee();
-        if let Some(to) = self.leadership_transfer.target.take_if(|to| transferee != Some(*to))
+        if let Some(to) = self.leadership.target.take_if(|to| transferee != Some(*to))
             && self.is_leader()
         {
-            self.leadership_transfer.declined = Some((to, self.now + self.transfer_cooldown()));
+            self.leadership.declined = Some((to, self.now + self.transfer_cooldown()));
         }
-        for (to, operation) in std::mem::take(&mut self.transfer_requests) {
+        for (to, operation) in std::mem::take(&mut self.leadership.requests) {
             match self.consensus.leader() {
                 Some(leader) if leader == to => self.answer_done(operation.ticket),
                 Some(leader) if leader != self.raft_id() => {
-                    self.answer(operation.ticket, Err(self.not_leader()));
+                    self.answers.push(operation.ticket, Err(self.not_leader()));
                 }
                 // Raft aborts a transfer after an election timeout.
                 Some(_) if transferee != Some(to) => {
                     let member = self.consensus.membership().members().find(|it| it.raft_id == to);
                     let error = member.map_or(ReplicaError::ChangePending, |it| self.lags(it));
-                    self.answer(operation.ticket, Err(error));
+                    self.answers.push(operation.ticket, Err(error));
                 }
-                Some(_) | None => self.transfer_requests.push((to, operation)),
+                Some(_) | None => self.leadership.requests.push((to, operation)),
             }
         }
     }
@@ -118,18 +139,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if !self.may_start_transfer() {
             return;
         }
-        let reason = if self.scrub.damage.is_some() {
+        let reason = if self.damage.scrub().damage.is_some() {
             "files of this replica are damaged"
-        } else if !self.has_space && self.quorum_has_space() {
+        } else if self.space.is_full() && self.quorum_has_space() {
             "the disk is full, and other members have free space"
-        } else if self.slow_disk.is_slow(self.now) {
+        } else if self.leadership.slow_disk.is_slow(self.now) {
             "the disk is much slower than those of the others"
-        } else if self.stamping.clock.is_outvoted(None) {
+        } else if self.stamping.is_outvoted(None) {
             "the clock differs from those of the others"
         } else {
             return;
         };
-        self.leadership_transfer.due = self.now + self.transfer_cooldown();
+        self.leadership.due = self.now + self.transfer_cooldown();
         self.transfer_to_best_voter();
         if self.consensus.is_transferring() {
             tracing::warn!(reason, "transferring leadership");
@@ -143,69 +164,32 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         let eligible = nodes.iter().filter_map(|node| self.may_transfer_to(node).ok());
         let eligible = eligible.filter(|to| self.consensus.has_room(*to) != Some(false));
-        let eligible = eligible.filter(|to| !self.stamping.clock.is_outvoted(Some(*to)));
+        let eligible = eligible.filter(|to| !self.stamping.is_outvoted(Some(*to)));
         if let Some(successor) = eligible.min_by_key(|to| self.lag(*to)) {
             tracing::info!("transferring leadership to a member in the preferred leader zone");
-            self.leadership_transfer.due = self.now + self.transfer_cooldown();
+            self.leadership.due = self.now + self.transfer_cooldown();
             self.begin_transfer(successor);
             self.has_more = true;
         }
     }
 
     fn may_start_transfer(&self) -> bool {
-        self.is_leader()
-            && self.leadership_transfer.due <= self.now
-            && !self.consensus.is_transferring()
+        self.is_leader() && self.leadership.due <= self.now && !self.consensus.is_transferring()
     }
 
     /// Feeds the leader's log state to the slow-disk detector.
     pub(super) fn observe_disk_latency(&mut self) {
         let consensus = &self.consensus;
         if consensus.role() == Role::Leader {
-            self.slow_disk.observe(
+            self.leadership.slow_disk.observe(
                 self.now,
                 consensus.last_index(),
                 consensus.commit(),
                 consensus.persisted_index(),
             )
         } else {
-            self.slow_disk.follow()
+            self.leadership.slow_disk.follow()
         }
-    }
-
-    /// Requests free-space reports from the followers, because the local disk is full.
-    pub(super) fn request_space_reports(&mut self) {
-        if !self.consensus.followers().is_empty() {
-            self.consensus.ask_for_reports();
-            self.leadership_transfer.space_reports_deadline =
-                self.now + self.options.consensus.heartbeat_interval;
-            // The request is sent in the next turn, so schedule one immediately.
-            self.has_more = true;
-        }
-    }
-
-    /// Whether leadership may still move to a replica with free space. Writes wait meanwhile.
-    pub(super) fn awaits_voter_with_space(&self) -> bool {
-        !self.has_space
-            && (self.consensus.is_transferring()
-                || self.now < self.leadership_transfer.space_reports_deadline)
-    }
-
-    /// Whether enough voters have free space to commit more entries. If the leader has free space,
-    /// followers count unless they have reported a full disk. If the leader's disk is full, it
-    /// needs a successor, so only active followers that have reported free space count.
-    pub(super) fn quorum_has_space(&self) -> bool {
-        if self.has_space && !self.consensus.is_any_full() {
-            return true;
-        }
-        let has_space = |raft_id| match (self.has_space, self.consensus.has_room(raft_id)) {
-            (own, _) if raft_id == self.raft_id() => own,
-            (true, reported) => reported != Some(false),
-            (false, reported) => reported == Some(true) && self.is_active(raft_id),
-        };
-        let voters = self.consensus.membership().members().filter(|member| member.voter);
-        let voters: Vec<bool> = voters.map(|voter| has_space(voter.raft_id)).collect();
-        voters.iter().filter(|has_space| **has_space).count() > voters.len() / 2
     }
 
     /// Starts a leadership transfer to the most up-to-date responsive voter, preferring voters
@@ -215,7 +199,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let others = voters.map(|member| member.raft_id).filter(|other| *other != self.raft_id());
         let others = others.filter_map(|other| {
             let has_space = self.consensus.has_room(other) == Some(true);
-            let is_skewed = self.stamping.clock.is_outvoted(Some(other));
+            let is_skewed = self.stamping.is_outvoted(Some(other));
             Some((!has_space, is_skewed, self.lag(other)?, other))
         });
         if let Some((.., successor)) = others.min() {
@@ -229,6 +213,6 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     fn begin_transfer(&mut self, to: u64) {
         self.consensus.transfer(to);
-        self.leadership_transfer.target = self.consensus.transferee();
+        self.leadership.target = self.consensus.transferee();
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Pure.
 
-use super::{Core, Operation};
+use super::Core;
 use crate::consensus::membership::{Change, Member};
 use crate::consensus::{FollowerState, Log, ProposeError};
 use crate::error::ReplicaError;
@@ -55,19 +55,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// election timeout is aborted; both return [`ReplicaError::MemberLags`].
     pub fn change_member(&mut self, change: MemberChange, deadline: Time, ticket: T) {
         if let Err(error) = self.leads() {
-            return self.answer(ticket, Err(error));
+            return self.answers.push(ticket, Err(error));
         }
         // A joint configuration includes both memberships, so one name may refer to two members.
         let is_joint = self.consensus.membership().is_joint();
         if is_joint && !matches!(change, MemberChange::Transfer(_)) {
-            return self.answer(ticket, Err(ReplicaError::ChangePending));
+            return self.answers.push(ticket, Err(ReplicaError::ChangePending));
         }
         let wanted = match change {
             MemberChange::Replace { node, former, raft_id } => {
                 return match self.may_replace(&node, former, raft_id) {
                     Ok(changes) if changes.is_empty() => self.answer_done(ticket),
                     Ok(changes) => self.propose_changes(&changes, deadline, ticket),
-                    Err(error) => self.answer(ticket, Err(error)),
+                    Err(error) => self.answers.push(ticket, Err(error)),
                 };
             }
             MemberChange::AddLearner { node, raft_id } => self.may_add(node, raft_id),
@@ -78,7 +78,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         match wanted {
             Ok(Some(change)) => self.propose_changes(&[change], deadline, ticket),
             Ok(None) => self.answer_done(ticket),
-            Err(error) => self.answer(ticket, Err(error)),
+            Err(error) => self.answers.push(ticket, Err(error)),
         }
     }
 
@@ -178,15 +178,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     fn propose_changes(&mut self, changes: &[Change], deadline: Time, ticket: T) {
         match self.consensus.propose_changes(changes) {
             Ok(at) => {
-                self.expire_at(deadline);
-                let operation = Operation::new(bytes::Bytes::new(), deadline, ticket);
-                self.proposed.insert(at, operation);
+                self.answers.expire_at(deadline);
+                self.proposals.await_change(at, deadline, ticket);
             }
-            Err(ProposeError::NotLeader) => self.answer(ticket, Err(self.not_leader())),
+            Err(ProposeError::NotLeader) => self.answers.push(ticket, Err(self.not_leader())),
             Err(ProposeError::ChangePending) => {
-                self.answer(ticket, Err(ReplicaError::ChangePending));
+                self.answers.push(ticket, Err(ReplicaError::ChangePending));
             }
-            Err(_) => self.answer(ticket, Err(ReplicaError::ProposalsFull)),
+            Err(_) => self.answers.push(ticket, Err(ReplicaError::ProposalsFull)),
         }
     }
 

@@ -1,19 +1,85 @@
-//! Accepts commands and proposes them to the consensus layer.
+//! Accepts commands, proposes them to the consensus layer, and answers them once the log decides.
 //!
-//! Pure.
+//! Pure. Invariant: the byte count is the size of the commands that are held here.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::{Core, Operation};
-use crate::ack::{AckLevel, Acks, Applied};
+use super::Core;
+use super::operation::OpenOperation;
+use crate::ack::{self, AckLevel, Acks, Applied};
 use crate::consensus::{Log, ProposeError};
 use crate::error::ReplicaError;
 use crate::machine::Machine;
 use crate::preparation::Stage;
 use crate::stamp::Stamp;
+use crate::submission::CommandId;
 use crate::time::Time;
+use crate::wal::Point;
+use preparing::Preparing;
+
+mod preparing;
+
+/// The commands that are accepted and not yet decided.
+pub(super) struct Proposals<T> {
+    preparing: Preparing<T>,
+    /// Commands accepted for the next proposal.
+    queued: Vec<OpenOperation<T>>,
+    /// Proposed commands and membership changes, by index and term.
+    proposed: BTreeMap<(u64, u64), OpenOperation<T>>,
+    bytes: usize,
+}
+
+impl<T> Proposals<T> {
+    pub(super) fn new() -> Self {
+        let (queued, proposed) = (Vec::new(), BTreeMap::new());
+        Self { preparing: Preparing::default(), queued, proposed, bytes: 0 }
+    }
+
+    /// Waits for a membership change that was proposed at this index and term.
+    pub(super) fn await_change(&mut self, at: (u64, u64), deadline: Time, ticket: T) {
+        self.proposed.insert(at, OpenOperation::new(Bytes::new(), deadline, ticket));
+    }
+
+    /// Takes the ticket of a proposed command, to answer it before it is decided.
+    pub(super) fn take_ticket(&mut self, at: (u64, u64)) -> Option<T> {
+        self.proposed.get_mut(&at)?.ticket.take()
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<OpenOperation<T>> {
+        let Self { mut preparing, queued, proposed, .. } = std::mem::replace(self, Self::new());
+        queued.into_iter().chain(proposed.into_values()).chain(preparing.take_all()).collect()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.preparing.len() + self.queued.len() + self.proposed.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &OpenOperation<T>> {
+        self.queued.iter().chain(self.proposed.values()).chain(self.preparing.iter())
+    }
+
+    /// Whether commands wait for the next proposal.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// Whether an undecided command was proposed at this index and term.
+    pub(super) fn is_proposed(&self, at: (u64, u64)) -> bool {
+        self.proposed.contains_key(&at)
+    }
+
+    /// Whether the command is held here. A linear scan suffices, since inquiries are rare.
+    pub(super) fn is_in_flight(&self, id: CommandId) -> bool {
+        self.iter().any(|operation| operation.id == Some(id))
+    }
+}
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Queues a command for the next turn's proposal, or rejects it immediately.
@@ -30,21 +96,22 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// not reach its level by the deadline fails with [`ReplicaError::NotOnAll`].
     pub fn propose_with(&mut self, command: Bytes, acks: Acks, deadline: Time, ticket: T) {
         if let Err(error) = self.may_propose(&command).and_then(|()| self.may_acknowledge(acks)) {
-            return self.answer(ticket, Err(error));
+            return self.answers.push(ticket, Err(error));
         }
         let id = self.machine.command_id(&command);
-        let mut operation = Operation { id, acks, ..Operation::new(command, deadline, ticket) };
-        self.command_bytes += operation.size;
-        self.expire_at(deadline);
+        let mut operation =
+            OpenOperation { id, acks, ..OpenOperation::new(command, deadline, ticket) };
+        self.proposals.bytes += operation.size;
+        self.answers.expire_at(deadline);
         if acks == Acks::None {
             let (term, response) = (self.consensus.term(), Bytes::new());
             let applied = Applied { index: 0, term, level: AckLevel::None, response };
-            self.answer(operation.ticket.take(), Ok(applied));
+            self.answers.push(operation.ticket.take(), Ok(applied));
         }
         if self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_clock() {
             self.await_preparation(operation)
         } else {
-            self.queued.push(operation)
+            self.proposals.queued.push(operation)
         }
     }
 
@@ -57,35 +124,33 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if bytes > bytes_max {
             return Err(ReplicaError::CommandTooLarge { bytes, bytes_max });
         }
-        if !self.quorum_has_space() && !self.awaits_voter_with_space() {
-            return Err(ReplicaError::NoSpace);
-        }
-        let full = self.undecided() >= self.options.proposals_max
+        self.check_quorum_space()?;
+        let full = self.proposals.len() >= self.options.proposals_max
             || self.consensus.is_disk_behind()
-            || self.command_bytes + bytes > self.options.proposal_bytes_max.max(bytes);
+            || self.proposals.bytes + bytes > self.options.proposal_bytes_max.max(bytes);
         if full { Err(ReplicaError::ProposalsFull) } else { Ok(()) }
     }
 
     pub(super) fn propose_queued(&mut self) {
         // A leader proposes nothing during a transfer. Afterwards, either the new leader accepts
         // the commands or this one resumes.
-        if self.queued.is_empty()
+        if self.proposals.queued.is_empty()
             || self.consensus.is_transferring()
             || self.awaits_voter_with_space()
             || self.awaits_clock()
-            || self.preparing.is_exclusive
+            || self.proposals.is_exclusive()
         {
             return;
         }
-        let queued = std::mem::take(&mut self.queued);
-        if self.is_leader() && !self.has_space {
+        let queued = std::mem::take(&mut self.proposals.queued);
+        if self.is_leader() && self.space.is_full() {
             for operation in queued {
                 self.reject(operation, ReplicaError::NoSpace);
             }
             return;
         }
         let mut stamp = self.stamp();
-        let starts_ttl = |it: &Operation<T>| self.machine.may_start_ttl(&it.bytes);
+        let starts_ttl = |it: &OpenOperation<T>| self.machine.may_start_ttl(&it.bytes);
         let last_timed = stamp.and_then(|_| queued.iter().rposition(starts_ttl));
         let commands = queued.iter().map(|operation| match &mut stamp {
             // Only the first command announces a step.
@@ -96,7 +161,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         });
         let entries = commands.collect();
         if let Some(indexes) = self.propose_operations(queued, entries, false) {
-            self.stamping.clock.stamped();
+            self.stamping.stamped();
             if let Some(position) = last_timed {
                 self.proposed_ttl(indexes.start() + position as u64);
             }
@@ -105,9 +170,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Proposes one entry for each operation and returns their indexes, or rejects them all.
     /// Prepared operations keep their command, in case they turn out stale.
-    pub(super) fn propose_operations(
+    fn propose_operations(
         &mut self,
-        operations: Vec<Operation<T>>,
+        operations: Vec<OpenOperation<T>>,
         entries: Vec<Bytes>,
         are_prepared: bool,
     ) -> Option<RangeInclusive<u64>> {
@@ -122,10 +187,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                         Acks::All { .. } => self.consensus.send_to_all(),
                         // A prepared command has no effect until it is validated.
                         Acks::Leader if are_prepared => operation.acks = Acks::Quorum,
-                        Acks::Leader => self.await_leader((index, term)),
+                        Acks::Leader => self.acks.await_leader((index, term)),
                         Acks::None | Acks::Quorum => {}
                     }
-                    self.proposed.insert((index, term), operation);
+                    self.proposals.proposed.insert((index, term), operation);
                 }
                 Some(indexes)
             }
@@ -144,14 +209,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Fails a command that was accepted.
-    pub(super) fn reject(&mut self, operation: Operation<T>, error: ReplicaError) {
-        self.command_bytes -= operation.size;
-        self.answer(operation.ticket, Err(error));
-    }
-
-    /// The number of commands that are accepted and not yet decided.
-    pub(super) fn undecided(&self) -> usize {
-        self.preparing.len() + self.queued.len() + self.proposed.len()
+    fn reject(&mut self, operation: OpenOperation<T>, error: ReplicaError) {
+        self.proposals.bytes -= operation.size;
+        self.answers.push(operation.ticket, Err(error));
     }
 
     /// Proposes the commands of expired timers. No caller waits for them, and lost proposals are
@@ -163,5 +223,70 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 let _ = self.consensus.propose(vec![command]);
             }
         }
+    }
+
+    /// Answers the commands that were proposed up to an applied entry. If the entry `is_stale`, its
+    /// command is prepared again instead.
+    pub(super) fn decide_proposals(&mut self, entry: Point, mut response: Bytes, is_stale: bool) {
+        while let Some(waiting) = self.proposals.proposed.first_entry() {
+            let (index, term) = *waiting.key();
+            if index > entry.index {
+                break;
+            }
+            let (operation, is_committed) = (waiting.remove(), entry == Point { index, term });
+            if is_stale && is_committed && !operation.bytes.is_empty() {
+                self.proposals.preparing.repeat(operation);
+                continue;
+            }
+            self.proposals.bytes -= operation.size;
+            let Some(ticket) = operation.ticket else { continue };
+            if !is_committed {
+                // A different entry was committed at this index, so the proposal can never commit.
+                self.answers.push(ticket, Err(ReplicaError::NotLeader { leader: self.leader() }));
+                continue;
+            }
+            // A quorum may have been faster than the local disk. A `leader` write is still reported
+            // at the `leader` level, because callers compare the level with their request. The
+            // exception is a leader that is the only voter, since it is itself a quorum.
+            let (level, response) = if operation.acks == Acks::Leader && self.has_other_voters() {
+                (ack::held(AckLevel::Leader, self.consensus.is_synced()), Bytes::new())
+            } else {
+                let level = ack::held(AckLevel::Quorum, self.consensus.is_durable());
+                (level, std::mem::take(&mut response))
+            };
+            let applied = Applied { index, term, level, response };
+            self.acknowledge(applied, operation.acks, operation.deadline, ticket);
+        }
+    }
+
+    /// Fails the commands that were proposed up to `index`, because a snapshot hides their outcome.
+    pub(super) fn give_up_proposals(&mut self, index: u64) {
+        let later = self.proposals.proposed.split_off(&(index + 1, 0));
+        for operation in std::mem::replace(&mut self.proposals.proposed, later).into_values() {
+            self.reject(operation, ReplicaError::QuorumFailed);
+        }
+    }
+
+    /// Fails the commands whose deadline has passed.
+    pub(super) fn expire_proposals(&mut self) {
+        let now = self.now;
+        let late =
+            self.proposals.proposed.iter().filter(|(_, operation)| operation.deadline <= now);
+        for key in Vec::from_iter(late.map(|(key, _)| *key)) {
+            if let Some(operation) = self.proposals.proposed.remove(&key) {
+                self.reject(operation, ReplicaError::QuorumFailed);
+            }
+        }
+        for operation in
+            Vec::from_iter(self.proposals.queued.extract_if(.., |it| it.deadline <= now))
+        {
+            self.reject(operation, ReplicaError::NoQuorum);
+        }
+        self.expire_unprepared();
+    }
+
+    fn has_other_voters(&self) -> bool {
+        let mut members = self.consensus.membership().members();
+        members.any(|member| member.voter && member.raft_id != self.consensus.raft_id())
     }
 }

@@ -1,13 +1,14 @@
-//! Queries: linearizable, stale and blocking reads.
+//! Queries: linearizable, stale and blocking reads, and inquiries about commands.
 //!
-//! Pure.
+//! Pure. Invariant: the count is the number of reads that are held here.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::responses::Evaluated;
-use super::{Core, Operation, PREFETCHED_MAX, Waited};
+use super::operation::{Answers, OpenOperation, Waited};
+use super::{Core, PREFETCHED_MAX};
 use crate::ack::{self, AckLevel, Applied};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
@@ -15,6 +16,106 @@ use crate::machine::Machine;
 use crate::owner;
 use crate::submission::CommandId;
 use crate::time::Time;
+use contact::LeaderContact;
+use responses::{Evaluated, Responses};
+
+mod contact;
+mod responses;
+
+/// The reads that are accepted and not yet answered.
+pub(super) struct Reads<T> {
+    /// Reads accepted for the next read round.
+    fresh: Vec<OpenOperation<T>>,
+    /// Reads waiting for a quorum, by read round.
+    rounds: BTreeMap<u64, Vec<OpenOperation<T>>>,
+    /// Confirmed reads, by the index that must be applied first.
+    confirmed: BTreeMap<u64, Vec<OpenOperation<T>>>,
+    /// Blocking queries waiting for their condition. Any replica can serve them.
+    blocking: Vec<OpenOperation<T>>,
+    /// The applied index at which the blocking queries were last polled.
+    polled_at: u64,
+    count: usize,
+    contact: LeaderContact,
+    responses: Responses,
+}
+
+impl<T> Reads<T> {
+    /// Blocking queries survive a loss of contact with the leader for `grace`.
+    pub(super) fn new(applied: u64, now: Time, grace: Duration) -> Self {
+        Self {
+            fresh: Vec::new(),
+            rounds: BTreeMap::new(),
+            confirmed: BTreeMap::new(),
+            blocking: Vec::new(),
+            polled_at: applied,
+            count: 0,
+            contact: LeaderContact::new(now, grace),
+            responses: Responses::default(),
+        }
+    }
+
+    pub(super) fn begin_turn(&mut self) {
+        self.responses.begin_turn();
+    }
+
+    /// Moves the reads of all started rounds to the next one.
+    pub(super) fn restart_rounds(&mut self) {
+        self.fresh.extend(std::mem::take(&mut self.rounds).into_values().flatten());
+    }
+
+    /// Records that a quorum has confirmed a round, whose reads must see the entry `index`.
+    pub(super) fn confirm(&mut self, round: u64, index: u64) {
+        if let Some(reads) = self.rounds.remove(&round) {
+            self.confirmed.entry(index).or_default().extend(reads);
+        }
+    }
+
+    /// Takes the reads that depend on this leader's term. They include those that wait for an
+    /// entry, which the next leader may overwrite.
+    pub(super) fn take_unconfirmed(&mut self) -> Vec<OpenOperation<T>> {
+        let mut reads: Vec<_> = std::mem::take(&mut self.rounds).into_values().flatten().collect();
+        reads.append(&mut self.fresh);
+        self.confirmed.retain(|_, waiting| {
+            reads.extend(waiting.extract_if(.., |read| read.waited != Waited::No));
+            !waiting.is_empty()
+        });
+        self.count -= reads.len();
+        reads
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<OpenOperation<T>> {
+        let mut reads = self.take_unconfirmed();
+        reads.extend(std::mem::take(&mut self.confirmed).into_values().flatten());
+        reads.append(&mut self.blocking);
+        self.count = 0;
+        reads
+    }
+
+    /// Fails the linearizable reads whose deadline has passed.
+    pub(super) fn expire_linearizable(&mut self, now: Time, answers: &mut Answers<T>) {
+        let started = self.rounds.values_mut().chain(self.confirmed.values_mut());
+        for waiting in std::iter::once(&mut self.fresh).chain(started) {
+            for read in waiting.extract_if(.., |read| read.deadline <= now) {
+                self.count -= 1;
+                answers.push(read.ticket, Err(ReplicaError::NoQuorum));
+            }
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &OpenOperation<T>> {
+        let started = self.rounds.values().chain(self.confirmed.values()).flatten();
+        self.fresh.iter().chain(started).chain(&self.blocking)
+    }
+
+    /// Whether a linearizable read is in progress.
+    pub(super) fn awaits_quorum(&self) -> bool {
+        !(self.fresh.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty())
+    }
+}
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Accepts or rejects a linearizable read, which sees every write acknowledged before the call.
@@ -31,11 +132,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     #[doc(hidden)]
     pub fn read_in_parallel(&mut self, followers: &[u64], query: Bytes, deadline: Time, ticket: T) {
         // Do not wait for entries to be applied: the response must carry the term at this instant.
-        let is_current = self.failure.is_none() && self.applied == self.consensus.commit();
+        let is_current =
+            !self.damage.has_failed() && self.applier.index() == self.consensus.commit();
         // A regular read is cheaper with a lease, which needs no messages, or if it can share a
         // read round.
-        let is_cheaper =
-            self.options.read_leases || !self.rounds.is_empty() || !self.reads.is_empty();
+        let is_cheaper = self.options.read_leases
+            || !self.reads.rounds.is_empty()
+            || !self.reads.fresh.is_empty();
         let must_wait = self.awaits_clock() || self.stalled_ttl().is_some();
         if is_cheaper || !is_current || must_wait || !self.consensus.leads_with(followers) {
             return self.read(query, deadline, ticket);
@@ -44,12 +147,20 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if depends_on_now {
             return self.read(query, deadline, ticket);
         }
-        let (index, term) = (self.applied, self.consensus.term());
+        let (index, term) = (self.applier.index(), self.consensus.term());
         let level = ack::held(AckLevel::Leader, self.consensus.is_durable());
-        self.answer(ticket, response.map(|response| Applied { index, term, level, response }));
+        self.answers
+            .push(ticket, response.map(|response| Applied { index, term, level, response }));
     }
 
-    pub(super) fn read_as(
+    /// Accepts or rejects an inquiry about a command. It behaves like [`Self::read`], with the
+    /// response from [`Machine::inquire`].
+    pub fn inquire(&mut self, id: CommandId, deadline: Time, ticket: T) {
+        self.read_as(Some(id), Bytes::new(), deadline, ticket);
+    }
+
+    /// Accepts a read or, with an `id`, an inquiry, whose `query` is its encoded [`owner`] if any.
+    pub(crate) fn read_as(
         &mut self,
         id: Option<CommandId>,
         query: Bytes,
@@ -58,17 +169,17 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     ) {
         let refusal = match self.leads() {
             Err(error) => Some(error),
-            Ok(()) if self.read_count >= self.options.reads_max => {
+            Ok(()) if self.reads.count >= self.options.reads_max => {
                 Some(ReplicaError::ProposalsFull)
             }
             Ok(()) => None,
         };
         if let Some(error) = refusal {
-            return self.answer(ticket, Err(error));
+            return self.answers.push(ticket, Err(error));
         }
-        self.read_count += 1;
-        self.expire_at(deadline);
-        self.reads.push(Operation { id, ..Operation::new(query, deadline, ticket) });
+        self.reads.count += 1;
+        self.answers.expire_at(deadline);
+        self.reads.fresh.push(OpenOperation { id, ..OpenOperation::new(query, deadline, ticket) });
     }
 
     /// Accepts or rejects a blocking query. This replica need not be the leader. It responds once
@@ -76,28 +187,27 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// current state. A replica that has lost contact with the leader does not wait: the result is
     /// [`ReplicaError::NoQuorum`].
     pub fn wait(&mut self, query: Bytes, deadline: Time, ticket: T) {
-        if let Some(reason) = &self.failure {
-            let error = ReplicaError::Io { reason: reason.clone() };
-            return self.answer(ticket, Err(error));
+        if let Err(error) = self.damage.check() {
+            return self.answers.push(ticket, Err(error));
         }
-        if self.read_count >= self.options.reads_max {
-            return self.answer(ticket, Err(ReplicaError::ProposalsFull));
+        if self.reads.count >= self.options.reads_max {
+            return self.answers.push(ticket, Err(ReplicaError::ProposalsFull));
         }
         if let Some(evaluated) = self.evaluate_blocking(&query) {
             return self.answer_query(ticket, evaluated.response);
         }
-        if self.contact.is_lost(self.now) {
-            return self.answer(ticket, Err(ReplicaError::NoQuorum));
+        if self.reads.contact.is_lost(self.now) {
+            return self.answers.push(ticket, Err(ReplicaError::NoQuorum));
         }
-        self.read_count += 1;
-        self.expire_at(deadline);
-        self.pending.push(Operation::new(query, deadline, ticket));
+        self.reads.count += 1;
+        self.answers.expire_at(deadline);
+        self.reads.blocking.push(OpenOperation::new(query, deadline, ticket));
     }
 
     /// Answers a query from this replica's applied state, which may be arbitrarily stale. Also
     /// returns the applied index.
     pub fn read_stale(&self, query: &Bytes) -> (u64, Bytes) {
-        (self.applied, self.machine.query(query, &self.past()))
+        (self.applier.index(), self.machine.query(query, &self.past()))
     }
 
     /// Completes a query from this replica's applied state.
@@ -106,45 +216,33 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.answer_query(ticket, evaluated.response);
     }
 
-    /// Takes the reads that depend on this leader's term. They include those that wait for an
-    /// entry, which the next leader may overwrite.
-    pub(super) fn take_unconfirmed_reads(&mut self) -> Vec<Operation<T>> {
-        let mut reads: Vec<_> = std::mem::take(&mut self.rounds).into_values().flatten().collect();
-        reads.append(&mut self.reads);
-        self.confirmed.retain(|_, waiting| {
-            reads.extend(waiting.extract_if(.., |read| read.waited != Waited::No));
-            !waiting.is_empty()
-        });
-        reads
-    }
-
     /// Starts a read round that confirms leadership with a quorum for all waiting reads. While the
     /// leader holds a read lease, reads are served without confirmation, and a round only extends
     /// the lease.
     pub(super) fn begin_round(&mut self) {
-        if self.reads.is_empty() {
+        if self.reads.fresh.is_empty() {
             return;
         }
         if self.options.read_leases && self.consensus.holds_lease() {
-            let committed = self.confirmed.entry(self.consensus.commit()).or_default();
-            committed.append(&mut self.reads);
+            let committed = self.reads.confirmed.entry(self.consensus.commit()).or_default();
+            committed.append(&mut self.reads.fresh);
             if !self.consensus.is_lease_due() {
                 return;
             }
         }
         if let Some(round) = self.consensus.begin_read() {
-            self.rounds.insert(round, std::mem::take(&mut self.reads));
+            self.reads.rounds.insert(round, std::mem::take(&mut self.reads.fresh));
         }
     }
 
     pub(super) fn answer_reads(&mut self) {
-        if self.confirmed.is_empty() || self.awaits_clock() {
+        if self.reads.confirmed.is_empty() || self.awaits_clock() {
             return;
         }
         // Start or correct log time, which the reads see.
         self.stamp();
-        while let Some(waiting) = self.confirmed.first_entry() {
-            if *waiting.key() > self.applied {
+        while let Some(waiting) = self.reads.confirmed.first_entry() {
+            if *waiting.key() > self.applier.index() {
                 break;
             }
             let (index, operations) = waiting.remove_entry();
@@ -153,9 +251,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 let next = operations.as_slice().iter().take(PREFETCHED_MAX);
                 self.machine.prefetch_queries(&mut next.map(|it| it.bytes.clone()));
                 for _ in 0..PREFETCHED_MAX.min(operations.len()) {
-                    if self.responses.is_turn_full() {
+                    if self.reads.responses.is_turn_full() {
                         self.has_more = true;
-                        return self.confirmed.entry(index).or_default().extend(operations);
+                        return self.reads.confirmed.entry(index).or_default().extend(operations);
                     }
                     operations.next().into_iter().for_each(|read| self.answer_read(read));
                 }
@@ -163,56 +261,66 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    fn answer_read(&mut self, read: Operation<T>) {
+    fn answer_read(&mut self, read: OpenOperation<T>) {
         let is_new_query = read.waited == Waited::No && read.id.is_none();
         if let Some(index) = self.stalled_ttl().filter(|_| is_new_query) {
-            let read = Operation { waited: Waited::StalledTtl, ..read };
-            return self.confirmed.entry(index).or_default().push(read);
+            let read = OpenOperation { waited: Waited::StalledTtl, ..read };
+            return self.reads.confirmed.entry(index).or_default().push(read);
         }
         // After a tick, only the time in the log counts, so the read needs no second one.
         let now = self.log_now().filter(|_| read.waited != Waited::Tick);
         let Evaluated { response, depends_on_now } = match read.id {
             Some(id) => {
                 let owner = owner::of_inquiry(&read.bytes);
-                let response = Ok(self.machine.inquire_as(id, owner, self.is_in_flight(id)));
+                let response =
+                    Ok(self.machine.inquire_as(id, owner, self.proposals.is_in_flight(id)));
                 Evaluated { response, depends_on_now: false }
             }
             None => self.evaluate(&read.bytes, now),
         };
-        if depends_on_now && self.preparing.is_exclusive {
-            return self.await_exclusive_round(read);
+        if depends_on_now && self.proposals.is_exclusive() {
+            // The read waits until ticks are no longer held back.
+            self.proposals.owe_tick();
+            let read = OpenOperation { waited: Waited::StalledTtl, ..read };
+            return self
+                .reads
+                .confirmed
+                .entry(self.consensus.last_index() + 1)
+                .or_default()
+                .push(read);
         }
         match depends_on_now.then(|| self.require_tick()) {
             Some(Ok(tick)) => {
-                let read = Operation { waited: Waited::Tick, ..read };
-                return self.confirmed.entry(tick).or_default().push(read);
+                let read = OpenOperation { waited: Waited::Tick, ..read };
+                return self.reads.confirmed.entry(tick).or_default().push(read);
             }
             // Keys must also expire while the log cannot grow.
             None | Some(Err(ReplicaError::NoSpace)) => self.answer_query(read.ticket, response),
-            Some(Err(error)) => self.answer(read.ticket, Err(error)),
+            Some(Err(error)) => self.answers.push(read.ticket, Err(error)),
         }
-        self.read_count -= 1;
+        self.reads.count -= 1;
     }
 
     /// Polls the blocking queries, if commands were applied since the last poll.
     pub(super) fn answer_pending(&mut self) {
-        if self.pending_seen == self.applied {
+        if self.reads.polled_at == self.applier.index() {
             return;
         }
-        let since = std::mem::replace(&mut self.pending_seen, self.applied);
+        let since = std::mem::replace(&mut self.reads.polled_at, self.applier.index());
         // Many clients send the same query, so identical ones are evaluated once.
         let mut answers = BTreeMap::new();
         // The relay always has a query here, which must not cost an allocation per turn.
-        let due = self.pending.extract_if(.., |it| self.machine.may_answer(&it.bytes, since));
+        let due =
+            self.reads.blocking.extract_if(.., |it| self.machine.may_answer(&it.bytes, since));
         for operation in Vec::from_iter(due) {
             let known = answers.entry(operation.bytes.clone());
             let poll = || self.evaluate_blocking(&operation.bytes).map(|it| it.response);
             match known.or_insert_with(poll).clone() {
                 Some(response) => {
-                    self.read_count -= 1;
+                    self.reads.count -= 1;
                     self.answer_query(operation.ticket, response);
                 }
-                None => self.pending.push(operation),
+                None => self.reads.blocking.push(operation),
             }
         }
     }
@@ -222,8 +330,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         ticket: impl Into<Option<T>>,
         response: Result<Bytes, ReplicaError>,
     ) {
-        let (index, term) = (self.applied, self.consensus.term());
+        let (index, term) = (self.applier.index(), self.consensus.term());
         let level = ack::held(AckLevel::Quorum, self.consensus.is_durable());
-        self.answer(ticket, response.map(|response| Applied { index, term, level, response }));
+        self.answers
+            .push(ticket, response.map(|response| Applied { index, term, level, response }));
+    }
+
+    /// Answers the blocking queries whose deadline has passed from the current state.
+    pub(super) fn expire_blocking_queries(&mut self) {
+        let now = self.now;
+        for operation in Vec::from_iter(self.reads.blocking.extract_if(.., |it| it.deadline <= now))
+        {
+            self.reads.count -= 1;
+            self.answer_stale(&operation.bytes, operation.ticket);
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! Unless the disk is full, the log extends back to the second newest snapshot. A corrupt newest
 //! snapshot then loses no data, and a slightly lagging follower receives entries instead of a
 //! snapshot. The log also keeps the entries that the state machine refers to. See
-//! [retention](super::retention).
+//! [`retention`].
 //!
 //! Pure: the driver handles the files. It performs [`FileWork`] immediately and [`Job`]s at any
 //! time. Invariant: the log drops only entries that are in a durable snapshot.
@@ -14,19 +14,18 @@ use std::io::Read;
 use std::time::Duration;
 
 use super::Core;
-use super::retention::{Offered, Retention};
-use super::transfer::{Content, Ended, FileWork, Frame, Transfers};
+use super::transfer::{Ended, FileWork, Frame, Transfers};
 use crate::consensus::membership::Bootstrap;
-use crate::consensus::wire::Envelope;
-use crate::consensus::{Log, Refusal, Role, Snapshot};
+use crate::consensus::{Consensus, Log, Role, Snapshot};
 use crate::disk::snapshot::{Job, JobDone, SnapshotError};
-use crate::error::ReplicaError;
-use crate::hashes::StateHash;
 use crate::machine::Machine;
 use crate::options::Options;
 use crate::status::Snapshots as Status;
 use crate::time::Time;
 use crate::wal::{Entry, HardState, Point};
+use retention::{Offered, Retention};
+
+mod retention;
 
 /// The overhead of a log entry beyond its data, in bytes.
 const ENTRY_BYTES: u64 = 40;
@@ -37,7 +36,7 @@ const SILENT_TIMEOUTS: u32 = 5;
 
 /// The core's snapshot state: retention, transfers and background jobs.
 pub(super) struct Snapshots {
-    pub(super) transfers: Transfers,
+    transfers: Transfers,
     newest: Option<Snapshot>,
     retention: Retention,
     /// The state machine's low-water mark when it was last queried.
@@ -67,9 +66,21 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    pub(super) fn new(transfers: Transfers, newest: Option<Snapshot>, older: Vec<Point>) -> Self {
+    pub(super) fn new(
+        consensus: &Consensus<impl Log>,
+        options: &Options,
+        newest: Option<Snapshot>,
+        older: Vec<Point>,
+    ) -> Self {
+        let timeout = options.consensus.election_timeout_min.saturating_mul(SILENT_TIMEOUTS);
+        let part_bytes = options.snapshot_part_bytes;
         Self {
-            transfers,
+            transfers: Transfers::new(
+                consensus.cluster(),
+                consensus.raft_id(),
+                part_bytes,
+                timeout,
+            ),
             retention: Retention::new(older, newest.clone()),
             low_water: None,
             // The consensus layer initially offers the newest snapshot.
@@ -107,6 +118,20 @@ impl Snapshots {
 
     pub(super) fn applied(&mut self, entry: &Entry) {
         self.bytes += entry.data.len() as u64 + ENTRY_BYTES;
+    }
+
+    /// Handles a frame of a snapshot transfer.
+    pub(super) fn handle_frame(&mut self, frame: Frame, now: Time) {
+        let known = self.retention.file(frame.point);
+        self.transfers.handle(frame, known, now);
+    }
+
+    pub(super) fn take_frames(&mut self) -> Vec<(u64, bytes::Bytes)> {
+        self.transfers.take_frames()
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.transfers.poll_timeout()
     }
 
     pub(super) fn status(&self) -> Status {
@@ -245,7 +270,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Takes the next background job, unless one is running. Pass its result to [`Self::job_done`].
     pub fn take_job(&mut self) -> Option<Job> {
-        if self.snapshots.busy || self.failure.is_some() {
+        if self.snapshots.busy || self.damage.has_failed() {
             return None;
         }
         // A leader may apply entries that only its followers have persisted. A snapshot of that
@@ -306,11 +331,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// The received snapshot that is ready to be [installed](Self::install). Returns `None` while
     /// any other work is in progress.
     pub fn installable(&self) -> Option<&Snapshot> {
-        let idle = self.failure.is_none()
-            && self.has_space
+        let idle = !self.damage.has_failed()
+            && !self.space.is_full()
             && !self.has_more
             && self.persists.is_empty()
-            && self.to_apply.is_empty()
+            && !self.applier.has_backlog()
             && self.consensus.is_settled();
         self.snapshots.transfers.ready().filter(|_| idle)
     }
@@ -345,7 +370,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     fn installed(&mut self, snapshot: Snapshot) {
         let Point { index, term } = snapshot.point;
         tracing::info!(index, term, bytes = snapshot.bytes, "continuing from a snapshot");
-        (self.applied, self.applied_term) = (index, term);
+        self.applier.skip_to(snapshot.point);
         self.snapshots.installed += 1;
         self.snapshots.retention.begin_with(snapshot.clone());
         // The consensus layer offers the snapshot it has installed.
@@ -355,34 +380,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.snapshots.low_water = self.machine.log_floor();
         self.snapshots.prune();
         self.update_offered_snapshot();
-        // The snapshot covers the indexes of these proposals, so their outcome can no longer be
-        // determined.
-        let later = self.proposed.split_off(&(index + 1, 0));
-        for operation in std::mem::replace(&mut self.proposed, later).into_values() {
-            self.command_bytes -= operation.size;
-            self.answer(operation.ticket, Err(ReplicaError::QuorumFailed));
-        }
-    }
-
-    pub(super) fn handle_transfer(
-        &mut self,
-        from: u64,
-        frame: &bytes::Bytes,
-    ) -> Result<(), Refusal> {
-        let (cluster, to) = (self.consensus.cluster(), self.raft_id());
-        self.consensus.check_sender(from)?;
-        let frame = Frame::decode(frame, Envelope { cluster, from, to })?;
-        if let Content::Hash { hash, bytes, format } = frame.content {
-            self.handle_peer_hash(from, StateHash { point: frame.point, hash, bytes }, format);
-            return Ok(());
-        }
-        if self.handle_clock_frame(&frame) {
-            return Ok(());
-        }
-        let Snapshots { transfers, retention, .. } = &mut self.snapshots;
-        let known = retention.file(frame.point);
-        transfers.handle(frame, known, self.now);
-        Ok(())
+        self.give_up_proposals(index);
     }
 
     /// Advances the snapshot transfers, before the consensus outputs are drained.
@@ -418,22 +416,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.snapshots.find_snapshot_for_follower();
         }
         let waits = self.snapshots.writing.is_some() || self.now < self.snapshots.not_before;
-        if waits || !self.snapshots.is_due(self.applied, &self.options) {
+        if waits || !self.snapshots.is_due(self.applier.index(), &self.options) {
             return;
         }
-        let point = Point { index: self.applied, term: self.applied_term };
+        let point = self.applier.point();
         let membership = self.consensus.membership().clone();
         let image = self.machine.snapshot();
         self.snapshots.writing = Some((point, self.snapshots.bytes));
         self.snapshots.jobs.push_back(Job::Write { point, membership, image });
-    }
-
-    pub(super) fn new_transfers(
-        consensus: &crate::consensus::Consensus<L>,
-        options: &Options,
-    ) -> Transfers {
-        let timeout = options.consensus.election_timeout_min.saturating_mul(SILENT_TIMEOUTS);
-        let part_bytes = options.snapshot_part_bytes;
-        Transfers::new(consensus.cluster(), consensus.raft_id(), part_bytes, timeout)
     }
 }

@@ -28,7 +28,7 @@ const OVERTAKING_MAX: Duration = Duration::from_millis(50);
 /// The state of the replicated clock on one replica.
 #[derive(Debug, Default)]
 pub(super) struct Stamping {
-    pub(super) clock: Clock,
+    clock: Clock,
     /// The monotonic time at which the wall clock was last read.
     read_at: Time,
     probe_due: Time,
@@ -49,6 +49,16 @@ impl Stamping {
         self.clock.follow();
         self.last_tick = (0, 0);
         self.timed.clear();
+    }
+
+    /// Records that the current stamp was proposed.
+    pub(super) fn stamped(&mut self) {
+        self.clock.stamped();
+    }
+
+    /// Whether a majority contradicts the clock of a peer or, with `None`, the local one.
+    pub(super) fn is_outvoted(&self, peer: Option<u64>) -> bool {
+        self.clock.is_outvoted(peer)
     }
 
     pub(super) fn take_frames(&mut self) -> Vec<(u64, Bytes)> {
@@ -85,7 +95,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Whether commands and reads must wait until enough voters have reported their clocks, and the
     /// stamps of earlier terms are applied.
     pub(super) fn awaits_clock(&self) -> bool {
-        let is_current = self.applied_term == self.consensus.term();
+        let is_current = self.applier.point().term == self.consensus.term();
         let is_known = is_current && self.stamping.clock.is_agreed().is_some();
         !is_known && self.is_leader() && self.has_clock()
     }
@@ -132,7 +142,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Makes sure that a tick with the current time is in the log, and returns its index.
     pub(super) fn require_tick(&mut self) -> Result<u64, ReplicaError> {
         match self.stamping.last_tick {
-            (index, time) if index > self.applied && Some(time) >= self.log_now() => Ok(index),
+            (index, time) if index > self.applier.index() && Some(time) >= self.log_now() => {
+                Ok(index)
+            }
             // The proposal is sent in the next turn.
             _ => self.propose_tick().inspect(|_| self.has_more = true),
         }
@@ -141,7 +153,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Records that the commands up to `index`, which were just proposed, may start a TTL.
     pub(super) fn proposed_ttl(&mut self, index: u64) {
         let timed = &mut self.stamping.timed;
-        timed.drain(..timed.partition_point(|(index, _)| *index <= self.applied));
+        timed.drain(..timed.partition_point(|(index, _)| *index <= self.applier.index()));
         timed.push_back((index, self.now));
     }
 
@@ -152,7 +164,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let stalled = timed.partition_point(|(_, time)| *time + OVERTAKING_MAX < self.now);
         let (index, _) = *timed.get(stalled.checked_sub(1)?)?;
         // Reads must also work while the log cannot grow.
-        (index > self.applied && self.has_space && self.quorum_has_space()).then_some(index)
+        (index > self.applier.index() && !self.space.is_full() && self.quorum_has_space())
+            .then_some(index)
     }
 
     /// Answers or records a probe. Returns false if the frame is of another kind.
@@ -173,10 +186,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// When the leader next proposes a tick.
     fn tick_due(&self) -> Option<Time> {
-        let first = self.machine.next_timer(0).filter(|_| !self.preparing.is_exclusive)?;
+        let first = self.machine.next_timer(0).filter(|_| !self.proposals.is_exclusive())?;
         let Stamp { time: now, step } = self.stamping.clock.stamp(self.now)?;
         let (index, last) = self.stamping.last_tick;
-        let due = match (index > self.applied, self.queued.is_empty()) {
+        let due = match (index > self.applier.index(), !self.proposals.has_queued()) {
             // A step restarts the leases, which must not wait for the next command.
             _ if step.is_some() => now,
             // A tick ahead of queued commands shares their sync, and keeps the deletion of an
@@ -194,9 +207,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let stamp = self.stamp().ok_or_else(|| self.not_leader())?;
         let tick = stamp.attach(&[]);
         self.may_propose(&tick)?;
-        if !self.has_space {
-            return Err(ReplicaError::NoSpace);
-        }
+        self.space.check()?;
         let (index, _) = self.consensus.propose(vec![tick]).map_err(|_| self.not_leader())?;
         self.stamping.clock.stamped();
         self.stamping.last_tick = (index, stamp.time);

@@ -62,21 +62,6 @@ impl Marks {
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Stops the replica permanently because its state has diverged or its files are corrupt. See
-    /// [`Self::is_condemned`].
-    pub fn condemn(&mut self, reason: String) {
-        if self.failure.is_none() {
-            tracing::error!(%reason, "stopping this replica because it is damaged");
-            self.condemned = true;
-            self.fail(reason);
-        }
-    }
-
-    /// Whether the replica has stopped because of corruption, which a restart would not fix.
-    pub fn is_condemned(&self) -> bool {
-        self.condemned
-    }
-
     /// Handles a mark that was just applied: captures the state and queues a job to hash it.
     pub(super) fn mark(&mut self, point: Point) {
         self.marks.last = point.index;
@@ -94,7 +79,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let Some(due) = self.mark_due().filter(|due| *due <= self.now) else { return };
         self.marks.due = due.max(self.now) + self.options.hash_interval;
         let is_sole_member = self.consensus.membership().members().count() < 2;
-        if is_sole_member || self.applied <= self.marks.last {
+        if is_sole_member || self.applier.index() <= self.marks.last {
             return;
         }
         if let Some(command) = self.machine.mark()

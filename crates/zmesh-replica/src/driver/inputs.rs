@@ -37,7 +37,7 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
                 }
                 Input::Frame { from, frame } => self.frame(&from, &frame),
                 Input::Inquire { id, owner, deadline, reply } => {
-                    self.core.inquire_as((id, owner), deadline, reply);
+                    self.core.read_as(Some(id), owner, deadline, reply);
                 }
                 Input::Member { verb, name, deadline, reply } => {
                     match self.member_change(verb, &name) {

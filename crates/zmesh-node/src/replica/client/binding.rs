@@ -24,8 +24,8 @@ use crate::feature::LEVEL_MIN;
 use crate::id::NodeId;
 use crate::protocol::system::Labels;
 use crate::replica::error::ClientError;
+use crate::replica::labels;
 use crate::replica::locator::{Locator, Locators};
-use crate::replica::{labels, levels};
 use crate::time::Time;
 
 /// How long a cluster's replicas may be disconnected before the cluster is considered gone. Links
@@ -140,9 +140,9 @@ impl LabelNames {
             cluster: self.cluster(labels),
             former: labels.get(&self.former).map(|ids| labels::clusters(ids)).unwrap_or_default(),
             leads: labels.get(&self.role).is_some_and(|role| role == "leader"),
-            level: levels::agreed(labels, self.service),
-            supported: levels::understood(labels),
-            applied: levels::applied(labels, self.service),
+            level: labels::agreed(labels, self.service),
+            supported: labels::understood(labels),
+            applied: labels::applied(labels, self.service),
         })
     }
 }

@@ -306,7 +306,7 @@ mod tests {
     use crate::node::route::Filter;
     use crate::node::{HandlerError, Node};
     use crate::replica::ack::AckLevel;
-    use crate::replica::{labels, levels, operation};
+    use crate::replica::{labels, operation};
 
     /// The first attempt is lost in an election, and the second precedes the agreement on a level.
     #[tokio::test]
@@ -316,7 +316,7 @@ mod tests {
         replica.set_system_label(&labels::raft_id_label("s"), Some("1".to_owned()));
         replica.set_system_label(&labels::cluster_label("s"), Some(uuid::Uuid::max().to_string()));
         replica.set_system_label(
-            levels::LEVEL_LABEL,
+            labels::LEVEL_LABEL,
             Some(Feature::NamedCommands.level().to_string()),
         );
         let attempts = Arc::new(Mutex::new(Vec::new()));

@@ -17,7 +17,7 @@ use zmesh_protocol::replica::error::StopCause;
 use zmesh_replica::__private::{JOIN_MARK, Phase, Rejoin, must_join, stop_cause};
 use zmesh_replica::{Confidence, ReplicaSettings, Store, StoreError};
 
-use super::announce::{announce, announce_former, announce_member};
+use super::mesh::{announce, announce_former, announce_member};
 use super::rejoin::Rejoining;
 use super::state::ReplicaState;
 use crate::consensus::membership::{Bootstrap, InvalidBootstrap, Member};

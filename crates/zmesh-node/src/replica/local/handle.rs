@@ -14,12 +14,12 @@ use zmesh_replica::__private::{DriverHandle, Input, Phase, run};
 use zmesh_replica::{InSync, Leadership, Machine, Progress, ReplicaSettings, Reply, Sessions};
 
 use super::admission::{Admission, Asker};
-use super::announce::NodeMesh;
-use super::free_space::FreeSpace;
+use super::disk_gauge::DiskGauge;
+use super::mesh::{NodeMesh, withdraw};
 use super::rejoin::Rejoining;
 use super::state::ReplicaState;
 use super::successor::successor;
-use super::{announce, bootstrap, service};
+use super::{bootstrap, service};
 use crate::id::NodeId;
 use crate::node::{Node, RegisterError, WeakNode};
 use crate::replica::ack::{self, Acknowledged, Acks, Applied};
@@ -43,7 +43,7 @@ pub(super) struct ReplicaOwner {
     shared: Arc<ReplicaState>,
     /// Weak, since the node keeps handlers that refer to the replica.
     pub(super) node: WeakNode,
-    free_space: Arc<FreeSpace>,
+    disk_gauge: Arc<DiskGauge>,
 }
 
 impl Drop for ReplicaOwner {
@@ -158,7 +158,7 @@ impl Replica {
         let held = node.memory().add_replica();
         let shared = Arc::new(ReplicaState::new(name, driver, admission, held));
         service::register(node, &shared)?;
-        let free_space = FreeSpace::new(Arc::clone(&disk), settings.data_dir.clone());
+        let disk_gauge = DiskGauge::new(Arc::clone(&disk), settings.data_dir.clone());
         let (running, of_node) = (Arc::clone(&shared), node.clone());
         node.spawn_replica(name, async move {
             // Waiting callers must also be notified of a panic.
@@ -196,11 +196,11 @@ impl Replica {
                 }
             }
             // Withdraw the labels so that clients stop sending requests to this node.
-            announce::withdraw(&of_node, name);
+            withdraw(&of_node, name);
             running.driver.stop(stopped);
         });
         let node = node.downgrade();
-        Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, free_space }) })
+        Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge }) })
     }
 
     /// Watches the current leader.
@@ -418,7 +418,7 @@ impl Replica {
 
     /// The free bytes of the disk, as measured after the previous call.
     pub(crate) fn disk_free_bytes(&self, node: &Node) -> Option<u64> {
-        self.handle.free_space.bytes(node)
+        self.handle.disk_gauge.bytes(node)
     }
 
     /// The replica as its node's clients use it.

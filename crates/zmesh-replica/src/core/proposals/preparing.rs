@@ -18,9 +18,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{Core, Operation, Waited};
+use super::Proposals;
 use crate::ack::Acks;
 use crate::consensus::Log;
+use crate::core::Core;
+use crate::core::operation::OpenOperation;
 use crate::error::ReplicaError;
 use crate::machine::Machine;
 use crate::owner;
@@ -38,10 +40,10 @@ const PAUSE_DIVISOR: u32 = 8;
 
 /// The commands that are not proposed yet because they need preparation.
 pub(super) struct Preparing<T> {
-    fresh: VecDeque<Operation<T>>,
+    fresh: VecDeque<OpenOperation<T>>,
     /// The commands whose trial was interrupted.
-    slow: VecDeque<Operation<T>>,
-    pub(super) stale: VecDeque<Operation<T>>,
+    slow: VecDeque<OpenOperation<T>>,
+    stale: VecDeque<OpenOperation<T>>,
     round: Option<Round<T>>,
     /// The work of the round, until the driver takes it.
     work: Option<Preparation>,
@@ -52,7 +54,7 @@ pub(super) struct Preparing<T> {
     /// When the next slow command may start.
     pause_end: Option<Time>,
     /// Whether commands and ticks are held back for an exclusive round.
-    pub(super) is_exclusive: bool,
+    is_exclusive: bool,
     /// Whether a read waits for a tick that is held back.
     owes_tick: bool,
 }
@@ -66,7 +68,7 @@ enum Queue {
 
 /// The commands that are being prepared.
 struct Round<T> {
-    operations: Vec<Operation<T>>,
+    operations: Vec<OpenOperation<T>>,
     queue: Queue,
     is_trial: bool,
     started: Time,
@@ -75,28 +77,45 @@ struct Round<T> {
     time: u64,
 }
 
-impl<T> Operation<T> {
+impl<T> OpenOperation<T> {
     fn is_abandoned(&self) -> bool {
         self.ticket.is_none() && self.acks != Acks::None
     }
 }
 
+impl<T> Proposals<T> {
+    /// Whether commands and ticks are held back for an exclusive round.
+    pub(in crate::core) fn is_exclusive(&self) -> bool {
+        self.preparing.is_exclusive
+    }
+
+    /// Makes the end of the exclusive round propose a tick, for which a read waits.
+    pub(in crate::core) fn owe_tick(&mut self) {
+        self.preparing.owes_tick = true;
+    }
+}
+
 impl<T> Preparing<T> {
+    /// Queues a command whose prepared form has turned out stale.
+    pub(super) fn repeat(&mut self, operation: OpenOperation<T>) {
+        self.stale.push_back(operation);
+    }
+
     pub(super) fn len(&self) -> usize {
         self.fresh.len() + self.slow.len() + self.stale.len() + self.running().len()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Operation<T>> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &OpenOperation<T>> {
         self.fresh.iter().chain(&self.slow).chain(&self.stale).chain(self.running())
     }
 
-    pub(super) fn take_all(&mut self) -> Vec<Operation<T>> {
+    pub(super) fn take_all(&mut self) -> Vec<OpenOperation<T>> {
         let Self { fresh, slow, stale, round, .. } = std::mem::take(self);
         let running = round.into_iter().flat_map(|it| it.operations);
         fresh.into_iter().chain(slow).chain(stale).chain(running).collect()
     }
 
-    fn queue(&mut self, queue: Queue) -> &mut VecDeque<Operation<T>> {
+    fn queue(&mut self, queue: Queue) -> &mut VecDeque<OpenOperation<T>> {
         match queue {
             Queue::Fresh => &mut self.fresh,
             Queue::Slow => &mut self.slow,
@@ -106,7 +125,8 @@ impl<T> Preparing<T> {
 
     /// The queue that the next round is taken from, if one can start.
     fn next_queue(&self, now: Time) -> Option<Queue> {
-        let waits = |queue: &VecDeque<Operation<T>>| !queue.iter().all(Operation::is_abandoned);
+        let waits =
+            |queue: &VecDeque<OpenOperation<T>>| !queue.iter().all(OpenOperation::is_abandoned);
         let is_slow_due = !self.is_paused(now) && (self.owed_trials == 0 || !waits(&self.fresh));
         if waits(&self.stale) {
             Some(Queue::Stale)
@@ -121,12 +141,12 @@ impl<T> Preparing<T> {
         self.pause_end.is_some_and(|end| now < end)
     }
 
-    fn running(&self) -> &[Operation<T>] {
+    fn running(&self) -> &[OpenOperation<T>] {
         self.round.as_ref().map_or(&[], |round| &round.operations)
     }
 
     /// The commands that have been run, or are running.
-    fn started(&mut self) -> impl Iterator<Item = &mut Operation<T>> {
+    fn started(&mut self) -> impl Iterator<Item = &mut OpenOperation<T>> {
         let running = self.round.iter_mut().flat_map(|round| &mut round.operations);
         running.chain(&mut self.slow).chain(&mut self.stale)
     }
@@ -151,49 +171,51 @@ impl<T> Default for Preparing<T> {
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Queues a command. A retry takes the place of its abandoned original.
-    pub(super) fn await_preparation(&mut self, operation: Operation<T>) {
-        let is_original = |it: &&mut Operation<T>| {
+    pub(super) fn await_preparation(&mut self, operation: OpenOperation<T>) {
+        let is_original = |it: &&mut OpenOperation<T>| {
             it.is_abandoned()
                 && it.id.is_some()
                 && it.id == operation.id
                 && owner::detach(&it.bytes).0 == owner::detach(&operation.bytes).0
         };
-        let original = self.preparing.started().find(is_original);
+        let original = self.proposals.preparing.started().find(is_original);
         match original {
-            Some(original) => self.command_bytes -= std::mem::replace(original, operation).size,
-            None => self.preparing.fresh.push_back(operation),
+            Some(original) => self.proposals.bytes -= std::mem::replace(original, operation).size,
+            None => self.proposals.preparing.fresh.push_back(operation),
         }
     }
 
     /// Takes the work of a new round. Pass its result to [`prepared`](Self::prepared).
     pub(crate) fn take_preparation(&mut self) -> Option<Preparation> {
         self.start_round();
-        self.preparing.work.take()
+        self.proposals.preparing.work.take()
     }
 
     /// Proposes the prepared commands of the round, and queues the others again.
     pub(crate) fn prepared(&mut self, now: Time, attempts: Vec<Attempt>) {
         self.now = now;
         self.expire();
-        let Some(round) = self.preparing.round.take() else { return };
+        let Some(round) = self.proposals.preparing.round.take() else { return };
         let Round { operations: mut attempted, queue, is_trial, started, term, time } = round;
         let may_propose =
             self.is_leader() && self.consensus.term() == term && !self.consensus.is_transferring();
         let rest = attempted.split_off(if may_propose { attempts.len() } else { 0 });
-        rest.into_iter().rev().for_each(|it| self.preparing.queue(queue).push_front(it));
+        rest.into_iter().rev().for_each(|it| self.proposals.preparing.queue(queue).push_front(it));
         if is_trial {
-            self.preparing.owed_trials = self.preparing.owed_trials.saturating_sub(attempted.len());
+            self.proposals.preparing.owed_trials =
+                self.proposals.preparing.owed_trials.saturating_sub(attempted.len());
         } else {
-            self.preparing.owed_trials = self.preparing.fresh.len();
-            self.preparing.pause_end = Some(now + now.saturating_since(started) / PAUSE_DIVISOR);
+            self.proposals.preparing.owed_trials = self.proposals.preparing.fresh.len();
+            self.proposals.preparing.pause_end =
+                Some(now + now.saturating_since(started) / PAUSE_DIVISOR);
         }
         let (mut operations, mut entries) = (Vec::new(), Vec::new());
         for (operation, attempt) in attempted.into_iter().zip(attempts) {
             match attempt {
-                Attempt::Interrupted => self.preparing.slow.push_back(operation),
+                Attempt::Interrupted => self.proposals.preparing.slow.push_back(operation),
                 // Later commands that depend on its changes turn out stale.
                 Attempt::Prepared(_) if operation.is_abandoned() => {
-                    self.command_bytes -= operation.size;
+                    self.proposals.bytes -= operation.size;
                 }
                 Attempt::Prepared(command) => {
                     // With the time of the round, no key expires between preparing and applying.
@@ -202,33 +224,26 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 }
             }
         }
-        if !self.has_space {
+        if self.space.is_full() {
             operations.into_iter().for_each(|it| self.reject(it, ReplicaError::NoSpace));
         } else if !operations.is_empty()
             && let Some(indexes) = self.propose_operations(operations, entries, true)
         {
-            self.preparing.awaited = (term, *indexes.end());
+            self.proposals.preparing.awaited = (term, *indexes.end());
             self.proposed_ttl(*indexes.end());
         }
         self.end_exclusion();
     }
 
-    /// Makes a read wait until ticks are no longer held back.
-    pub(super) fn await_exclusive_round(&mut self, read: Operation<T>) {
-        self.preparing.owes_tick = true;
-        let read = Operation { waited: Waited::StalledTtl, ..read };
-        self.confirmed.entry(self.consensus.last_index() + 1).or_default().push(read);
-    }
-
     /// Fails the commands whose deadline has passed, and abandons those that have been run.
     pub(super) fn expire_unprepared(&mut self) {
-        let (now, preparing) = (self.now, &mut self.preparing);
+        let (now, preparing) = (self.now, &mut self.proposals.preparing);
         // Otherwise the next round waits for a commit.
         let is_busy = preparing.round.is_some() || preparing.is_paused(now);
         let error = if is_busy { ReplicaError::ScriptsRunning } else { ReplicaError::NoQuorum };
         let (mut late, mut tickets) = (Vec::new(), Vec::new());
         for queue in [Queue::Fresh, Queue::Slow, Queue::Stale] {
-            let ends = |it: &Operation<T>| {
+            let ends = |it: &OpenOperation<T>| {
                 it.deadline <= now && (queue == Queue::Fresh || it.ticket.is_none())
             };
             let (ended, rest): (VecDeque<_>, _) = preparing.queue(queue).drain(..).partition(ends);
@@ -239,60 +254,68 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             operation.deadline = now + ABANDONED_MAX;
             tickets.extend(operation.ticket.take());
         }
-        tickets.into_iter().for_each(|it| self.answer(it, Err(error.clone())));
+        tickets.into_iter().for_each(|it| self.answers.push(it, Err(error.clone())));
         late.into_iter().for_each(|operation| self.reject(operation, error.clone()));
     }
 
     fn start_round(&mut self) {
-        if self.preparing.round.is_some() {
+        if self.proposals.preparing.round.is_some() {
             return;
         }
-        let queue = self.preparing.next_queue(self.now);
+        let queue = self.proposals.preparing.next_queue(self.now);
         if queue != Some(Queue::Stale) {
             self.end_exclusion();
         }
-        let is_paused = self.preparing.is_paused(self.now);
-        let pause_end = self.preparing.pause_end;
-        if let Some(end) = pause_end.filter(|_| is_paused && !self.preparing.slow.is_empty()) {
-            self.expire_at(end);
+        let is_paused = self.proposals.preparing.is_paused(self.now);
+        let pause_end = self.proposals.preparing.pause_end;
+        if let Some(end) =
+            pause_end.filter(|_| is_paused && !self.proposals.preparing.slow.is_empty())
+        {
+            self.answers.expire_at(end);
         }
         let Some(queue) = queue else { return };
         if !self.is_leader() {
-            for operation in self.preparing.take_all() {
+            for operation in self.proposals.preparing.take_all() {
                 self.reject(operation, self.not_leader());
             }
             self.has_more = true;
             return;
         }
         let term = self.consensus.term();
-        if self.preparing.awaited > (term, self.applied) || self.consensus.is_transferring() {
+        if self.proposals.preparing.awaited > (term, self.applier.index())
+            || self.consensus.is_transferring()
+        {
             return;
         }
         let Some(Stamp { time, step }) = self.stamp() else { return };
         if step.is_some() {
             // The round must see the clock after its step.
-            self.preparing.awaited = (term, self.require_tick().unwrap_or(0));
+            self.proposals.preparing.awaited = (term, self.require_tick().unwrap_or(0));
             return;
         }
-        self.preparing.is_exclusive = queue == Queue::Stale;
-        if self.preparing.is_exclusive && self.applied < self.consensus.last_index() {
+        self.proposals.preparing.is_exclusive = queue == Queue::Stale;
+        if self.proposals.preparing.is_exclusive
+            && self.applier.index() < self.consensus.last_index()
+        {
             return;
         }
         let operations = self.choose_round(queue);
         if !operations.is_empty() {
             let commands = operations.iter().map(|operation| operation.bytes.clone()).collect();
             let preparer = self.machine.preparer(time, self.options.command_bytes_max);
-            let is_alone = operations.len() == 1 && self.preparing.slow.is_empty() && !is_paused;
+            let is_alone =
+                operations.len() == 1 && self.proposals.preparing.slow.is_empty() && !is_paused;
             let (is_trial, started) = (queue == Queue::Fresh && !is_alone, self.now);
-            self.preparing.work = Some(Preparation { preparer, commands, is_trial });
-            self.preparing.round = Some(Round { operations, queue, is_trial, started, term, time });
+            self.proposals.preparing.work = Some(Preparation { preparer, commands, is_trial });
+            self.proposals.preparing.round =
+                Some(Round { operations, queue, is_trial, started, term, time });
         }
     }
 
     /// Takes the next commands. A retry waits for the original, and then needs no preparation.
-    fn choose_round(&mut self, queue: Queue) -> Vec<Operation<T>> {
+    fn choose_round(&mut self, queue: Queue) -> Vec<OpenOperation<T>> {
         let most = if queue == Queue::Slow { 1 } else { ROUND_MAX };
-        let queue = self.preparing.queue(queue);
+        let queue = self.proposals.preparing.queue(queue);
         let (mut chosen, mut ids) = (Vec::new(), BTreeSet::new());
         for operation in std::mem::take(queue) {
             if chosen.len() == most
@@ -303,7 +326,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             } else if self.machine.stage(&operation.bytes) == Stage::Unprepared {
                 chosen.push(operation);
             } else {
-                self.queued.push(operation);
+                self.proposals.queued.push(operation);
                 self.has_more = true;
             }
         }
@@ -312,12 +335,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Proposes what was held back. Commands go first, because they may renew a lease.
     fn end_exclusion(&mut self) {
-        if !std::mem::take(&mut self.preparing.is_exclusive) {
+        if !std::mem::take(&mut self.proposals.preparing.is_exclusive) {
             return;
         }
         self.has_more = true;
         self.propose_queued();
-        if std::mem::take(&mut self.preparing.owes_tick) {
+        if std::mem::take(&mut self.proposals.preparing.owes_tick) {
             // Without a tick, the reads wait for the next entry or their deadline.
             drop(self.require_tick());
         }

@@ -7,22 +7,22 @@
 
 use std::time::Duration;
 
-use super::Core;
 use crate::consensus::Log;
+use crate::core::Core;
 use crate::error::ReplicaError;
 use crate::machine::Machine;
 use crate::time::Time;
 
 /// Tracks for how long a replica has not been advancing.
 #[derive(Debug)]
-pub(super) struct Contact {
+pub(super) struct LeaderContact {
     grace: Duration,
     stalled_since: Option<Time>,
     /// The persisted index at the last turn.
     persisted: u64,
 }
 
-impl Contact {
+impl LeaderContact {
     pub(super) fn new(now: Time, grace: Duration) -> Self {
         Self { grace, stalled_since: Some(now), persisted: 0 }
     }
@@ -34,19 +34,21 @@ impl Contact {
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Rejects the blocking queries once contact is lost.
-    pub(super) fn observe_contact(&mut self) {
+    pub(in crate::core) fn observe_contact(&mut self) {
         let persisted = self.consensus.persisted_index();
-        let has_written = std::mem::replace(&mut self.contact.persisted, persisted) != persisted;
-        let writes = self.has_space && (has_written || persisted >= self.consensus.last_index());
-        if self.is_leader() || (writes && self.seen.leader.is_some()) {
-            self.contact.stalled_since = None;
+        let has_written =
+            std::mem::replace(&mut self.reads.contact.persisted, persisted) != persisted;
+        let writes =
+            !self.space.is_full() && (has_written || persisted >= self.consensus.last_index());
+        if self.is_leader() || (writes && self.role.has_leader()) {
+            self.reads.contact.stalled_since = None;
             return;
         }
-        self.contact.stalled_since.get_or_insert(self.now);
-        if self.contact.is_lost(self.now) {
-            for operation in std::mem::take(&mut self.pending) {
-                self.read_count -= 1;
-                self.answer(operation.ticket, Err(ReplicaError::NoQuorum));
+        self.reads.contact.stalled_since.get_or_insert(self.now);
+        if self.reads.contact.is_lost(self.now) {
+            for operation in std::mem::take(&mut self.reads.blocking) {
+                self.reads.count -= 1;
+                self.answers.push(operation.ticket, Err(ReplicaError::NoQuorum));
             }
         }
     }

@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::Core;
 use crate::applied_log::LogReader;
 use crate::consensus::Log;
+use crate::core::Core;
 use crate::error::ReplicaError;
 use crate::machine::Machine;
 use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
@@ -86,25 +86,26 @@ impl Responses {
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Sets the budget that large responses are charged to.
     pub(crate) fn charge_responses_to(&mut self, budget: Budget) {
-        self.responses.budget = Some(budget);
+        self.reads.responses.budget = Some(budget);
     }
 
     /// Answers a query at the log time `now`.
     pub(super) fn evaluate(&mut self, query: &Bytes, now: Option<u64>) -> Evaluated {
-        let under = Circumstances { applied: self.applied, now, is_blocking: false };
-        self.responses.recall(query, under).unwrap_or_else(|| {
+        let under = Circumstances { applied: self.applier.index(), now, is_blocking: false };
+        self.reads.responses.recall(query, under).unwrap_or_else(|| {
             let past = LogReader { now, ..self.past() };
             let built = (self.machine.query(query, &past), past.depends_on_now.get());
-            self.responses.keep(query, under, built)
+            self.reads.responses.keep(query, under, built)
         })
     }
 
     /// Answers a blocking query, if its condition is met.
     pub(super) fn evaluate_blocking(&mut self, query: &Bytes) -> Option<Evaluated> {
-        let under = Circumstances { applied: self.applied, now: self.log_now(), is_blocking: true };
-        self.responses.recall(query, under).or_else(|| {
+        let under =
+            Circumstances { applied: self.applier.index(), now: self.log_now(), is_blocking: true };
+        self.reads.responses.recall(query, under).or_else(|| {
             let response = self.machine.poll_query(query, &self.past())?;
-            Some(self.responses.keep(query, under, (response, false)))
+            Some(self.reads.responses.keep(query, under, (response, false)))
         })
     }
 }

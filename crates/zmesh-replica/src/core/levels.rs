@@ -28,7 +28,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// proposes the highest level that all members support, unless a membership change is in
     /// progress.
     pub fn announced(&mut self, levels: &BTreeMap<u64, u32>) {
-        if !self.may_raise_level() || !self.has_space {
+        if !self.may_raise_level() || self.space.is_full() {
             return;
         }
         let me = self.raft_id();

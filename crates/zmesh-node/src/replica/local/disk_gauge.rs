@@ -13,14 +13,14 @@ use crate::wal::Disk;
 
 /// The last measurement of the disk that holds a directory.
 #[derive(Debug)]
-pub(super) struct FreeSpace {
+pub(super) struct DiskGauge {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     bytes: Mutex<Option<u64>>,
     is_measuring: AtomicBool,
 }
 
-impl FreeSpace {
+impl DiskGauge {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Arc<Self> {
         Arc::new(Self { disk, dir, bytes: Mutex::new(None), is_measuring: AtomicBool::new(false) })
     }

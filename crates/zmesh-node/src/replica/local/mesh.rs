@@ -17,9 +17,9 @@ use crate::node::Node;
 use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::replica::labels::{
-    MEMBERS_LABEL, cluster_label, former_label, raft_id_label, raft_id_of, role_label, with_name,
+    AGREED_LABEL, APPLIED_LABEL, LEVEL_LABEL, MEMBERS_LABEL, cluster_label, former_label,
+    raft_id_label, raft_id_of, role_label, understood, with_name, with_number,
 };
-use crate::replica::levels::{AGREED_LABEL, APPLIED_LABEL, LEVEL_LABEL, understood, with_number};
 use crate::replica::operation::frames_subject;
 
 /// A node, as the driver of one of its replicas uses it.
