@@ -3,10 +3,10 @@
 pub use crate::disk::join_mark::{JOIN_MARK, must_join};
 pub use crate::disk::rejoin::{ANY_RAFT_ID, Rejoin};
 pub use crate::disk::stop_cause;
-pub use crate::driver::handle::{DriverHandle, Input, Phase, Timings};
-pub use crate::driver::mesh::{Announced, Mesh, Resources};
+pub use crate::driver::handle::{DriverHandle, DriverInput, ReplicaPhase, Timings};
+pub use crate::driver::mesh::{AnnouncedReplica, NodeAccess, Resources};
 pub use crate::driver::run;
-pub use crate::driver::ticket::Ticket;
+pub use crate::driver::ticket::ReplyTicket;
 pub use crate::inspection::{Enforcer, inspection};
 pub use crate::machine::own_level;
 pub use crate::status::{hash_report, roster};

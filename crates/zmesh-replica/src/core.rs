@@ -38,18 +38,18 @@ use crate::wal;
 use acks::Acknowledgements;
 use applying::Applier;
 use catch_up::CatchUpMeter;
-use damage::Damage;
+use damage::KnownDamage;
 use free_space::FreeSpace;
 use leadership::LeadershipTransfers;
 use operation::Answers;
 use proposals::Proposals;
 use reads::Reads;
 use role::RoleChanges;
-use snapshots::Snapshots;
+use snapshots::SnapshotKeeper;
 use stamping::Stamping;
 use state_hashes::Marks;
-use timers::Timers;
-use transfer::{Content, Frame};
+use timers::AlarmQueue;
+use transfer::{FrameContent, PeerFrame};
 
 mod acks;
 mod applying;
@@ -95,16 +95,16 @@ pub struct Core<M, T, L: Log = SharedLog> {
     answers: Answers<T>,
     applier: Applier,
     catch_up: CatchUpMeter,
-    damage: Damage,
+    damage: KnownDamage,
     leadership: LeadershipTransfers<T>,
     marks: Marks,
     proposals: Proposals<T>,
     reads: Reads<T>,
     role: RoleChanges,
-    snapshots: Snapshots,
+    snapshots: SnapshotKeeper,
     space: FreeSpace,
     stamping: Stamping,
-    timers: Timers,
+    timers: AlarmQueue,
 }
 
 /// A completed operation.
@@ -162,16 +162,16 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             answers: Answers::new(),
             applier: Applier::new(start),
             catch_up: CatchUpMeter::new(now, options.repair_interval),
-            damage: Damage::default(),
+            damage: KnownDamage::default(),
             leadership: LeadershipTransfers::new(pause_max),
             marks: Marks::new(start.index, now + options.hash_interval),
             proposals: Proposals::new(),
             reads: Reads::new(start.index, now, grace),
             role: RoleChanges::new(consensus.term()),
-            snapshots: Snapshots::new(&consensus, &options, snapshot, older_snapshots),
+            snapshots: SnapshotKeeper::new(&consensus, &options, snapshot, older_snapshots),
             space: FreeSpace::default(),
             stamping: Stamping::default(),
-            timers: Timers::default(),
+            timers: AlarmQueue::default(),
             consensus,
             machine,
             options,
@@ -190,7 +190,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.damage.has_failed() {
             return Ok(());
         }
-        if !Frame::is_one(frame) {
+        if !PeerFrame::is_one(frame) {
             let taken = self.consensus.handle_frame(from, frame);
             if let Err(forgotten @ Refusal::Forgotten { .. }) = &taken {
                 // This replica was counted in quorums, so it must neither vote nor lag unnoticed.
@@ -403,8 +403,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     fn handle_own_frame(&mut self, from: u64, frame: &Bytes) -> Result<(), Refusal> {
         let (cluster, to) = (self.consensus.cluster(), self.raft_id());
         self.consensus.check_sender(from)?;
-        let frame = Frame::decode(frame, Envelope { cluster, from, to })?;
-        if let Content::Hash { hash, bytes, format } = frame.content {
+        let frame = PeerFrame::decode(frame, Envelope { cluster, from, to })?;
+        if let FrameContent::Hash { hash, bytes, format } = frame.content {
             self.handle_peer_hash(from, StateHash { point: frame.point, hash, bytes }, format);
         } else if !self.handle_clock_frame(&frame) {
             self.snapshots.handle_frame(frame, self.now);

@@ -10,26 +10,26 @@ use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
 use super::core::{Core, Event};
-use super::disk::scrub::{RateLimiter, Scrubber, Step};
+use super::disk::scrub::{RateLimiter, ScrubStep, Scrubber};
 use super::disk::snapshot::JobDone;
 use super::disk::store::Store;
-use super::disk::writer::{Syncing, Waiting, Written, spawn_background};
+use super::disk::writer::{DiskWaiter, Syncing, Written, spawn_background};
 use super::disk::{promise, stop_cause};
 use super::machine::Machine;
 use super::options::{Options, SyncMode};
 use super::preparation::Attempt;
 use super::status::{InSync, Status};
-use super::turn::{Next, Task, Work};
+use super::turn::{DiskTask, NextWork, TurnWork};
 use crate::consensus::membership::Member;
 use crate::consensus::{Persist, StartError};
 use crate::error::{StopCause, Stopped, stopped_by};
 use crate::id::NodeId;
 use crate::setup::Setup;
 use crate::time::{Time, earliest};
-use handle::{DriverHandle, Input, Leadership};
-use mesh::{Mesh, Resources};
+use handle::{DriverHandle, DriverInput, Leadership};
+use mesh::{NodeAccess, Resources};
 use throttle::throttled;
-use ticket::Ticket;
+use ticket::ReplyTicket;
 use writes::serve_status_during;
 
 pub(super) mod handle;
@@ -54,7 +54,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// [`Stopped`]: why the replica ended without being asked to.
 pub async fn run<M: Machine>(
-    mesh: impl Mesh,
+    mesh: impl NodeAccess,
     name: &'static str,
     mut options: Options,
     store: Store,
@@ -66,7 +66,7 @@ pub async fn run<M: Machine>(
     fit(&mut options, &resources);
     let scrub_limiter = RateLimiter::new(&options, shared.clock.now());
     let blocks = store.files().blocks();
-    let waiting = Waiting::new(shared.clock, blocks, options.write_aside_from);
+    let waiting = DiskWaiter::new(shared.clock, blocks, options.write_aside_from);
     let tick_interval = options.consensus.tick_interval;
     let promise = options.consensus.election_timeout_min / 2;
     let (disk, dir) = store.place();
@@ -100,7 +100,7 @@ pub async fn run<M: Machine>(
     let _ = shared.raft_id.set(core.raft_id());
     let _ = shared.timings.syncs.set(store.syncs());
     shared.run(resources.replication_bytes_max);
-    let mut driver = Driver {
+    let mut driver = ReplicaDriver {
         mesh,
         name,
         core,
@@ -177,19 +177,19 @@ enum Pass {
     /// No pass is in progress.
     Idle,
     /// A step is running on another thread, which keeps the directory locked until it finishes.
-    Reading(tokio::task::JoinHandle<(Box<Scrubber>, Step)>),
+    Reading(tokio::task::JoinHandle<(Box<Scrubber>, ScrubStep)>),
 }
 
-struct Driver<'a, M, N> {
+struct ReplicaDriver<'a, M, N> {
     mesh: N,
     name: &'static str,
-    core: Core<M, Ticket>,
+    core: Core<M, ReplyTicket>,
     store: Store,
     shared: &'a DriverHandle,
-    inputs: Vec<Input>,
+    inputs: Vec<DriverInput>,
     /// Writes that failed because the disk was full.
     unwritten: Option<Persist>,
-    waiting: Waiting,
+    waiting: DiskWaiter,
     timer: Pin<Box<Sleep>>,
     /// The cached status and the time of its next refresh.
     cached_status: (Status, Time),
@@ -220,14 +220,14 @@ struct Driver<'a, M, N> {
     levels_due: Time,
 }
 
-impl<M, N> Drop for Driver<'_, M, N> {
+impl<M, N> Drop for ReplicaDriver<'_, M, N> {
     /// Withdraws the published term, because another process may now open the directory and vote.
     fn drop(&mut self) {
         self.shared.term.store(0, Ordering::SeqCst);
     }
 }
 
-impl<M: Machine, N: Mesh> Driver<'_, M, N> {
+impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
     async fn run(&mut self) -> Result<(), Stopped> {
         self.turn().await;
         while !self.shared.is_closed() {
@@ -323,7 +323,7 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
             *self.shared.clock_skew.lock() = self.core.clock_skew();
             self.core.prefer_as_leader(&self.mesh.preferred_leaders());
         }
-        let mut work = Work::new(self.syncing.is_some());
+        let mut work = TurnWork::new(self.syncing.is_some());
         // A long sync leaves a backlog of entries to apply. On a follower no caller waits for them,
         // so yield to other threads while applying.
         work.pause = self.waiting.is_slow().then_some(std::thread::yield_now);
@@ -338,10 +338,10 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
                 tokio::task::yield_now().await;
             }
             match work.next(&mut self.core, &mut self.store, &mut self.unwritten) {
-                Next::Done => break,
-                Next::More => {}
-                Next::OnDisk(Task::Write(persist)) => self.write(&mut work, persist).await,
-                Next::OnDisk(task) => {
+                NextWork::Done => break,
+                NextWork::More => {}
+                NextWork::OnDisk(DiskTask::Write(persist)) => self.write(&mut work, persist).await,
+                NextWork::OnDisk(task) => {
                     let writer = self.store.writer();
                     let done = self.waiting.until_done(move || task.run(&writer));
                     let done = serve_status_during(&self.cached_status.0, self.shared, done).await;
@@ -508,16 +508,16 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
         }));
     }
 
-    fn scrubbed(&mut self, scrubber: Box<Scrubber>, step: &Step) {
+    fn scrubbed(&mut self, scrubber: Box<Scrubber>, step: &ScrubStep) {
         self.core.scrubbed(step);
         let now = self.shared.clock.now();
         match step {
-            Step::Ended => self.scrub_limiter.ended(now),
-            Step::Damaged { .. } | Step::Failed { .. } => {
+            ScrubStep::Ended => self.scrub_limiter.ended(now),
+            ScrubStep::Damaged { .. } | ScrubStep::Failed { .. } => {
                 self.scrub_limiter.stepped(now, self.scrub_limiter.step_bytes() as u64);
                 self.pass = Pass::Between(scrubber);
             }
-            Step::Read(bytes) => {
+            ScrubStep::Read(bytes) => {
                 self.scrub_limiter.stepped(now, *bytes);
                 self.pass = Pass::Between(scrubber);
             }

@@ -37,7 +37,7 @@ type Sum = (u32, StateHash);
 
 /// The known hashes of all members.
 #[derive(Debug, Default)]
-pub(super) struct Hashes {
+pub(super) struct HashHistory {
     own: VecDeque<Sum>,
     /// The hashes received from other members, by Raft id.
     peers: BTreeMap<u64, VecDeque<Sum>>,
@@ -49,7 +49,7 @@ pub(super) struct Hashes {
 
 /// The result of a comparison.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Comparison {
+pub(super) enum HashComparison {
     /// No difference was found, or there are too few hashes to compare.
     NoDivergence,
     /// Some members differ from this replica, but no majority agrees against it.
@@ -58,9 +58,9 @@ pub(super) enum Comparison {
     Outvoted(Divergence),
 }
 
-impl Hashes {
+impl HashHistory {
     /// Records this replica's hash and compares.
-    pub(super) fn record_own(&mut self, found: Sum, members: &[u64], me: u64) -> Comparison {
+    pub(super) fn record_own(&mut self, found: Sum, members: &[u64], me: u64) -> HashComparison {
         remember(&mut self.own, found);
         self.compare(found.1.point, members, me)
     }
@@ -72,7 +72,7 @@ impl Hashes {
         theirs: Sum,
         members: &[u64],
         me: u64,
-    ) -> Comparison {
+    ) -> HashComparison {
         self.peers.retain(|raft_id, _| members.contains(raft_id) || *raft_id == from);
         remember(self.peers.entry(from).or_default(), theirs);
         self.compare(theirs.1.point, members, me)
@@ -83,12 +83,12 @@ impl Hashes {
         self.own.iter().map(|(_, hash)| hash)
     }
 
-    fn compare(&mut self, point: Point, members: &[u64], me: u64) -> Comparison {
+    fn compare(&mut self, point: Point, members: &[u64], me: u64) -> HashComparison {
         let at = |hashes: &VecDeque<Sum>| {
             let found = hashes.iter().find(|(_, it)| it.point == point);
             found.map(|(format, it)| (*format, (it.hash, it.bytes)))
         };
-        let Some((format, own)) = at(&self.own) else { return Comparison::NoDivergence };
+        let Some((format, own)) = at(&self.own) else { return HashComparison::NoDivergence };
         let others = members.iter().filter(|member| **member != me);
         let theirs = others.filter_map(|member| Some((*member, at(self.peers.get(member)?)?)));
         let theirs = theirs.filter(|(_, (their_format, _))| *their_format == format);
@@ -98,7 +98,7 @@ impl Hashes {
             theirs.iter().filter(|(_, hash)| *hash != own).map(|(member, _)| *member).collect();
         if differing.is_empty() {
             self.equal += u64::from(!theirs.is_empty());
-            return Comparison::NoDivergence;
+            return HashComparison::NoDivergence;
         }
         let mut counts: BTreeMap<(u64, u64), usize> = BTreeMap::new();
         for (_, hash) in &theirs {
@@ -110,9 +110,9 @@ impl Hashes {
         let outvoted =
             counts.iter().any(|(hash, count)| *hash != own && *count > members.len() / 2);
         if outvoted {
-            Comparison::Outvoted(divergence)
+            HashComparison::Outvoted(divergence)
         } else {
-            Comparison::OthersDiffer(divergence)
+            HashComparison::OthersDiffer(divergence)
         }
     }
 }
@@ -197,70 +197,77 @@ mod tests {
     /// A replica outvoted two to one stops; a one-to-one difference does not show which is wrong.
     #[test]
     fn replica_is_outvoted_only_by_a_majority() {
-        let mut hashes = Hashes::default();
-        assert_eq!(hashes.record_own(state(9, 7), &MEMBERS, 1), Comparison::NoDivergence);
+        let mut hashes = HashHistory::default();
+        assert_eq!(hashes.record_own(state(9, 7), &MEMBERS, 1), HashComparison::NoDivergence);
         let first = hashes.record_peer(2, state(9, 8), &MEMBERS, 1);
         assert_eq!(
             first,
-            Comparison::OthersDiffer(divergence(9, &[2])),
+            HashComparison::OthersDiffer(divergence(9, &[2])),
             "the other member may be wrong"
         );
         let second = hashes.record_peer(3, state(9, 8), &MEMBERS, 1);
-        assert_eq!(second, Comparison::Outvoted(divergence(9, &[2, 3])));
+        assert_eq!(second, HashComparison::Outvoted(divergence(9, &[2, 3])));
 
-        let mut hashes = Hashes::default();
+        let mut hashes = HashHistory::default();
         hashes.record_peer(2, state(9, 7), &MEMBERS, 1);
         hashes.record_peer(3, state(9, 8), &MEMBERS, 1);
         let found = hashes.record_own(state(9, 7), &MEMBERS, 1);
-        assert_eq!(found, Comparison::OthersDiffer(divergence(9, &[3])));
+        assert_eq!(found, HashComparison::OthersDiffer(divergence(9, &[3])));
         assert_eq!(hashes.divergence, Some(divergence(9, &[3])));
 
         let pair = [1, 2];
-        let mut hashes = Hashes::default();
+        let mut hashes = HashHistory::default();
         hashes.record_peer(2, state(9, 8), &pair, 1);
         let found = hashes.record_own(state(9, 7), &pair, 1);
-        assert_eq!(found, Comparison::OthersDiffer(divergence(9, &[2])), "there is no majority");
+        assert_eq!(
+            found,
+            HashComparison::OthersDiffer(divergence(9, &[2])),
+            "there is no majority"
+        );
     }
 
     /// Equal states are counted; hashes of other entries, other terms and non-members are not
     /// compared.
     #[test]
     fn only_states_after_the_same_entry_are_compared() {
-        let mut hashes = Hashes::default();
+        let mut hashes = HashHistory::default();
         hashes.record_own(state(9, 7), &MEMBERS, 1);
-        assert_eq!(hashes.record_peer(2, state(8, 1), &MEMBERS, 1), Comparison::NoDivergence);
+        assert_eq!(hashes.record_peer(2, state(8, 1), &MEMBERS, 1), HashComparison::NoDivergence);
         let other_term = StateHash { point: Point { index: 9, term: 2 }, ..state(9, 1).1 };
-        assert_eq!(hashes.record_peer(2, (0, other_term), &MEMBERS, 1), Comparison::NoDivergence);
+        assert_eq!(
+            hashes.record_peer(2, (0, other_term), &MEMBERS, 1),
+            HashComparison::NoDivergence
+        );
         assert_eq!(
             hashes.record_peer(9, state(9, 1), &MEMBERS, 1),
-            Comparison::NoDivergence,
+            HashComparison::NoDivergence,
             "not a member"
         );
         assert_eq!((hashes.equal, &hashes.divergence), (0, &None));
-        assert_eq!(hashes.record_peer(3, state(9, 7), &MEMBERS, 1), Comparison::NoDivergence);
+        assert_eq!(hashes.record_peer(3, state(9, 7), &MEMBERS, 1), HashComparison::NoDivergence);
         assert_eq!(hashes.equal, 1);
     }
 
     /// During an upgrade the same state may have different encodings, which is not a divergence.
     #[test]
     fn states_of_another_format_are_not_compared() {
-        let mut hashes = Hashes::default();
+        let mut hashes = HashHistory::default();
         hashes.record_own((1, state(9, 7).1), &MEMBERS, 1);
         for other in [2, 3] {
             assert_eq!(
                 hashes.record_peer(other, state(9, 8), &MEMBERS, 1),
-                Comparison::NoDivergence
+                HashComparison::NoDivergence
             );
         }
         assert_eq!((hashes.equal, &hashes.divergence), (0, &None));
         let same = hashes.record_peer(3, (1, state(9, 8).1), &MEMBERS, 1);
-        assert_eq!(same, Comparison::OthersDiffer(divergence(9, &[3])));
+        assert_eq!(same, HashComparison::OthersDiffer(divergence(9, &[3])));
     }
 
     /// A member that sends many hashes uses bounded memory and does not evict another member's.
     #[test]
     fn memory_is_bounded_for_each_member() {
-        let mut hashes = Hashes::default();
+        let mut hashes = HashHistory::default();
         hashes.record_peer(2, state(5, 7), &MEMBERS, 1);
         for index in 0..1_000 {
             hashes.record_peer(3, state(1_000_000 + index, 7), &MEMBERS, 1);

@@ -1,7 +1,7 @@
 //! A replica of a state machine: sessions, the core that decides, the disk, and their driver.
 //!
 //! Nothing here knows a node or a socket. The driver reaches the other replicas through a
-//! [`Mesh`](__private::Mesh), which `zmesh-node` implements.
+//! [`NodeAccess`](__private::NodeAccess), which `zmesh-node` implements.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 

@@ -22,7 +22,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
+use super::applied_log::AppliedLog;
+use super::inspection::Inspector;
 use super::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
 use super::owner;
 use super::preparation::{Attempt, Preparer, Stage};
@@ -32,10 +33,14 @@ use super::submission::{
 };
 use crate::feature::Feature;
 
+mod inner_log;
 mod names;
+mod session;
 mod snapshot;
 
-use names::{Named, Names};
+use inner_log::InnerLog;
+use names::{NameCache, NamedResult};
+use session::{CachedResponse, ClientSession, Fingerprint, session_timer_id};
 
 /// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
 const LEAP: u64 = 1 << 40;
@@ -82,41 +87,20 @@ pub struct Sessions<M> {
     inner: M,
     limits: SessionLimits,
     /// The open sessions by id. Each is shared copy-on-write with snapshots that are being written.
-    sessions: BTreeMap<u64, Arc<Session>>,
+    sessions: BTreeMap<u64, Arc<ClientSession>>,
     /// The cache of named commands, which have no session.
-    names: Names,
+    names: NameCache,
     /// The offset added to a log index to get the command's [number](Effects::number).
     lift: u64,
 }
 
-/// The session of one client.
-#[derive(Clone, Debug, Eq, PartialEq)]
-struct Session {
+/// A [`Submission::Numbered`] with its owner.
+#[derive(Clone, Copy)]
+struct NumberedCommand<'a> {
     owner: u64,
-    idle: Duration,
-    /// The [number](Effects::number) of the session's latest submission.
-    active: u64,
-    /// The lowest sequence number whose outcome the client still needs.
+    id: CommandId,
     lowest: u64,
-    /// The unacknowledged responses, by sequence number.
-    kept: BTreeMap<u64, Kept>,
-    /// The total size of the responses in `kept`, in bytes.
-    kept_bytes: usize,
-}
-
-/// The result of a command.
-#[derive(Clone, Debug, Eq, PartialEq)]
-struct Kept {
-    index: u64,
-    body: Fingerprint,
-    response: Bytes,
-}
-
-/// Identifies the content of a command, to detect reuse of a sequence number.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct Fingerprint {
-    bytes: u64,
-    checksum: u32,
+    command: &'a Bytes,
 }
 
 impl<M: Machine> Sessions<M> {
@@ -127,7 +111,7 @@ impl<M: Machine> Sessions<M> {
 
     /// Wraps a state machine with custom limits, which must be equal on all replicas.
     pub fn with_limits(inner: M, limits: SessionLimits) -> Self {
-        let (sessions, names) = (BTreeMap::new(), Names::default());
+        let (sessions, names) = (BTreeMap::new(), NameCache::default());
         Self { inner, limits, sessions, names, lift: 0 }
     }
 
@@ -156,7 +140,7 @@ impl<M: Machine> Sessions<M> {
         if submission::is_name(id) {
             return match self.names.find(id, owner) {
                 Some(named) if named.owner != owner => Inquiry::Forgotten,
-                Some(Named { index, response, .. }) => {
+                Some(NamedResult { index, response, .. }) => {
                     Inquiry::Done { index: *index, response: response.clone() }
                 }
                 None if self.names.forgotten() == 0 => Inquiry::NotSeen,
@@ -173,14 +157,15 @@ impl<M: Machine> Sessions<M> {
         }
     }
 
-    fn session(&self, id: u64, owner: u64) -> Option<&Arc<Session>> {
+    fn session(&self, id: u64, owner: u64) -> Option<&Arc<ClientSession>> {
         self.sessions.get(&id).filter(|session| session.admits(owner))
     }
 
     fn submit(
         &mut self,
         index: u64,
-        (owner, submission): (u64, Submission),
+        owner: u64,
+        submission: Submission,
         effects: &mut Effects,
     ) -> Outcome {
         match submission {
@@ -207,11 +192,12 @@ impl<M: Machine> Sessions<M> {
                 Outcome::Done { index, response: Bytes::new() }
             }
             Submission::Numbered { id, lowest, command } => {
+                let numbered = NumberedCommand { owner, id, lowest, command: &command };
                 let result = if submission::is_name(id) && effects.has(Feature::NamedCommands) {
-                    self.named(index, (owner, id, lowest), &command, effects)
+                    self.apply_named(index, numbered, effects)
                 } else {
                     // Without the feature, a name is an unknown session, as in earlier builds.
-                    self.numbered(index, (owner, id, lowest), &command, effects)
+                    self.apply_in_session(index, numbered, effects)
                 };
                 if result.as_ref().map(|(applied, _)| *applied) != Ok(index) {
                     self.inner.skip(index, &command);
@@ -234,13 +220,13 @@ impl<M: Machine> Sessions<M> {
     }
 
     /// Applies a command unless it was applied before. Returns its log index, and the response.
-    fn numbered(
+    fn apply_in_session(
         &mut self,
         index: u64,
-        (owner, id, lowest): (u64, CommandId, u64),
-        command: &Bytes,
+        numbered: NumberedCommand<'_>,
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
+        let NumberedCommand { owner, id, lowest, command } = numbered;
         let session = self.sessions.get_mut(&id.session).filter(|it| it.admits(owner));
         let session = Arc::make_mut(session.ok_or(SessionError::Expired)?);
         session.active = index + self.lift;
@@ -276,25 +262,26 @@ impl<M: Machine> Sessions<M> {
             .sessions
             .get_mut(&id.session)
             .expect("the inner state machine cannot end a session");
-        let kept = Kept { index, body, response: cached(&response, effects) };
+        let kept = CachedResponse { index, body, response: cached(&response, effects) };
         Arc::make_mut(session).keep(id.serial, kept);
         Ok((index, response))
     }
 
-    /// Like [`Self::numbered`], for a named command whose client started at the index `began`.
-    fn named(
+    /// Like [`Self::apply_in_session`], for a named command.
+    fn apply_named(
         &mut self,
         index: u64,
-        (owner, id, began): (u64, CommandId, u64),
-        command: &Bytes,
+        numbered: NumberedCommand<'_>,
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
+        let NumberedCommand { owner, id, lowest: began, command } = numbered;
         if let Some(known) = self.names.recall(id, owner, began)? {
             return Ok((known.index, known.response.clone()));
         }
         let response = self.apply_inner(index, command, effects);
         if !effects.is_stale {
-            let named = Named { id, owner, index, began, response: cached(&response, effects) };
+            let named =
+                NamedResult { id, owner, index, began, response: cached(&response, effects) };
             self.names.keep(named, &self.limits);
         }
         Ok((index, response))
@@ -306,7 +293,7 @@ impl<M: Machine> Sessions<M> {
             let Some((&longest, _)) = longest else { break };
             self.end(longest, effects);
         }
-        let session = Session {
+        let session = ClientSession {
             owner,
             idle: idle.clamp(IDLE_MIN, IDLE_MAX),
             active: id,
@@ -362,6 +349,8 @@ impl<M: Machine> Sessions<M> {
     }
 }
 
+// A method that is left out would silently get the default instead of the inner machine's.
+#[deny(clippy::missing_trait_methods)]
 impl<M: Machine> Machine for Sessions<M> {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         if let Some((stamp, submission)) = Stamp::detach(command) {
@@ -383,7 +372,7 @@ impl<M: Machine> Machine for Sessions<M> {
                 self.skip(index, command);
                 Outcome::Refused(SessionError::Malformed)
             }
-            Ok(submission) => self.submit(index, (owner.unwrap_or(0), submission), effects),
+            Ok(submission) => self.submit(index, owner.unwrap_or(0), submission, effects),
             Err(error) => Outcome::Refused(error),
         };
         outcome.encode()
@@ -443,6 +432,18 @@ impl<M: Machine> Machine for Sessions<M> {
             known.encode()
         }
     }
+
+    /// The inner machine's inspector would not understand submissions. A replica takes it before it
+    /// wraps the machine.
+    fn inspector(&self) -> Option<&'static dyn Inspector> {
+        None
+    }
+
+    /// Stamps arrive through [`apply`](Self::apply), which passes them on.
+    fn advance(&mut self, _stamp: Stamp, _effects: &mut Effects) {}
+
+    /// So do ticks.
+    fn tick(&mut self, _index: u64, _effects: &mut Effects) {}
 
     fn alarms(&self) -> Vec<Alarm> {
         let own = self.sessions.iter().map(|(id, session)| session.alarm(*id));
@@ -514,7 +515,7 @@ impl<M: Machine> Machine for Sessions<M> {
         let (sessions, inner) = (self.sessions.clone(), self.inner.snapshot());
         let (lift, forgotten, names) = (self.lift, self.names.forgotten(), self.names.kept());
         Box::new(move |out| {
-            snapshot::write(lift, (forgotten, &names), &sessions, out)?;
+            snapshot::write(lift, forgotten, &names, &sessions, out)?;
             inner(out)
         })
     }
@@ -527,71 +528,12 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 }
 
-impl Session {
-    /// Whether a caller may use the session. One without an owner has every right.
-    fn admits(&self, owner: u64) -> bool {
-        owner == 0 || owner == self.owner
-    }
-
-    fn acknowledge(&mut self, lowest: u64) {
-        if lowest <= self.lowest {
-            return;
-        }
-        self.lowest = lowest;
-        // Remove entries individually instead of splitting the map: usually there is only one.
-        while let Some(first) = self.kept.first_entry().filter(|first| *first.key() < lowest) {
-            self.kept_bytes -= first.remove().response.len();
-        }
-    }
-
-    fn keep(&mut self, serial: u64, kept: Kept) {
-        self.kept_bytes += kept.response.len();
-        self.kept.insert(serial, kept);
-    }
-
-    fn alarm(&self, id: u64) -> Alarm {
-        let command = Submission::Expire { session: id, seen: self.active }.encode();
-        Alarm { id: session_timer_id(id), after: self.idle, command }
-    }
-}
-
-impl Fingerprint {
-    fn of(command: &[u8]) -> Self {
-        Self { bytes: command.len() as u64, checksum: crc32c::crc32c(command) }
-    }
-}
-
-/// The applied log, as the inner machine sees it.
-struct InnerLog<'a>(&'a dyn AppliedLog);
-
-impl AppliedLog for InnerLog<'_> {
-    fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError> {
-        let AppliedCommands { commands, next } = self.0.commands(from, bytes_max)?;
-        let inside = commands.into_iter();
-        let inside =
-            inside.filter_map(|(index, bytes)| Some((index, submission::command_of(&bytes)?)));
-        Ok(AppliedCommands { commands: inside.collect(), next })
-    }
-
-    fn now(&self) -> Option<u64> {
-        self.0.now()
-    }
-
-    fn depends_on_now(&self) {
-        self.0.depends_on_now();
-    }
-}
-
 /// The response that a retry of the command just applied gets.
 fn cached(response: &Bytes, effects: &mut Effects) -> Bytes {
     effects.cached_response.take().unwrap_or_else(|| response.clone())
 }
 
-/// Session timers have odd ids; the inner state machine's timers have even ids.
-fn session_timer_id(session: u64) -> u64 {
-    session.wrapping_mul(2).wrapping_add(1)
-}
-
+/// See [`session_timer_id`].
 fn inner_timer_id(id: u64) -> u64 {
     debug_assert!(id <= u64::MAX / 2, "timer ids of a state machine are below 2^63");
     id.wrapping_mul(2)

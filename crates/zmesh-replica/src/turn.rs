@@ -26,13 +26,13 @@ pub fn settle<M: Machine, T>(
     unwritten: &mut Option<Persist>,
     mut send: impl FnMut(u64, Bytes),
 ) -> Vec<Done<T>> {
-    let mut work = Work::default();
+    let mut work = TurnWork::default();
     loop {
         core.take_frames().into_iter().for_each(|(to, frame)| send(to, frame));
         match work.next(core, store, unwritten) {
-            Next::Done => return core.take_done(),
-            Next::More => {}
-            Next::OnDisk(task) => {
+            NextWork::Done => return core.take_done(),
+            NextWork::More => {}
+            NextWork::OnDisk(task) => {
                 let done = task.run(&store.writer());
                 work.done(core, store, unwritten, done);
             }
@@ -42,7 +42,7 @@ pub fn settle<M: Machine, T>(
 
 /// The local work remaining after a turn of the core.
 #[derive(Debug, Default)]
-pub(super) struct Work {
+pub(super) struct TurnWork {
     /// Whether the work on snapshot files is done; once per turn is enough.
     is_file_work_done: bool,
     /// Whether a write failed because the disk is full. It is retried in the next turn.
@@ -66,24 +66,24 @@ const WRITE_BYTES: usize = 4 * 1024 * 1024;
     clippy::large_enum_variant,
     reason = "only one exists at a time, and it is destructured immediately"
 )]
-pub(super) enum Next {
+pub(super) enum NextWork {
     /// There is nothing to do.
     Done,
     /// A step was done, and there may be more.
     More,
-    /// Run this task in any thread, and pass the result to [`Work::done`].
-    OnDisk(Task),
+    /// Run this task in any thread, and pass the result to [`TurnWork::done`].
+    OnDisk(DiskTask),
 }
 
 /// Work that uses the disk.
 #[derive(Debug)]
-pub(super) enum Task {
+pub(super) enum DiskTask {
     File(FileWork),
     CheckSpace,
     Write(Persist),
 }
 
-/// The result of a [`Task`].
+/// The result of a [`DiskTask`].
 #[derive(Debug)]
 pub(super) enum TaskDone {
     File(FileResult),
@@ -104,7 +104,7 @@ pub(super) enum FileResult {
     Refused(SnapshotError),
 }
 
-impl Task {
+impl DiskTask {
     pub(super) fn run(self, writer: &Writer) -> TaskDone {
         match self {
             Self::File(work) => TaskDone::File(file(writer, work)),
@@ -117,7 +117,7 @@ impl Task {
     }
 }
 
-impl Work {
+impl TurnWork {
     /// Performs the next step, or returns it as a task if it uses the disk. The core's frames and
     /// replies should be sent before each call and at the end.
     ///
@@ -128,9 +128,9 @@ impl Work {
         core: &mut Core<M, T>,
         store: &mut Store,
         unwritten: &mut Option<Persist>,
-    ) -> Next {
+    ) -> NextWork {
         if core.is_leader() && core.apply() {
-            return Next::More;
+            return NextWork::More;
         }
         let may_write = !self.is_full && !self.is_writing && !self.files_first;
         let write = || unwritten.take().or_else(|| core.take_persist());
@@ -140,19 +140,19 @@ impl Work {
             {
                 persist.absorb(next);
             }
-            return Next::OnDisk(Task::Write(persist));
+            return NextWork::OnDisk(DiskTask::Write(persist));
         }
         if !core.is_leader() && core.apply_with(self.pause.unwrap_or(|| {})) {
-            return Next::More;
+            return NextWork::More;
         }
         if self.is_writing {
-            return Next::Done;
+            return NextWork::Done;
         }
         if let Some(next) = self.next_file_step(core, store) {
             return next;
         }
         core.set_room(store.has_room() && unwritten.is_none());
-        if std::mem::take(&mut self.files_first) { Next::More } else { Next::Done }
+        if std::mem::take(&mut self.files_first) { NextWork::More } else { NextWork::Done }
     }
 
     /// Creates the work for a turn, which may start while a write is in progress.
@@ -175,21 +175,21 @@ impl Work {
         &mut self,
         core: &mut Core<M, T>,
         store: &mut Store,
-    ) -> Option<Next> {
+    ) -> Option<NextWork> {
         if !self.is_file_work_done {
             if let Some(work) = core.take_file_work() {
-                return Some(Next::OnDisk(Task::File(work)));
+                return Some(NextWork::OnDisk(DiskTask::File(work)));
             }
             self.is_file_work_done = true;
             if install(core, store) {
-                return Some(Next::More);
+                return Some(NextWork::More);
             }
         }
         if !std::mem::replace(&mut self.has_checked_space, true) {
             // Always reserve space for a snapshot, which allows the log to be compacted.
             store.leave_free(core.next_snapshot_bytes_max());
             if store.needs_space() {
-                return Some(Next::OnDisk(Task::CheckSpace));
+                return Some(NextWork::OnDisk(DiskTask::CheckSpace));
             }
         }
         None

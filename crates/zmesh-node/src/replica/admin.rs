@@ -11,11 +11,11 @@ use uuid::Uuid;
 use zmesh_protocol::replica::error::ReplicaError;
 
 use super::ack::AckLevel;
-use super::client::{Attempts, TimeBudget};
+use super::client::{RetryState, TimeBudget};
 use super::error::ClientError;
 use super::labels;
 use super::locator::Locators;
-use super::operation::{self, Operation, Verb};
+use super::operation::{self, MemberVerb, OperationKind};
 use super::roster::{HashReport, Roster};
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
@@ -94,7 +94,7 @@ impl Admin {
     pub async fn members(&self, timeout: Duration) -> Result<Roster, ClientError> {
         let subject = operation::list_subject(&self.service);
         let (node, bytes) =
-            self.ask(&subject, &Bytes::new(), timeout, Attempts::of_members()).await?;
+            self.ask(&subject, &Bytes::new(), timeout, RetryState::of_members()).await?;
         let roster: Option<Roster> = serde_json::from_slice(&bytes).ok();
         roster.ok_or(ClientError::InvalidAnswer { node })
     }
@@ -113,7 +113,7 @@ impl Admin {
         member: &NodeId,
         timeout: Duration,
     ) -> Result<Applied, ClientError> {
-        self.change(Verb::Add, member, timeout).await
+        self.change(MemberVerb::Add, member, timeout).await
     }
 
     /// Like [`Replica::promote`](super::Replica::promote), but retries until the timeout.
@@ -130,7 +130,7 @@ impl Admin {
         member: &NodeId,
         timeout: Duration,
     ) -> Result<Applied, ClientError> {
-        self.change(Verb::Promote, member, timeout).await
+        self.change(MemberVerb::Promote, member, timeout).await
     }
 
     /// Like [`Replica::remove`](super::Replica::remove), but retries until the timeout.
@@ -150,7 +150,7 @@ impl Admin {
             return Err(ReplicaError::MemberUnknown { node: member.clone() }.into());
         }
         let left = deadline.saturating_since(self.clock.now());
-        match self.change(Verb::Remove, member, left).await {
+        match self.change(MemberVerb::Remove, member, left).await {
             // An earlier attempt removed the member, and its response was lost.
             Err(error) if error.code() == ErrorCode::MemberUnknown => {
                 // The acknowledgement level was in the lost response, so report the lowest
@@ -177,7 +177,7 @@ impl Admin {
         member: &NodeId,
         timeout: Duration,
     ) -> Result<Applied, ClientError> {
-        self.change(Verb::Transfer, member, timeout).await
+        self.change(MemberVerb::Transfer, member, timeout).await
     }
 
     /// Appends a mark, a log entry at which the replicas compare their state hashes. Returns its
@@ -191,9 +191,9 @@ impl Admin {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn mark(&self, timeout: Duration) -> Result<u64, ClientError> {
-        let subject = Operation::Command.subject(&self.service);
+        let subject = OperationKind::Command.subject(&self.service);
         let mark = Submission::Mark.encode();
-        let (node, bytes) = self.ask(&subject, &mark, timeout, Attempts::of_members()).await?;
+        let (node, bytes) = self.ask(&subject, &mark, timeout, RetryState::of_members()).await?;
         let applied = operation::decode(bytes);
         applied.map(|applied| applied.index).ok_or(ClientError::InvalidAnswer { node })
     }
@@ -227,17 +227,19 @@ impl Admin {
 
     async fn change(
         &self,
-        verb: Verb,
+        verb: MemberVerb,
         member: &NodeId,
         timeout: Duration,
     ) -> Result<Applied, ClientError> {
         let name = Bytes::copy_from_slice(member.as_str().as_bytes());
-        let subject = Operation::Member(verb).subject(&self.service);
+        let subject = OperationKind::Member(verb).subject(&self.service);
         // A node being added may still be connecting, so `MEMBER_UNKNOWN` is retried. For a removal
         // it is final.
         let attempts = match verb {
-            Verb::Remove => Attempts::of_members().answered_by(ErrorCode::MemberUnknown),
-            Verb::Add | Verb::Promote | Verb::Replace | Verb::Transfer => Attempts::of_members(),
+            MemberVerb::Remove => RetryState::of_members().answered_by(ErrorCode::MemberUnknown),
+            MemberVerb::Add | MemberVerb::Promote | MemberVerb::Replace | MemberVerb::Transfer => {
+                RetryState::of_members()
+            }
         };
         let (node, bytes) = self.ask(&subject, &name, timeout, attempts).await?;
         operation::decode(bytes).ok_or(ClientError::InvalidAnswer { node })
@@ -250,7 +252,7 @@ impl Admin {
         subject: &str,
         payload: &Bytes,
         timeout: Duration,
-        mut attempts: Attempts,
+        mut attempts: RetryState,
     ) -> Result<(NodeId, Bytes), ClientError> {
         let deadline = self.clock.now() + timeout;
         let until = TimeBudget { node: &self.node, clock: self.clock, deadline, timeout };

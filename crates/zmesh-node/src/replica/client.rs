@@ -25,7 +25,7 @@ use super::error::ClientError;
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::mark::Kind;
-use crate::replica::operation::Operation;
+use crate::replica::operation::OperationKind;
 use crate::replica::submission::{self, CommandId, IdempotencyKey, Inquiry, Outcome, Submission};
 use crate::time::{Clock, Time};
 
@@ -40,13 +40,13 @@ mod request;
 mod sequence;
 mod write;
 
-pub(super) use attempts::Attempts;
-use binding::{ClusterBinding, LabelNames, Route};
-use identity::Name;
+pub(super) use attempts::RetryState;
+use binding::{ClusterBinding, ClusterRoute, LabelNames};
+use identity::CommandName;
 use large_reads::LargeReads;
 use local::LocalReplica;
 use parallel::Parallel;
-use request::Answer;
+use request::ReplicaAnswer;
 pub(super) use request::TimeBudget;
 use sequence::Sequencer;
 
@@ -125,7 +125,7 @@ struct ClusterInfo {
 struct ClientState {
     binding: Mutex<ClusterBinding>,
     /// The first writes, which are named commands without a session.
-    names: Mutex<Vec<Name>>,
+    names: Mutex<Vec<CommandName>>,
     session: Mutex<Option<Arc<Sequencer>>>,
     /// The cluster that assigned each number: session ids and service-specific numbers such as
     /// revisions.
@@ -282,7 +282,7 @@ impl Client {
     /// Waits until a replica of a formed cluster is connected, and returns what the replicas have
     /// announced.
     async fn await_cluster(&self, deadline: Time) -> Result<ClusterInfo, ClientError> {
-        let mut attempts = Attempts::read_only();
+        let mut attempts = RetryState::read_only();
         loop {
             if let Some(known) = self.known() {
                 return Ok(known);
@@ -290,7 +290,7 @@ impl Client {
             // Send an inquiry as a probe: it has no side effects, and its error explains why there
             // is no cluster.
             let inquiry = encode_id(CommandId::default());
-            let asked = self.repeat(Operation::Inquire, inquiry, deadline, &mut attempts).await;
+            let asked = self.repeat(OperationKind::Inquire, inquiry, deadline, &mut attempts).await;
             let answer = asked.map_err(ClientError::without_effect)?;
             if answer.cluster.is_some() {
                 continue;
@@ -314,7 +314,7 @@ impl Client {
             });
         }
         let route = self.current_route().ok()?;
-        let Route { level, supported, applied, .. } = *route;
+        let ClusterRoute { level, supported, applied, .. } = *route;
         Some(ClusterInfo { cluster: route.cluster?, level, supported, applied })
     }
 
@@ -399,7 +399,7 @@ impl Client {
     ///
     /// Dropping the future changes nothing.
     pub async fn query(&self, query: Bytes) -> Result<(NodeId, Applied), ClientError> {
-        self.query_as(Operation::Query, query).await
+        self.query_as(OperationKind::Query, query).await
     }
 
     /// Queries one replica's applied state, which may be arbitrarily stale.
@@ -442,7 +442,7 @@ impl Client {
     ///
     /// Dropping the future changes nothing.
     pub async fn wait(&self, query: Bytes) -> Result<(NodeId, Applied), ClientError> {
-        self.query_as(Operation::Wait, query).await
+        self.query_as(OperationKind::Wait, query).await
     }
 
     /// Sends a blocking query to the given replica. Returns when its condition is met on that
@@ -460,7 +460,7 @@ impl Client {
         replica: &NodeId,
         query: Bytes,
     ) -> Result<(NodeId, Applied), ClientError> {
-        let subject = Operation::Wait.subject(self.name);
+        let subject = OperationKind::Wait.subject(self.name);
         self.request_replica(replica, &subject, query, Kind::LongPoll).await
     }
 
@@ -510,9 +510,9 @@ impl Client {
     pub async fn number_above(&self, number: u64) -> Result<(), ClientError> {
         let deadline = self.clock.now() + self.timeout;
         let bytes = Submission::Above { number }.encode();
-        let mut attempts = Attempts::numbered().of(self.cluster);
-        let lifted = self.repeat(Operation::Command, bytes, deadline, &mut attempts).await;
-        let Answer { node, applied, .. } = lifted?;
+        let mut attempts = RetryState::numbered().of(self.cluster);
+        let lifted = self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await;
+        let ReplicaAnswer { node, applied, .. } = lifted?;
         match Outcome::decode(&applied.response) {
             Some(Outcome::Done { .. }) => Ok(()),
             Some(Outcome::Refused(error)) => Err(ClientError::refused_by_session(error)),
@@ -544,7 +544,7 @@ impl Client {
             Some(name) => self.of_cluster(name.cluster),
             None => self.of_number(command.session),
         };
-        let (node, applied) = asked.query_as(Operation::Inquire, encode_id(command)).await?;
+        let (node, applied) = asked.query_as(OperationKind::Inquire, encode_id(command)).await?;
         let began = name.map_or(0, |name| name.began);
         let inquiry = submission::decode_inquiry_about(command, &applied.response, began);
         let inquiry = inquiry.ok_or(ClientError::InvalidAnswer { node })?;
@@ -570,8 +570,8 @@ impl Client {
         let Some(session) = self.shared.session.lock().take() else { return Ok(()) };
         let deadline = self.clock.now() + self.timeout;
         let bytes = Submission::End { session: session.session() }.encode();
-        let mut attempts = Attempts::numbered().of(Some(session.cluster()));
-        match self.repeat(Operation::Command, bytes, deadline, &mut attempts).await {
+        let mut attempts = RetryState::numbered().of(Some(session.cluster()));
+        match self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await {
             // With `OtherCluster`, the session is gone along with its cluster.
             Ok(_) | Err(ClientError::OtherCluster { .. }) => Ok(()),
             Err(error) => Err(error.without_effect()),
@@ -581,13 +581,13 @@ impl Client {
     /// Sends a read-only operation.
     async fn query_as(
         &self,
-        operation: Operation,
+        operation: OperationKind,
         query: Bytes,
     ) -> Result<(NodeId, Applied), ClientError> {
         let deadline = self.clock.now() + self.timeout;
-        let mut attempts = Attempts::read_only().of(self.cluster);
+        let mut attempts = RetryState::read_only().of(self.cluster);
         let answer = self.repeat(operation, query, deadline, &mut attempts).await;
-        let Answer { node, applied, .. } = answer.map_err(ClientError::without_effect)?;
+        let ReplicaAnswer { node, applied, .. } = answer.map_err(ClientError::without_effect)?;
         Ok((node, applied))
     }
 

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::labels;
-use super::operation::{self, Operation};
+use super::operation::{self, OperationKind};
 use super::{ack, submission};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
@@ -28,7 +28,7 @@ use crate::node::mark::{Kind, Mark};
 use crate::node::{Node, RequestError, RequiredLabel, Response, WeakNode};
 use crate::protocol::system::Labels;
 use crate::time::Time;
-use selector::{PROBE_TIMEOUT, Probed, STEP, Selector};
+use selector::{PROBE_TIMEOUT, Probed, ReplicaSelector, STEP};
 
 /// The payload of a probe: an inquiry about the command id zero, which no command has.
 pub(super) const PROBE: &[u8] = &[0; 16];
@@ -55,7 +55,7 @@ pub(super) struct Locator {
     service: Box<str>,
     /// The label of the cluster's replicas; `None` for replicas whose cluster has not formed.
     announced: Option<RequiredLabel>,
-    state: Mutex<State>,
+    state: Mutex<LocatorState>,
     /// Copies of the selector's state, so that a request to a healthy leader takes no lock.
     has_suspects: AtomicBool,
     term: AtomicU64,
@@ -65,8 +65,8 @@ pub(super) struct Locator {
 }
 
 #[derive(Debug, Default)]
-struct State {
-    selector: Selector,
+struct LocatorState {
+    selector: ReplicaSelector,
     /// The revision of the peer table that the selector has seen.
     revision: Option<u64>,
 }
@@ -146,7 +146,7 @@ impl Locator {
         }
     }
 
-    /// See [`Selector::choose`].
+    /// See [`ReplicaSelector::choose`].
     pub(super) fn choose(&self, node: &Node, except: Option<&NodeId>) -> Option<NodeId> {
         let mut state = self.state.lock();
         if state.revision != Some(node.peers_revision()) {
@@ -155,7 +155,7 @@ impl Locator {
         state.selector.choose(except)
     }
 
-    /// See [`Selector::relay`]. If there is none yet, the search continues in the background.
+    /// See [`ReplicaSelector::relay`]. If there is none yet, the search continues in the background.
     #[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas relay"))]
     pub(super) fn relay(self: &Arc<Self>, node: &Node, since: Time) -> Option<NodeId> {
         let relay = self.state.lock().selector.relay(node.clock().now(), node.id(), since);
@@ -224,7 +224,7 @@ impl Locator {
             node.abandon(self.watcher, &replica, until);
         }
         for replica in plan.probe {
-            let subject = Operation::Inquire.subject(&self.service);
+            let subject = OperationKind::Inquire.subject(&self.service);
             let probe = node.system_request(&replica, &subject, Bytes::from_static(PROBE));
             let probe = probe.provided(self.announced.clone()).timeout(PROBE_TIMEOUT);
             probes.push((replica, probe.into_future()));
@@ -233,7 +233,7 @@ impl Locator {
     }
 
     /// Passes the current replicas to the selector. Returns whether the locator is in use.
-    fn observe(&self, node: &Node, state: &mut State) -> bool {
+    fn observe(&self, node: &Node, state: &mut LocatorState) -> bool {
         let [raft_id, cluster, role] =
             [labels::raft_id_label, labels::cluster_label, labels::role_label]
                 .map(|label| label(&self.service));
@@ -252,15 +252,17 @@ impl Locator {
 }
 
 /// Whether a request with this payload may be abandoned and sent to another replica.
-pub(super) fn kind_of(operation: Operation, payload: &Bytes) -> Kind {
+pub(super) fn kind_of(operation: OperationKind, payload: &Bytes) -> Kind {
     match operation {
-        Operation::Command => match ack::split(payload.clone()) {
+        OperationKind::Command => match ack::split(payload.clone()) {
             Some((_, rest)) if submission::is_repeatable(&rest) => Kind::Repeatable,
             Some(_) | None => Kind::Once,
         },
-        Operation::Inquire | Operation::ParallelQuery | Operation::Query => Kind::Repeatable,
-        Operation::Member(_) => Kind::Once,
-        Operation::Wait => Kind::LongPoll,
+        OperationKind::Inquire | OperationKind::ParallelQuery | OperationKind::Query => {
+            Kind::Repeatable
+        }
+        OperationKind::Member(_) => Kind::Once,
+        OperationKind::Wait => Kind::LongPoll,
     }
 }
 

@@ -6,8 +6,7 @@
 //! _applied  kv:70000         an applied index; absent until clients need it
 //! ```
 //!
-//! All services of a node share each of these numeric labels,
-//! because the number of labels is limited.
+//! All services of a node share each of these labels, because the number of labels is limited.
 //!
 //! Pure.
 

@@ -14,13 +14,13 @@ pub fn frames_subject(name: &str) -> String {
 
 /// The kinds of operations.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Operation {
+pub enum OperationKind {
     /// Submits a command.
     Command,
     /// Looks up the outcome of a command.
     Inquire,
     /// Changes the membership.
-    Member(Verb),
+    Member(MemberVerb),
     /// Queries the leader, listing the followers whose terms the client checks itself.
     ParallelQuery,
     /// Queries the leader.
@@ -31,7 +31,7 @@ pub enum Operation {
 
 /// A membership change. The payload is the member's name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Verb {
+pub enum MemberVerb {
     /// Adds a learner.
     Add,
     /// Makes a learner a voter.
@@ -44,7 +44,7 @@ pub enum Verb {
     Transfer,
 }
 
-impl Verb {
+impl MemberVerb {
     /// Every kind of change.
     pub const ALL: [Self; 5] =
         [Self::Add, Self::Promote, Self::Remove, Self::Replace, Self::Transfer];
@@ -60,7 +60,7 @@ impl Verb {
     }
 }
 
-impl Operation {
+impl OperationKind {
     /// The role that a peer needs to perform the operation.
     pub const fn needs(self) -> Role {
         match self {
@@ -86,7 +86,7 @@ impl Operation {
 
 /// The subject for stale queries, which a replica serves from its applied state.
 pub fn stale_subject(name: &str) -> String {
-    format!("{}.stale", Operation::Query.subject(name))
+    format!("{}.stale", OperationKind::Query.subject(name))
 }
 
 /// The subject under which a replica returns the initial members of its cluster.
@@ -134,14 +134,14 @@ pub fn split_followers(mut bytes: Bytes) -> Option<(Vec<u64>, Bytes)> {
 /// A successful response, in the form in which it was obtained. A conversion to the encoded form
 /// copies it, so that is done only for the wire.
 #[derive(Debug)]
-pub enum Response {
+pub enum OperationResponse {
     /// From the local replica.
     Applied(Applied),
     /// From another replica.
     Encoded(Bytes),
 }
 
-impl Response {
+impl OperationResponse {
     /// The approximate size in bytes.
     pub fn bytes(&self) -> usize {
         match self {

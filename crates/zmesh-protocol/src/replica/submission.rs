@@ -424,6 +424,7 @@ pub const fn is_name(id: CommandId) -> bool {
     id.session & NAME != 0
 }
 
+/// The name of the write with this key.
 #[inline]
 pub const fn id_of_key(key: IdempotencyKey) -> CommandId {
     named_id(key.name)

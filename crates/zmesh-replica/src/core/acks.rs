@@ -27,17 +27,17 @@ use crate::time::Time;
 
 /// The writes waiting to reach their level, and the in-sync set.
 pub(super) struct Acknowledgements<T> {
-    tracker: Tracker,
+    tracker: InSyncTracker,
     /// The index and term of each pending `leader` write, in proposal order.
     on_leader: VecDeque<(u64, u64)>,
     /// Applied `all` writes that are waiting for the in-sync replicas, in index order.
-    on_all: VecDeque<Held<T>>,
+    on_all: VecDeque<UnreplicatedWrite<T>>,
     /// The latest change of the in-sync set, until it is taken.
     change: Option<InSync>,
 }
 
 /// A write that is committed and applied, but not yet on all in-sync replicas.
-struct Held<T> {
+struct UnreplicatedWrite<T> {
     index: u64,
     term: u64,
     response: Bytes,
@@ -46,7 +46,7 @@ struct Held<T> {
     ticket: T,
 }
 
-impl<T> Held<T> {
+impl<T> UnreplicatedWrite<T> {
     fn refuse(self, answers: &mut Answers<T>) {
         let Self { index, term, ticket, .. } = self;
         answers.push(ticket, Err(ReplicaError::NotOnAll { index, term }));
@@ -55,7 +55,7 @@ impl<T> Held<T> {
 
 /// Tracks which followers of the current leader are in sync.
 #[derive(Debug)]
-struct Tracker {
+struct InSyncTracker {
     lag_max: Duration,
     /// How long a new leader assumes that the others are in sync.
     grace: Duration,
@@ -64,7 +64,7 @@ struct Tracker {
     /// The term in which this replica is the leader.
     term: Option<u64>,
     observed: Time,
-    followers: BTreeMap<u64, Follower>,
+    followers: BTreeMap<u64, TrackedVoter>,
     under_replicated_since: Option<Time>,
     shrinks: u64,
     grows: u64,
@@ -72,7 +72,7 @@ struct Tracker {
 
 /// The state of one voter other than the leader.
 #[derive(Clone, Copy, Debug)]
-struct Follower {
+struct TrackedVoter {
     /// The checkpoint time, and the leader's last log index at that time.
     checkpoint: (Time, u64),
     /// The follower is in sync until this time: the lag limit after the last checkpoint it reached.
@@ -81,7 +81,7 @@ struct Follower {
     is_in_sync: bool,
 }
 
-impl Tracker {
+impl InSyncTracker {
     /// Updates the in-sync set, and returns whether it changed.
     ///
     /// `voters` yields the other voters, each with its last persisted index and whether it was
@@ -89,7 +89,8 @@ impl Tracker {
     fn observe(
         &mut self,
         now: Time,
-        (term, last): (u64, u64),
+        term: u64,
+        last: u64,
         voters: impl Iterator<Item = (u64, u64, bool)>,
     ) -> bool {
         let is_new_term = self.term.replace(term) != Some(term);
@@ -107,7 +108,7 @@ impl Tracker {
         let (mut left, mut joined) = (0, 0);
         for (raft_id, matched, is_active) in voters {
             let known = before.remove(&raft_id);
-            let mut follower = known.unwrap_or_else(|| Follower::new(now, last, trust));
+            let mut follower = known.unwrap_or_else(|| TrackedVoter::new(now, last, trust));
             follower.matched = matched;
             if is_active {
                 follower.advance(now, last, self.lag_max);
@@ -152,7 +153,7 @@ impl Tracker {
     }
 }
 
-impl Follower {
+impl TrackedVoter {
     /// Creates a follower that counts as in sync until `trusted_until`. If that is `None`, the
     /// follower must catch up first.
     fn new(now: Time, last: u64, trusted_until: Option<Time>) -> Self {
@@ -174,9 +175,9 @@ impl Follower {
 }
 
 impl<T> Acknowledgements<T> {
-    /// See [`Tracker`] for `grace` and `pause_max`.
+    /// See [`InSyncTracker`] for `grace` and `pause_max`.
     pub(super) fn new(lag_max: Duration, grace: Duration, pause_max: Duration) -> Self {
-        let tracker = Tracker {
+        let tracker = InSyncTracker {
             lag_max,
             grace,
             pause_max,
@@ -215,7 +216,11 @@ impl<T> Acknowledgements<T> {
         }
     }
 
-    fn refuse_where(&mut self, answers: &mut Answers<T>, is_refused: impl Fn(&Held<T>) -> bool) {
+    fn refuse_where(
+        &mut self,
+        answers: &mut Answers<T>,
+        is_refused: impl Fn(&UnreplicatedWrite<T>) -> bool,
+    ) {
         if !self.on_all.iter().any(&is_refused) {
             return;
         }
@@ -254,7 +259,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         };
         let Applied { index, term, response, .. } = applied;
         let leads = self.acks.tracker.term == Some(self.consensus.term());
-        let held = Held { index, term, response, min_insync, deadline, ticket };
+        let held = UnreplicatedWrite { index, term, response, min_insync, deadline, ticket };
         if leads && self.may_acknowledge(acks).is_ok() {
             self.acks.on_all.push_back(held);
         } else {
@@ -268,12 +273,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.consensus.role() != Role::Leader {
             return self.acks.follow(&mut self.answers);
         }
-        let at = (self.consensus.term(), self.consensus.last_index());
+        let (term, last) = (self.consensus.term(), self.consensus.last_index());
         let voters = self.consensus.followers().into_iter();
         let membership = self.consensus.membership();
         let voters = voters.filter(|follower| membership.is_voter(follower.raft_id));
         let voters = voters.map(|voter| (voter.raft_id, voter.matched, voter.active));
-        if self.acks.tracker.observe(self.now, at, voters) {
+        if self.acks.tracker.observe(self.now, term, last, voters) {
             self.acks.change = Some(self.in_sync());
             let in_sync = self.acks.tracker.count();
             self.acks
@@ -281,7 +286,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         let min_index = self.acks.tracker.min_index(self.consensus.persisted_index());
         while self.acks.on_all.front().is_some_and(|held| held.index <= min_index) {
-            let Some(Held { index, term, response, ticket, .. }) = self.acks.on_all.pop_front()
+            let Some(UnreplicatedWrite { index, term, response, ticket, .. }) =
+                self.acks.on_all.pop_front()
             else {
                 break;
             };

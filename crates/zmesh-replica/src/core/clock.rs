@@ -29,7 +29,7 @@ const DISAGREEMENT_WAIT: Duration = Duration::from_millis(1_500);
 /// What a member knows about time. An offset is a clock's reading minus the monotonic clock's, in
 /// milliseconds.
 #[derive(Debug, Default)]
-pub(super) struct Clock {
+pub(super) struct ClusterClock {
     /// The offset of the local wall clock.
     own: Option<i64>,
     /// Bounds on the offsets of the other members' wall clocks, by Raft id.
@@ -38,7 +38,7 @@ pub(super) struct Clock {
     /// When the measurements first disagreed.
     undecided_since: Option<Time>,
     /// Log time, while this replica is the leader.
-    running: Option<Running>,
+    running: Option<LeaderTime>,
 }
 
 /// The cluster's time.
@@ -50,7 +50,7 @@ struct Estimate {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Running {
+struct LeaderTime {
     offset: i64,
     /// How far log time is ahead of the cluster's time.
     ahead: u64,
@@ -58,7 +58,7 @@ struct Running {
     has_stepped: bool,
 }
 
-impl Clock {
+impl ClusterClock {
     /// Records the local wall clock. Returns whether it has moved against the monotonic clock.
     pub(super) fn set_wall(&mut self, now: Time, wall: u64) -> bool {
         let offset = signed(wall) - monotonic(now);
@@ -70,7 +70,7 @@ impl Clock {
     }
 
     /// Records that a peer's wall clock read `wall` between `sent` and `now`.
-    pub(super) fn measure(&mut self, peer: u64, (sent, now): (Time, Time), wall: u64) {
+    pub(super) fn measure(&mut self, peer: u64, sent: Time, now: Time, wall: u64) {
         if sent > now || now - sent > ROUND_TRIP_MAX {
             return;
         }
@@ -122,11 +122,11 @@ impl Clock {
         .max(least);
         let ahead = Some(offset - cluster.offset).filter(|ahead| !is_near(*ahead, 0));
         let ahead = ahead.and_then(|ahead| u64::try_from(ahead).ok()).unwrap_or(0);
-        let is_same = |it: Running| {
+        let is_same = |it: LeaderTime| {
             it.offset == offset && (!cluster.is_agreed || is_near(signed(it.ahead), signed(ahead)))
         };
         if !self.running.is_some_and(is_same) {
-            self.running = Some(Running { offset, ahead, has_stepped: true });
+            self.running = Some(LeaderTime { offset, ahead, has_stepped: true });
         }
     }
 
@@ -144,7 +144,7 @@ impl Clock {
 
     /// The stamp for the next proposal, if this replica leads and knows the time.
     pub(super) fn stamp(&self, now: Time) -> Option<Stamp> {
-        let Running { offset, ahead, has_stepped } = self.running?;
+        let LeaderTime { offset, ahead, has_stepped } = self.running?;
         Some(Stamp { time: reading(now, offset), step: has_stepped.then_some(ahead) })
     }
 

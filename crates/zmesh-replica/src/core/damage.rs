@@ -8,14 +8,14 @@
 
 use super::Core;
 use crate::consensus::Log;
-use crate::disk::scrub::Step;
+use crate::disk::scrub::ScrubStep;
 use crate::error::ReplicaError;
 use crate::machine::Machine;
 use crate::status::Scrub;
 
 /// What is known to be wrong with this replica.
 #[derive(Debug, Default)]
-pub(super) struct Damage {
+pub(super) struct KnownDamage {
     /// Why the core has stopped.
     failure: Option<String>,
     /// Whether it has stopped because the state or the files are corrupt.
@@ -23,7 +23,7 @@ pub(super) struct Damage {
     scrub: Scrub,
 }
 
-impl Damage {
+impl KnownDamage {
     pub(super) fn has_failed(&self) -> bool {
         self.failure.is_some()
     }
@@ -42,21 +42,21 @@ impl Damage {
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Handles the result of a scrub step.
-    pub(crate) fn scrubbed(&mut self, step: &Step) {
+    pub(crate) fn scrubbed(&mut self, step: &ScrubStep) {
         match step {
-            Step::Damaged { reason } => {
+            ScrubStep::Damaged { reason } => {
                 tracing::error!(%reason, "a file of this replica is damaged");
                 self.damage.scrub.damaged += 1;
                 self.damage.scrub.damage.get_or_insert_with(|| reason.clone());
                 // If the damaged file is a snapshot, a new one replaces it.
                 self.snapshots.want();
             }
-            Step::Ended => self.damage.scrub.passes += 1,
-            Step::Failed { reason } => {
+            ScrubStep::Ended => self.damage.scrub.passes += 1,
+            ScrubStep::Failed { reason } => {
                 tracing::warn!(%reason, "failed to read a file during scrubbing");
                 self.damage.scrub.failed += 1;
             }
-            Step::Read(bytes) => self.damage.scrub.bytes += bytes,
+            ScrubStep::Read(bytes) => self.damage.scrub.bytes += bytes,
         }
     }
 

@@ -14,7 +14,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use super::Core;
-use super::transfer::{Ended, FileWork, Frame, Transfers};
+use super::transfer::{FileWork, PeerFrame, TransferEnd, Transfers};
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::{Consensus, Log, Role, Snapshot};
 use crate::disk::snapshot::{Job, JobDone, SnapshotError};
@@ -35,7 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 const SILENT_TIMEOUTS: u32 = 5;
 
 /// The core's snapshot state: retention, transfers and background jobs.
-pub(super) struct Snapshots {
+pub(super) struct SnapshotKeeper {
     transfers: Transfers,
     newest: Option<Snapshot>,
     retention: Retention,
@@ -65,7 +65,7 @@ pub(super) struct Snapshots {
     failed: u64,
 }
 
-impl Snapshots {
+impl SnapshotKeeper {
     pub(super) fn new(
         consensus: &Consensus<impl Log>,
         options: &Options,
@@ -121,7 +121,7 @@ impl Snapshots {
     }
 
     /// Handles a frame of a snapshot transfer.
-    pub(super) fn handle_frame(&mut self, frame: Frame, now: Time) {
+    pub(super) fn handle_frame(&mut self, frame: PeerFrame, now: Time) {
         let known = self.retention.file(frame.point);
         self.transfers.handle(frame, known, now);
     }
@@ -304,7 +304,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// An upper bound on the size of the next snapshot.
     pub(crate) fn next_snapshot_bytes_max(&self) -> u64 {
-        let Snapshots { newest, bytes, low_water, .. } = &self.snapshots;
+        let SnapshotKeeper { newest, bytes, low_water, .. } = &self.snapshots;
         let newest = newest.as_ref().map_or(0, |newest| newest.bytes);
         // If a state machine refers to the log, its snapshots contain little of the log's data.
         newest + if low_water.is_some() { newest } else { *bytes }
@@ -397,8 +397,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         transfers.turn(self.now);
         for (to, point, ended) in transfers.take_ended() {
-            self.consensus.report_snapshot(to, ended == Ended::Arrived);
-            if ended == Ended::Damaged {
+            self.consensus.report_snapshot(to, ended == TransferEnd::Arrived);
+            if ended == TransferEnd::Damaged {
                 self.snapshots.retention.suspect(point);
                 let newest = self.snapshots.newest.as_ref().map(|newest| newest.point);
                 self.snapshots.wanted |= newest == Some(point);

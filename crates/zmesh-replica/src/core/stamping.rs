@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
-use super::clock::{Clock, monotonic};
-use super::transfer::{Content, Frame};
+use super::clock::{ClusterClock, monotonic};
+use super::transfer::{FrameContent, PeerFrame};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
 use crate::feature::Feature;
@@ -28,7 +28,7 @@ const OVERTAKING_MAX: Duration = Duration::from_millis(50);
 /// The state of the replicated clock on one replica.
 #[derive(Debug, Default)]
 pub(super) struct Stamping {
-    clock: Clock,
+    clock: ClusterClock,
     /// The monotonic time at which the wall clock was last read.
     read_at: Time,
     probe_due: Time,
@@ -123,7 +123,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.stamping.probe_due = self.now + interval;
             let sent = monotonic(self.now).cast_unsigned();
             for voter in self.voters() {
-                self.send_clock_frame(voter, Content::Probe { sent });
+                self.send_clock_frame(voter, FrameContent::Probe { sent });
             }
         }
         if self.stamp().is_some()
@@ -169,17 +169,17 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Answers or records a probe. Returns false if the frame is of another kind.
-    pub(super) fn handle_clock_frame(&mut self, frame: &Frame) -> bool {
+    pub(super) fn handle_clock_frame(&mut self, frame: &PeerFrame) -> bool {
         let now = self.now.max(self.stamping.read_at);
-        if let Content::Probe { sent } = frame.content {
+        if let FrameContent::Probe { sent } = frame.content {
             if let Some(wall) = self.stamping.clock.wall(now) {
-                self.send_clock_frame(frame.from, Content::Clock { probed: sent, wall });
+                self.send_clock_frame(frame.from, FrameContent::Clock { probed: sent, wall });
             }
             return true;
         }
-        let Content::Clock { probed, wall } = frame.content else { return false };
+        let FrameContent::Clock { probed, wall } = frame.content else { return false };
         let sent = Time::from_start(Duration::from_millis(probed));
-        self.stamping.clock.measure(frame.from, (sent, now), wall);
+        self.stamping.clock.measure(frame.from, sent, now, wall);
         self.estimate_time();
         true
     }
@@ -236,10 +236,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         voters.map(|voter| voter.raft_id).collect()
     }
 
-    fn send_clock_frame(&mut self, to: u64, content: Content) {
+    fn send_clock_frame(&mut self, to: u64, content: FrameContent) {
         let (cluster, from) = (self.consensus.cluster(), self.raft_id());
         if to != from {
-            let frame = Frame { cluster, from, to, point: Point { index: 0, term: 0 }, content };
+            let frame =
+                PeerFrame { cluster, from, to, point: Point { index: 0, term: 0 }, content };
             self.stamping.frames.push((to, frame.encode()));
         }
     }

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
-use super::transfer::{Content, Frame};
+use super::transfer::{FrameContent, PeerFrame};
 use crate::consensus::{Log, Role};
 use crate::disk::snapshot::Job;
-use crate::hashes::{Comparison, Hashes, StateHash};
+use crate::hashes::{HashComparison, HashHistory, StateHash};
 use crate::machine::Machine;
 use crate::status;
 use crate::time::Time;
@@ -19,7 +19,7 @@ use crate::wal::Point;
 /// The schedule of marks and the state hashes computed at them.
 #[derive(Debug)]
 pub(super) struct Marks {
-    hashes: Hashes,
+    hashes: HashHistory,
     /// When a leader proposes the next mark.
     due: Time,
     /// The index of the last mark.
@@ -37,7 +37,7 @@ pub(super) struct Marks {
 impl Marks {
     pub(super) fn new(start: u64, due: Time) -> Self {
         Self {
-            hashes: Hashes::default(),
+            hashes: HashHistory::default(),
             due,
             last: start,
             is_hashing: false,
@@ -110,9 +110,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let (members, me) = (self.member_ids(), self.raft_id());
         let (cluster, point) = (self.consensus.cluster(), found.point);
         let format = self.marks.format;
-        let content = Content::Hash { hash: found.hash, bytes: found.bytes, format };
+        let content = FrameContent::Hash { hash: found.hash, bytes: found.bytes, format };
         let others = members.iter().copied().filter(|member| *member != me);
-        let frame = |to| Frame { cluster, from: me, to, point, content: content.clone() };
+        let frame = |to| PeerFrame { cluster, from: me, to, point, content: content.clone() };
         self.marks.frames.extend(others.map(|to| (to, frame(to).encode())));
         let comparison = self.marks.hashes.record_own((format, found), &members, me);
         self.handle_comparison(comparison);
@@ -125,14 +125,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.handle_comparison(comparison);
     }
 
-    fn handle_comparison(&mut self, comparison: Comparison) {
+    fn handle_comparison(&mut self, comparison: HashComparison) {
         match comparison {
-            Comparison::NoDivergence => {}
-            Comparison::OthersDiffer(divergence) => {
+            HashComparison::NoDivergence => {}
+            HashComparison::OthersDiffer(divergence) => {
                 let (index, others) = (divergence.index, divergence.others.join(", "));
                 tracing::error!(index, others, "the states of replicas differ");
             }
-            Comparison::Outvoted(divergence) => self.condemn(format!(
+            HashComparison::Outvoted(divergence) => self.condemn(format!(
                 "the state after entry {} differs from that of the majority ({}), so nothing that \
                  this replica says can be relied on; the others go on without it",
                 divergence.index,

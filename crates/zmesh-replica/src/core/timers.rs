@@ -16,13 +16,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The active timers, while this replica is the leader.
 #[derive(Debug, Default)]
-pub(crate) struct Timers {
+pub(crate) struct AlarmQueue {
     leads: bool,
     set: BTreeMap<u64, (Time, Bytes)>,
     due: BTreeSet<(Time, u64)>,
 }
 
-impl Timers {
+impl AlarmQueue {
     /// Starts all timers, because this replica has become the leader.
     pub(crate) fn lead(&mut self, now: Time, alarms: Vec<Alarm>) {
         self.follow();
@@ -90,7 +90,7 @@ mod tests {
         Alarm { id, after: Duration::from_secs(seconds), command }
     }
 
-    fn set(timers: &mut Timers, now: Time, alarm: Alarm) {
+    fn set(timers: &mut AlarmQueue, now: Time, alarm: Alarm) {
         let mut effects = Effects::default();
         effects.set_alarm(alarm);
         timers.take(now, &mut effects);
@@ -99,7 +99,7 @@ mod tests {
     /// Setting a timer again restarts it, and a cleared timer never fires.
     #[test]
     fn timer_fires_according_to_its_last_setting() {
-        let mut timers = Timers::default();
+        let mut timers = AlarmQueue::default();
         timers.lead(at(0), vec![alarm(1, 3), alarm(2, 3)]);
         set(&mut timers, at(2), alarm(1, 4));
         let mut effects = Effects::default();
@@ -114,7 +114,7 @@ mod tests {
     /// A proposal may be lost, so it is repeated until the timer is cleared.
     #[test]
     fn timer_repeats_until_it_is_cleared() {
-        let mut timers = Timers::default();
+        let mut timers = AlarmQueue::default();
         timers.lead(at(0), vec![alarm(1, 1)]);
         assert!(timers.poll(at(1)).is_some());
         assert!(timers.poll(at(2)).is_some(), "not repeated");
@@ -127,7 +127,7 @@ mod tests {
     /// Only the leader runs timers, and a new leader restarts them: they fire late, never early.
     #[test]
     fn follower_has_no_timers_and_a_new_leader_restarts_them() {
-        let mut timers = Timers::default();
+        let mut timers = AlarmQueue::default();
         set(&mut timers, at(0), alarm(1, 1));
         assert_eq!(timers.poll_timeout(), None, "a follower runs a timer");
         timers.lead(at(10), vec![alarm(1, 1)]);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 
-pub(crate) use self::frame::{Content, Frame};
+pub(crate) use self::frame::{FrameContent, PeerFrame};
 use crate::consensus::{Offer, Snapshot};
 use crate::status::Transfer;
 use crate::time::{Time, earliest};
@@ -73,7 +73,7 @@ pub enum FileWork {
 
 /// The state of a snapshot that is being received.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Stage {
+enum ReceiveStage {
     Receiving,
     Checking,
     Ready,
@@ -81,7 +81,7 @@ enum Stage {
 
 struct Incoming {
     offer: Offer,
-    stage: Stage,
+    stage: ReceiveStage,
     /// The offset of the first chunk that has not been requested.
     next: u64,
     /// The outstanding requests: the offset of each chunk, and when it was requested.
@@ -92,7 +92,7 @@ struct Incoming {
     last_sent: Time,
 }
 
-struct Outgoing {
+struct OutgoingTransfer {
     snapshot: Snapshot,
     sent: u64,
     last_received: Time,
@@ -106,18 +106,18 @@ pub(crate) struct Transfers {
     /// A transfer fails after this long without a frame from the receiver.
     timeout: Duration,
     incoming: Option<Incoming>,
-    outgoing: BTreeMap<u64, Outgoing>,
+    outgoing: BTreeMap<u64, OutgoingTransfer>,
     work: VecDeque<FileWork>,
     reads: usize,
     frames: Vec<(u64, Bytes)>,
     /// Finished transfers: the receiver, the snapshot and the result.
-    ended: Vec<(u64, Point, Ended)>,
+    ended: Vec<(u64, Point, TransferEnd)>,
     check: Option<Snapshot>,
 }
 
 /// The result of a transfer, as seen by its sender.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Ended {
+pub(crate) enum TransferEnd {
     Arrived,
     /// The file was corrupted on disk or in transit.
     Damaged,
@@ -145,7 +145,7 @@ impl Transfers {
 
     /// Records that a follower was offered a snapshot.
     pub(crate) fn offered(&mut self, to: u64, snapshot: Snapshot, now: Time) {
-        self.outgoing.insert(to, Outgoing { snapshot, sent: 0, last_received: now });
+        self.outgoing.insert(to, OutgoingTransfer { snapshot, sent: 0, last_received: now });
     }
 
     /// Drops all outgoing transfers, because this replica is no longer the leader.
@@ -162,11 +162,11 @@ impl Transfers {
     pub(crate) fn part_read(&mut self, to: u64, point: Point, offset: u64, data: Option<Bytes>) {
         self.reads -= 1;
         let content = match data {
-            Some(data) => Content::Part { offset, data },
-            None => Content::End { arrived: false, damaged: true },
+            Some(data) => FrameContent::Part { offset, data },
+            None => FrameContent::End { arrived: false, damaged: true },
         };
-        if matches!(content, Content::End { .. }) && self.outgoing.remove(&to).is_some() {
-            self.ended.push((to, point, Ended::Damaged));
+        if matches!(content, FrameContent::End { .. }) && self.outgoing.remove(&to).is_some() {
+            self.ended.push((to, point, TransferEnd::Damaged));
         }
         self.send(to, point, content);
     }
@@ -175,7 +175,8 @@ impl Transfers {
         &mut self,
         from: u64,
         point: Point,
-        (offset, bytes): (u64, u32),
+        offset: u64,
+        bytes: u32,
         known: Option<&Snapshot>,
         now: Time,
     ) {
@@ -199,7 +200,7 @@ impl Transfers {
                 self.work.push_back(FileWork::Read { to: from, snapshot, offset, bytes });
             }
             Some(_) => {}
-            None => self.send(from, point, Content::End { arrived: false, damaged: false }),
+            None => self.send(from, point, FrameContent::End { arrived: false, damaged: false }),
         }
     }
 
@@ -217,14 +218,14 @@ impl Transfers {
                 return self.request_parts(now);
             }
             // A snapshot that is being checked cannot be replaced; the leader will offer it again.
-            if incoming.stage == Stage::Checking {
+            if incoming.stage == ReceiveStage::Checking {
                 return;
             }
         }
         self.work.push_back(FileWork::Begin);
         self.incoming = Some(Incoming {
             offer,
-            stage: Stage::Receiving,
+            stage: ReceiveStage::Receiving,
             next: 0,
             requested: BTreeMap::new(),
             received: 0,
@@ -241,7 +242,8 @@ impl Transfers {
 
     /// The snapshot that is ready to be installed, if there is one.
     pub(crate) fn ready(&self) -> Option<&Snapshot> {
-        let incoming = self.incoming.as_ref().filter(|incoming| incoming.stage == Stage::Ready)?;
+        let incoming =
+            self.incoming.as_ref().filter(|incoming| incoming.stage == ReceiveStage::Ready)?;
         Some(&incoming.offer.snapshot)
     }
 
@@ -254,7 +256,7 @@ impl Transfers {
 
     /// Reports the result of an installation to the sender.
     pub(crate) fn settled(&mut self, offer: &Offer, arrived: bool) {
-        let content = Content::End { arrived, damaged: false };
+        let content = FrameContent::End { arrived, damaged: false };
         self.send(offer.from, offer.snapshot.point, content);
     }
 
@@ -267,12 +269,12 @@ impl Transfers {
     /// corrupt.
     pub(crate) fn checked(&mut self, point: Point, result: Result<(), bool>, now: Time) {
         let Some(incoming) = &mut self.incoming else { return };
-        if incoming.stage != Stage::Checking || incoming.offer.snapshot.point != point {
+        if incoming.stage != ReceiveStage::Checking || incoming.offer.snapshot.point != point {
             return;
         }
         incoming.last_received = now;
         match result {
-            Ok(()) => incoming.stage = Stage::Ready,
+            Ok(()) => incoming.stage = ReceiveStage::Ready,
             Err(damaged) => self.abort(damaged),
         }
     }
@@ -281,7 +283,7 @@ impl Transfers {
     pub(crate) fn abort(&mut self, damaged: bool) {
         if let Some(Incoming { offer, .. }) = self.incoming.take() {
             self.work.push_back(FileWork::Discard);
-            let content = Content::End { arrived: false, damaged };
+            let content = FrameContent::End { arrived: false, damaged };
             self.send(offer.from, offer.snapshot.point, content);
         }
     }
@@ -292,7 +294,7 @@ impl Transfers {
         let bytes = of.bytes.saturating_sub(offset).min(self.part_bytes);
         let expected = incoming.offer.from == from
             && of.point == point
-            && incoming.stage == Stage::Receiving
+            && incoming.stage == ReceiveStage::Receiving
             && data.len() as u64 == bytes;
         if !expected || incoming.requested.remove(&offset).is_none() {
             return;
@@ -306,7 +308,7 @@ impl Transfers {
     /// Requests the next chunks, or starts verification once all have arrived.
     fn request_parts(&mut self, now: Time) {
         let Some(incoming) = &mut self.incoming else { return };
-        if incoming.stage != Stage::Receiving {
+        if incoming.stage != ReceiveStage::Receiving {
             return;
         }
         let (from, point) = (incoming.offer.from, incoming.offer.snapshot.point);
@@ -316,7 +318,7 @@ impl Transfers {
             incoming.next += self.part_bytes;
         }
         if incoming.requested.is_empty() {
-            incoming.stage = Stage::Checking;
+            incoming.stage = ReceiveStage::Checking;
             self.check = Some(incoming.offer.snapshot.clone());
             return;
         }
@@ -331,7 +333,7 @@ impl Transfers {
         incoming.last_sent = now;
         let part_bytes = u32::try_from(self.part_bytes).unwrap_or(u32::MAX);
         for offset in again {
-            self.send(from, point, Content::Ask { offset, bytes: part_bytes });
+            self.send(from, point, FrameContent::Ask { offset, bytes: part_bytes });
         }
     }
 
@@ -339,22 +341,23 @@ impl Transfers {
 
     /// Handles a frame from an authenticated replica. `known` is the local snapshot that the frame
     /// refers to, if any.
-    pub(crate) fn handle(&mut self, frame: Frame, known: Option<&Snapshot>, now: Time) {
-        let Frame { from, point, content, .. } = frame;
+    pub(crate) fn handle(&mut self, frame: PeerFrame, known: Option<&Snapshot>, now: Time) {
+        let PeerFrame { from, point, content, .. } = frame;
         match content {
-            Content::Ask { offset, bytes } => {
-                self.handle_request(from, point, (offset, bytes), known, now);
+            FrameContent::Ask { offset, bytes } => {
+                self.handle_request(from, point, offset, bytes, known, now);
             }
-            Content::End { arrived, damaged } => self.end(from, point, arrived, damaged),
+            FrameContent::End { arrived, damaged } => self.end(from, point, arrived, damaged),
             // Not part of a transfer; the core has already handled it.
-            Content::Clock { .. } | Content::Hash { .. } | Content::Probe { .. } => {}
-            Content::Hold => {
+            FrameContent::Clock { .. } | FrameContent::Hash { .. } | FrameContent::Probe { .. } => {
+            }
+            FrameContent::Hold => {
                 if let Some(outgoing) = self.outgoing.get_mut(&from) {
                     outgoing.last_received = now;
                     outgoing.sent = outgoing.snapshot.bytes;
                 }
             }
-            Content::Part { offset, data } => self.part(from, point, offset, data, now),
+            FrameContent::Part { offset, data } => self.part(from, point, offset, data, now),
         }
     }
 
@@ -363,15 +366,17 @@ impl Transfers {
         if sent {
             self.outgoing.remove(&from);
             let ended = match (arrived, damaged) {
-                (true, _) => Ended::Arrived,
-                (false, true) => Ended::Damaged,
-                (false, false) => Ended::Failed,
+                (true, _) => TransferEnd::Arrived,
+                (false, true) => TransferEnd::Damaged,
+                (false, false) => TransferEnd::Failed,
             };
             self.ended.push((from, point, ended));
         }
         let receiving = self.incoming.as_ref().is_some_and(|incoming| {
             let of = &incoming.offer;
-            of.from == from && of.snapshot.point == point && incoming.stage == Stage::Receiving
+            of.from == from
+                && of.snapshot.point == point
+                && incoming.stage == ReceiveStage::Receiving
         });
         if receiving {
             self.incoming = None;
@@ -390,20 +395,22 @@ impl Transfers {
             .collect();
         for to in late {
             if let Some(outgoing) = self.outgoing.remove(&to) {
-                self.ended.push((to, outgoing.snapshot.point, Ended::Failed));
+                self.ended.push((to, outgoing.snapshot.point, TransferEnd::Failed));
             }
         }
         let Some(incoming) = &mut self.incoming else { return };
-        if incoming.stage != Stage::Checking && silent(incoming.last_received, RECEIVE_TIMEOUT) {
+        if incoming.stage != ReceiveStage::Checking
+            && silent(incoming.last_received, RECEIVE_TIMEOUT)
+        {
             return self.abort(false);
         }
-        if incoming.stage == Stage::Receiving {
+        if incoming.stage == ReceiveStage::Receiving {
             return self.request_parts(now);
         }
         if silent(incoming.last_sent, RETRY_INTERVAL) {
             incoming.last_sent = now;
             let (from, point) = (incoming.offer.from, incoming.offer.snapshot.point);
-            self.send(from, point, Content::Hold);
+            self.send(from, point, FrameContent::Hold);
         }
     }
 
@@ -431,7 +438,7 @@ impl Transfers {
         std::mem::take(&mut self.frames)
     }
 
-    pub(crate) fn take_ended(&mut self) -> Vec<(u64, Point, Ended)> {
+    pub(crate) fn take_ended(&mut self) -> Vec<(u64, Point, TransferEnd)> {
         std::mem::take(&mut self.ended)
     }
 
@@ -443,15 +450,15 @@ impl Transfers {
     }
 
     pub(crate) fn sending(&self) -> Vec<Transfer> {
-        let transfer = |(&raft_id, sent): (&u64, &Outgoing)| {
+        let transfer = |(&raft_id, sent): (&u64, &OutgoingTransfer)| {
             let (index, bytes_total) = (sent.snapshot.point.index, sent.snapshot.bytes);
             Transfer { raft_id, index, bytes: sent.sent, bytes_total }
         };
         self.outgoing.iter().map(transfer).collect()
     }
 
-    fn send(&mut self, to: u64, point: Point, content: Content) {
-        let frame = Frame { cluster: self.cluster, from: self.raft_id, to, point, content };
+    fn send(&mut self, to: u64, point: Point, content: FrameContent) {
+        let frame = PeerFrame { cluster: self.cluster, from: self.raft_id, to, point, content };
         self.frames.push((to, frame.encode()));
     }
 }

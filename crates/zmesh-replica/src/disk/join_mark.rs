@@ -29,7 +29,7 @@ pub fn require_join(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// The directory cannot be listed.
+/// Any disk error.
 pub fn must_join(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     Ok(unsynced_mark::read(disk, dir, JOIN_MARK)?.is_some())
 }

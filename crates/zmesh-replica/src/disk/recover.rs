@@ -124,11 +124,12 @@ pub fn recover(
     // Write the snapshots first: a directory without a WAL is ignored, whatever else it contains.
     let files = SnapshotFiles::new(Arc::clone(disk), to, cluster);
     files.write(point, membership(level), machine.snapshot())?;
-    let (disk, member) = (Arc::clone(disk), (node, raft_id));
+    let disk = Arc::clone(disk);
+    let identity = wal::Identity { cluster: bootstrap.cluster_id(), node, raft_id };
     match machine.log_floor() {
         None => {
             let nothing = |_: &mut Wal| Ok(point);
-            Store::create_with((disk, to), options, member, &bootstrap, (point, nothing))?;
+            Store::create_with(disk, to, options, identity, &bootstrap, point, nothing)?;
         }
         Some(floor) => {
             let log = store.log();
@@ -148,7 +149,7 @@ pub fn recover(
                 wal.append(&leap)?;
                 Ok(point)
             };
-            Store::create_with((disk, to), options, member, &bootstrap, (base, fill))?;
+            Store::create_with(disk, to, options, identity, &bootstrap, base, fill)?;
         }
     }
     let uncertain = last.index.saturating_sub(store.hard_state().commit);

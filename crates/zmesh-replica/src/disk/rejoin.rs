@@ -6,7 +6,7 @@
 //! sync, a rename may be visible but not durable, so the next start repeats the renames.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::snapshot::SnapshotFiles;

@@ -108,7 +108,7 @@ pub fn plan_repair(
 ) -> Result<Vec<Action>, RepairError> {
     let io = io_error("list", &report.dir);
     let names = disk.list(&report.dir).map_err(io)?;
-    let mut plan = Plan { report, names, may_cut, actions: Vec::new() };
+    let mut plan = RepairPlan { report, names, may_cut, actions: Vec::new() };
     for (file, offset, reason) in report.damages() {
         let action = match file.kind {
             FileKind::Snapshot => plan.snapshot(&file.file, reason),
@@ -165,14 +165,14 @@ pub fn name_aside(path: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
     free.unwrap_or_else(|| name(NAMES_MAX))
 }
 
-struct Plan<'a> {
+struct RepairPlan<'a> {
     report: &'a Report,
     names: Vec<PathBuf>,
     may_cut: bool,
     actions: Vec<Action>,
 }
 
-impl Plan<'_> {
+impl RepairPlan<'_> {
     /// Plans the repair of a damaged snapshot. It can be quarantined if the log is complete, or
     /// continues from an intact snapshot.
     fn snapshot(&self, file: &Path, reason: &str) -> Action {

@@ -67,18 +67,18 @@ pub(crate) struct Scrubber {
     /// The last one is the active segment, which is not read.
     segments: VecDeque<PathBuf>,
     snapshots: VecDeque<PathBuf>,
-    current: Option<Current>,
+    current: Option<FileScrub>,
 }
 
 #[derive(Debug)]
-enum Current {
+enum FileScrub {
     Segment(Box<SegmentScrub>),
     Snapshot(Box<SnapshotScrub>),
 }
 
 /// The result of a step.
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum ScrubStep {
     /// A file is corrupt. The pass continues with the next file.
     Damaged {
         /// A description with the file, offset and reason.
@@ -107,22 +107,22 @@ impl Scrubber {
     }
 
     /// Reads about `bytes_max` more bytes.
-    pub(crate) fn step(&mut self, bytes_max: usize) -> Step {
+    pub(crate) fn step(&mut self, bytes_max: usize) -> ScrubStep {
         loop {
             let Some(current) = &mut self.current else {
                 match self.next() {
                     Ok(true) => continue,
-                    Ok(false) => return Step::Ended,
+                    Ok(false) => return ScrubStep::Ended,
                     Err(step) => return step,
                 }
             };
             let read = match current {
-                Current::Segment(segment) => segment.step(bytes_max).map_err(of_log),
-                Current::Snapshot(snapshot) => snapshot.step(bytes_max).map_err(of_snapshot),
+                FileScrub::Segment(segment) => segment.step(bytes_max).map_err(of_log),
+                FileScrub::Snapshot(snapshot) => snapshot.step(bytes_max).map_err(of_snapshot),
             };
             match read {
                 Ok(0) => self.current = None,
-                Ok(bytes) => return Step::Read(bytes as u64),
+                Ok(bytes) => return ScrubStep::Read(bytes as u64),
                 Err(step) => {
                     self.current = None;
                     return step;
@@ -133,29 +133,29 @@ impl Scrubber {
 
     /// Opens the next file, and returns false if none is left. Files deleted since the pass started
     /// are skipped.
-    fn next(&mut self) -> Result<bool, Step> {
+    fn next(&mut self) -> Result<bool, ScrubStep> {
         if let Some(path) = self.segments.pop_front()
             && let Some(next) = self.segments.front()
         {
             let scrub = SegmentScrub::begin(&self.disk, &path, &self.identity).map_err(of_log)?;
-            self.current = scrub.map(|it| Current::Segment(Box::new(it.followed_by(next))));
+            self.current = scrub.map(|it| FileScrub::Segment(Box::new(it.followed_by(next))));
             return Ok(true);
         }
         let Some(path) = self.snapshots.pop_front() else { return Ok(false) };
         let scrub = self.files.scrub(&path).map_err(of_snapshot)?;
-        self.current = scrub.map(|it| Current::Snapshot(Box::new(it)));
+        self.current = scrub.map(|it| FileScrub::Snapshot(Box::new(it)));
         Ok(true)
     }
 }
 
-fn of_log(error: WalError) -> Step {
+fn of_log(error: WalError) -> ScrubStep {
     let reason = error.to_string();
-    if error.is_damage() { Step::Damaged { reason } } else { Step::Failed { reason } }
+    if error.is_damage() { ScrubStep::Damaged { reason } } else { ScrubStep::Failed { reason } }
 }
 
-fn of_snapshot(error: SnapshotError) -> Step {
+fn of_snapshot(error: SnapshotError) -> ScrubStep {
     let reason = error.to_string();
-    if error.is_damage() { Step::Damaged { reason } } else { Step::Failed { reason } }
+    if error.is_damage() { ScrubStep::Damaged { reason } } else { ScrubStep::Failed { reason } }
 }
 
 #[cfg(test)]

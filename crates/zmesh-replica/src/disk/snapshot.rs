@@ -46,11 +46,11 @@ const INCOMING: &str = "snapshot.part";
 /// The snapshot files in the directory of one replica. Clones refer to the same files.
 #[derive(Clone, Debug)]
 pub struct SnapshotFiles {
-    shared: Arc<Shared>,
+    shared: Arc<SnapshotDirectory>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SnapshotDirectory {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     cluster: Uuid,
@@ -80,7 +80,7 @@ impl SnapshotScrub {
 
 /// The result of [`SnapshotFiles::load`].
 #[derive(Debug, Default)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedSnapshots {
     /// The newest intact snapshot.
     pub(crate) newest: Option<Snapshot>,
     /// The points of the older snapshots in ascending order, parsed from their file names.
@@ -89,7 +89,7 @@ pub(crate) struct Loaded {
 
 impl SnapshotFiles {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, cluster: Uuid) -> Self {
-        let shared = Shared {
+        let shared = SnapshotDirectory {
             disk,
             dir: dir.to_path_buf(),
             cluster,
@@ -163,7 +163,7 @@ impl SnapshotFiles {
 
     /// Finds the newest intact snapshot at or after the WAL's `compaction` index, and lists the
     /// older ones.
-    pub(crate) fn load(&self, compaction: u64) -> Result<Loaded, SnapshotError> {
+    pub(crate) fn load(&self, compaction: u64) -> Result<LoadedSnapshots, SnapshotError> {
         let mut points = self.points()?;
         let mut damaged = None;
         while let Some(point) = points.pop().filter(|point| point.index >= compaction) {
@@ -171,7 +171,7 @@ impl SnapshotFiles {
                 Ok(newest) => {
                     points.retain(|older| older.index < point.index);
                     points.dedup_by_key(|older| older.index);
-                    return Ok(Loaded { newest: Some(newest), older: points });
+                    return Ok(LoadedSnapshots { newest: Some(newest), older: points });
                 }
                 Err(error @ SnapshotError::Corrupt { .. }) => {
                     tracing::warn!(%error, "falling back to an older snapshot");
@@ -183,7 +183,7 @@ impl SnapshotFiles {
         let first = crate::consensus::membership::Bootstrap::INDEX;
         match damaged {
             // The log has never been compacted, so no snapshot is needed.
-            _ if compaction <= first => Ok(Loaded::default()),
+            _ if compaction <= first => Ok(LoadedSnapshots::default()),
             Some(error) => Err(error),
             None => Err(SnapshotError::Missing { dir: self.shared.dir.clone(), compaction }),
         }
@@ -329,8 +329,8 @@ impl SnapshotFiles {
     ) -> Result<Snapshot, SnapshotError> {
         let opened = self.shared.disk.open(temp, OpenMode::CreateEmpty);
         let file = opened.map_err(SnapshotError::io("create", temp))?;
-        let head = (self.shared.cluster, point, &membership);
-        let mut writer = FileWriter::new(file, head, &self.shared.cancelled);
+        let SnapshotDirectory { cluster, cancelled, .. } = &*self.shared;
+        let mut writer = FileWriter::new(file, *cluster, point, &membership, cancelled);
         let written = image(&mut writer).and_then(|()| writer.end());
         let (bytes, checksum, sums) = written.map_err(SnapshotError::io("write", temp))?;
         self.publish(temp, point, sums)?;

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::condemned;
 use super::error::StoreError;
 use super::scrub::Scrubber;
-use super::snapshot::{Loaded, SnapshotFiles};
+use super::snapshot::{LoadedSnapshots, SnapshotFiles};
 use super::unsynced_mark::{self, Confidence};
 use super::writer::Writer;
 use crate::consensus::membership::Bootstrap;
@@ -46,7 +46,7 @@ pub struct Store {
     identity: Identity,
     bootstrap: Bootstrap,
     files: SnapshotFiles,
-    loaded: Loaded,
+    loaded: LoadedSnapshots,
     syncs: Arc<Histogram>,
 }
 
@@ -81,19 +81,21 @@ impl Store {
         // The log starts after the bootstrap entry, as if that had been installed from a snapshot.
         let point = Point { index: Bootstrap::INDEX, term: Bootstrap::TERM };
         let nothing = |_: &mut Wal| Ok(point);
-        Self::create_with((disk, dir), options, (node, raft_id), bootstrap, (point, nothing))
+        let identity = Identity { cluster: bootstrap.cluster_id(), node, raft_id };
+        Self::create_with(disk, dir, options, identity, bootstrap, point, nothing)
     }
 
     /// Like [`Self::create`], but the log starts after `base` and is populated by `fill`, which
     /// returns the last entry. All entries count as committed.
     pub(crate) fn create_with(
-        (disk, dir): (Arc<dyn Disk>, &Path),
+        disk: Arc<dyn Disk>,
+        dir: &Path,
         options: wal::Options,
-        (node, raft_id): (NodeId, u64),
+        identity: Identity,
         bootstrap: &Bootstrap,
-        (base, fill): (Point, impl FnOnce(&mut Wal) -> Result<Point, StoreError>),
+        base: Point,
+        fill: impl FnOnce(&mut Wal) -> Result<Point, StoreError>,
     ) -> Result<Self, StoreError> {
-        let identity = Identity { cluster: bootstrap.cluster_id(), node, raft_id };
         let (mut wal, _) = Wal::open(Arc::clone(&disk), dir, options, identity.clone())?;
         if wal.bootstrap().is_empty() {
             wal.reset_to(base)?;

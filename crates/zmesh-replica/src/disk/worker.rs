@@ -19,14 +19,14 @@ const JOBS_MAX: usize = 256;
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs jobs one at a time. The next job is submitted only after the previous one has finished.
-pub(super) struct Worker {
+pub(super) struct DiskThread {
     /// Whether jobs may block. An in-memory disk needs no thread.
     blocks: bool,
-    shared: Arc<(Mutex<State>, Condvar)>,
+    shared: Arc<(Mutex<ThreadState>, Condvar)>,
 }
 
 #[derive(Default)]
-struct State {
+struct ThreadState {
     /// Whether a thread will pick up `next`.
     has_thread: bool,
     next: Option<Job>,
@@ -34,11 +34,11 @@ struct State {
 
 /// A handle to the result of a job.
 #[derive(Debug)]
-pub(super) struct Pending<T> {
+pub(super) struct PendingCall<T> {
     result: oneshot::Receiver<std::thread::Result<T>>,
 }
 
-impl Worker {
+impl DiskThread {
     pub(super) fn new(blocks: bool) -> Self {
         Self { blocks, shared: Arc::default() }
     }
@@ -47,7 +47,7 @@ impl Worker {
     pub(super) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Pending<T> {
+    ) -> PendingCall<T> {
         let (sender, result) = oneshot::channel();
         let job = move || drop(sender.send(catch_unwind(AssertUnwindSafe(work))));
         if self.blocks {
@@ -55,7 +55,7 @@ impl Worker {
         } else {
             drop(tokio::spawn(async { job() }));
         }
-        Pending { result }
+        PendingCall { result }
     }
 
     fn submit(&self, job: Job) {
@@ -72,7 +72,7 @@ impl Worker {
     }
 }
 
-fn serve((state, wake): &(Mutex<State>, Condvar)) {
+fn serve((state, wake): &(Mutex<ThreadState>, Condvar)) {
     for left in (0..JOBS_MAX).rev() {
         let mut state = state.lock();
         wake.wait_while_for(&mut state, |state| state.next.is_none(), IDLE_MAX);
@@ -83,13 +83,13 @@ fn serve((state, wake): &(Mutex<State>, Condvar)) {
     }
 }
 
-impl fmt::Debug for Worker {
+impl fmt::Debug for DiskThread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Worker").field("blocks", &self.blocks).finish_non_exhaustive()
     }
 }
 
-impl<T> Pending<T> {
+impl<T> PendingCall<T> {
     pub(super) fn is_finished(&self) -> bool {
         !self.result.is_empty()
     }
@@ -112,7 +112,7 @@ mod tests {
     fn busy_workers_share_a_pool_of_one_thread() {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.max_blocking_threads(1).build().unwrap().block_on(async {
-            let (busy, other) = (Worker::new(true), Worker::new(true));
+            let (busy, other) = (DiskThread::new(true), DiskThread::new(true));
             busy.run(|| ()).result().await;
             let waiting = other.run(|| ());
             for number in 0..2 * JOBS_MAX {
@@ -126,6 +126,6 @@ mod tests {
     #[tokio::test]
     #[should_panic = "of the job"]
     async fn panic_reaches_the_caller() {
-        Worker::new(true).run(|| panic!("of the job")).result().await
+        DiskThread::new(true).run(|| panic!("of the job")).result().await
     }
 }

@@ -15,7 +15,7 @@ use super::error::StoreError;
 use super::snapshot::SnapshotFiles;
 use zmesh_base::polling::{Contention, Saturation};
 
-use super::worker::{Pending, Worker};
+use super::worker::{DiskThread, PendingCall};
 use crate::consensus::Persist;
 use crate::consensus::membership::decode_level;
 use crate::machine::FEATURE_LEVEL;
@@ -123,19 +123,19 @@ fn agreed_in(entry: &Entry) -> Option<u32> {
 /// A write and its result.
 pub(crate) type Written = (Persist, Result<(), StoreError>);
 
-/// The state of a write when [`Waiting::write`] returns.
+/// The state of a write when [`DiskWaiter::write`] returns.
 #[derive(Debug)]
 pub(crate) enum Begun {
     /// The write has finished.
     Done(Written),
-    /// Nothing else may be written until this write [finishes](Waiting::finish).
+    /// Nothing else may be written until this write [finishes](DiskWaiter::finish).
     Syncing(Syncing),
 }
 
 /// A write that is being synced in another thread.
 #[derive(Debug)]
 pub(crate) struct Syncing {
-    job: Pending<Written>,
+    job: PendingCall<Written>,
     began: Time,
     is_readable: tokio::sync::oneshot::Receiver<()>,
 }
@@ -156,9 +156,9 @@ fn has(wal: &Wal, entries: &[Entry]) -> bool {
 
 /// Measures how long recent writes took, and decides how to wait for the next one.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct DiskWaiter {
     clock: Clock,
-    worker: Worker,
+    worker: DiskThread,
     /// The average write latency at or above which the replica sleeps instead of polling.
     sleeps_from: Duration,
     average: Duration,
@@ -168,9 +168,9 @@ pub(crate) struct Waiting {
     saturation: Saturation,
 }
 
-impl Waiting {
+impl DiskWaiter {
     pub(crate) fn new(clock: Clock, blocks: bool, sleeps_from: Duration) -> Self {
-        let (worker, contention) = (Worker::new(blocks), Contention::default());
+        let (worker, contention) = (DiskThread::new(blocks), Contention::default());
         let (ended, saturation) = (clock.now(), Saturation::default());
         Self { clock, worker, sleeps_from, average: Duration::ZERO, contention, ended, saturation }
     }
@@ -237,7 +237,7 @@ impl Waiting {
 
     /// Briefly busy-polls for the completion of `task`, which started at `began`, yielding to other
     /// tasks in between. Returns immediately unless the disk is fast and hardly ever idle.
-    async fn look_for_end<T>(&mut self, task: &Pending<T>, began: Time) {
+    async fn look_for_end<T>(&mut self, task: &PendingCall<T>, began: Time) {
         let clock = self.clock;
         let instant = |time| clock.instant(time).into_std();
         let idle = began.saturating_since(self.ended).saturating_sub(POLL_DURATION);
@@ -282,13 +282,13 @@ mod tests {
     /// the disk hangs.
     #[tokio::test]
     async fn polling_during_a_write_is_bounded_regardless_of_the_option() {
-        assert_eq!(Waiting::new(Clock::start(), true, Duration::MAX).worth_polling(), SLOW_FROM);
+        assert_eq!(DiskWaiter::new(Clock::start(), true, Duration::MAX).worth_polling(), SLOW_FROM);
     }
 
     /// A hung disk does not block other tasks on the thread, however fast it was before.
     #[tokio::test]
     async fn hung_disk_does_not_block_the_thread() {
-        let mut waiting = Waiting::new(Clock::start(), true, Duration::from_secs(1));
+        let mut waiting = DiskWaiter::new(Clock::start(), true, Duration::from_secs(1));
         for _ in 0..20 {
             waiting.until_done(|| ()).await;
         }

@@ -11,13 +11,13 @@ use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 use zmesh_base::watch;
 
-use super::ticket::Ticket;
+use super::ticket::ReplyTicket;
 use crate::ack::Acks;
 use crate::consensus::Role;
 use crate::core::Reply;
 use crate::error::{ReplicaError, StopCause, Stopped, stopped_by};
 use crate::id::NodeId;
-use crate::operation::Verb;
+use crate::operation::MemberVerb;
 use crate::status::{InSync, Status};
 use crate::submission::CommandId;
 use crate::time::histogram::Histogram;
@@ -64,20 +64,20 @@ pub enum Progress {
 
 /// An input for the driver.
 #[expect(missing_docs, reason = "each is the method of the core with its arguments")]
-pub enum Input {
+pub enum DriverInput {
     Frame { from: NodeId, frame: Bytes },
-    Inquire { id: CommandId, owner: Bytes, deadline: Time, reply: Ticket },
-    Member { verb: Verb, name: Bytes, deadline: Time, reply: Ticket },
-    Propose { command: Bytes, acks: Acks, deadline: Time, reply: Ticket },
-    Read { query: Bytes, deadline: Time, reply: Ticket },
-    ReadInParallel { followers: Vec<u64>, query: Bytes, deadline: Time, reply: Ticket },
-    ReadStale { query: Bytes, reply: Ticket },
+    Inquire { id: CommandId, owner: Bytes, deadline: Time, reply: ReplyTicket },
+    Member { verb: MemberVerb, name: Bytes, deadline: Time, reply: ReplyTicket },
+    Propose { command: Bytes, acks: Acks, deadline: Time, reply: ReplyTicket },
+    Read { query: Bytes, deadline: Time, reply: ReplyTicket },
+    ReadInParallel { followers: Vec<u64>, query: Bytes, deadline: Time, reply: ReplyTicket },
+    ReadStale { query: Bytes, reply: ReplyTicket },
     Resign { reply: oneshot::Sender<()> },
     Status { reply: oneshot::Sender<Box<Status>> },
-    Wait { query: Bytes, deadline: Time, reply: Ticket },
+    Wait { query: Bytes, deadline: Time, reply: ReplyTicket },
 }
 
-impl Input {
+impl DriverInput {
     /// Rejects an operation that has had no effect.
     fn refuse(self, error: ReplicaError) {
         match self {
@@ -97,7 +97,7 @@ impl Input {
 pub struct DriverHandle {
     /// The clock of all deadlines.
     pub clock: Clock,
-    inbox: Mutex<Inbox>,
+    inbox: Mutex<DriverInbox>,
     /// Wakes the driver.
     pub wake: Notify,
     /// The current leader. Only [`set_leadership`](Self::set_leadership) changes it.
@@ -110,7 +110,7 @@ pub struct DriverHandle {
     /// The number of fire-and-forget commands dropped on this replica.
     pub unanswered_dropped: AtomicU64,
     /// The phase.
-    pub progress: Mutex<Phase>,
+    pub progress: Mutex<ReplicaPhase>,
     /// The agreed feature level; zero until known.
     pub agreed: AtomicU32,
     /// How far the wall clock is ahead of the other voters' clocks, in milliseconds.
@@ -146,7 +146,7 @@ pub struct Timings {
 }
 
 /// The internal form of [`Progress`], without the status.
-pub enum Phase {
+pub enum ReplicaPhase {
     /// See [`Progress::Doubtful`].
     Doubtful,
     /// The cluster is forming, and these members have not been seen.
@@ -158,9 +158,9 @@ pub enum Phase {
 }
 
 #[derive(Default)]
-struct Inbox {
+struct DriverInbox {
     state: InboxState,
-    inputs: Vec<Input>,
+    inputs: Vec<DriverInput>,
     frames: usize,
     frame_bytes: usize,
     frame_bytes_max: usize,
@@ -188,7 +188,7 @@ impl DriverHandle {
             in_sync: watch::Sender::new(InSync::default()),
             is_hung: watch::Sender::new(false),
             unanswered_dropped: AtomicU64::new(0),
-            progress: Mutex::new(Phase::Forming(missing)),
+            progress: Mutex::new(ReplicaPhase::Forming(missing)),
             agreed: AtomicU32::new(0),
             clock_skew: Mutex::new(None),
             applied: AtomicU64::new(0),
@@ -233,7 +233,7 @@ impl DriverHandle {
     }
 
     /// Puts an input into the inbox, or refuses it.
-    pub fn push(&self, input: Input) {
+    pub fn push(&self, input: DriverInput) {
         match self.inbox_for(&input) {
             Ok(mut inbox) => inbox.inputs.push(input),
             Err(error) => return input.refuse(error),
@@ -242,7 +242,7 @@ impl DriverHandle {
     }
 
     /// Locks the inbox, if it accepts this input.
-    fn inbox_for(&self, input: &Input) -> Result<MutexGuard<'_, Inbox>, ReplicaError> {
+    fn inbox_for(&self, input: &DriverInput) -> Result<MutexGuard<'_, DriverInbox>, ReplicaError> {
         let mut inbox = self.inbox.lock();
         match inbox.state {
             InboxState::NotYet => {
@@ -253,7 +253,7 @@ impl DriverHandle {
             InboxState::Closed => return Err(self.why_stopped()),
         }
         match input {
-            Input::Frame { frame, .. } => {
+            DriverInput::Frame { frame, .. } => {
                 let frame_bytes = inbox.frame_bytes.saturating_add(frame.len());
                 if inbox.frames >= FRAMES_MAX || frame_bytes > inbox.frame_bytes_max {
                     return Err(ReplicaError::ProposalsFull);
@@ -262,14 +262,14 @@ impl DriverHandle {
             }
             // These are exempt from the limit: an overloaded replica must still report its status
             // and shut down.
-            Input::Resign { .. } | Input::Status { .. } => {}
-            Input::Inquire { .. }
-            | Input::Member { .. }
-            | Input::Propose { .. }
-            | Input::Read { .. }
-            | Input::ReadInParallel { .. }
-            | Input::ReadStale { .. }
-            | Input::Wait { .. } => {
+            DriverInput::Resign { .. } | DriverInput::Status { .. } => {}
+            DriverInput::Inquire { .. }
+            | DriverInput::Member { .. }
+            | DriverInput::Propose { .. }
+            | DriverInput::Read { .. }
+            | DriverInput::ReadInParallel { .. }
+            | DriverInput::ReadStale { .. }
+            | DriverInput::Wait { .. } => {
                 if inbox.inputs.len() >= INBOX_MAX {
                     return Err(ReplicaError::ProposalsFull);
                 }
@@ -293,15 +293,17 @@ impl DriverHandle {
 
     fn not_formed(&self) -> ReplicaError {
         match &*self.progress.lock() {
-            Phase::Forming(missing) => ReplicaError::NotFormed { missing: missing.clone() },
+            ReplicaPhase::Forming(missing) => ReplicaError::NotFormed { missing: missing.clone() },
             // The replica is waiting for the others to elect a leader, or has just started or
             // stopped.
-            Phase::Doubtful | Phase::Running | Phase::Stopped(_) => ReplicaError::NoQuorum,
+            ReplicaPhase::Doubtful | ReplicaPhase::Running | ReplicaPhase::Stopped(_) => {
+                ReplicaError::NoQuorum
+            }
         }
     }
 
     /// Takes all inputs that have arrived.
-    pub(super) fn take(&self, into: &mut Vec<Input>) {
+    pub(super) fn take(&self, into: &mut Vec<DriverInput>) {
         let mut inbox = self.inbox.lock();
         (inbox.frames, inbox.frame_bytes) = (0, 0);
         std::mem::swap(&mut inbox.inputs, into);
@@ -313,16 +315,16 @@ impl DriverHandle {
         let (mut requests, mut others) = (Vec::new(), Vec::new());
         for input in std::mem::take(&mut inbox.inputs) {
             match input {
-                Input::Status { reply } => requests.push(reply),
-                other @ (Input::Frame { .. }
-                | Input::Inquire { .. }
-                | Input::Member { .. }
-                | Input::Propose { .. }
-                | Input::Read { .. }
-                | Input::ReadInParallel { .. }
-                | Input::ReadStale { .. }
-                | Input::Resign { .. }
-                | Input::Wait { .. }) => others.push(other),
+                DriverInput::Status { reply } => requests.push(reply),
+                other @ (DriverInput::Frame { .. }
+                | DriverInput::Inquire { .. }
+                | DriverInput::Member { .. }
+                | DriverInput::Propose { .. }
+                | DriverInput::Read { .. }
+                | DriverInput::ReadInParallel { .. }
+                | DriverInput::ReadStale { .. }
+                | DriverInput::Resign { .. }
+                | DriverInput::Wait { .. }) => others.push(other),
             }
         }
         inbox.inputs = others;
@@ -349,7 +351,7 @@ impl DriverHandle {
             inbox.state = InboxState::Open;
         }
         drop(inbox);
-        *self.progress.lock() = Phase::Running;
+        *self.progress.lock() = ReplicaPhase::Running;
     }
 
     /// Closes the inbox and rejects the operations still in it, which had no effect.
@@ -359,7 +361,7 @@ impl DriverHandle {
         let inputs = std::mem::take(&mut inbox.inputs);
         drop(inbox);
         // Set the reason first, because callers woken by the leadership change read it.
-        *self.progress.lock() = Phase::Stopped(stopped);
+        *self.progress.lock() = ReplicaPhase::Stopped(stopped);
         let no_leader = Leadership { role: None, term: 0, leader: None };
         self.set_leadership(no_leader);
         self.in_sync.send_replace(InSync::default());
@@ -369,8 +371,11 @@ impl DriverHandle {
     /// Performs one operation on this replica, which must be the leader.
     ///
     /// The input is queued immediately, which keeps the future small.
-    pub fn operate(&self, input: impl FnOnce(Ticket) -> Input) -> impl Future<Output = Reply> {
-        let (ticket, answer) = Ticket::awaited();
+    pub fn operate(
+        &self,
+        input: impl FnOnce(ReplyTicket) -> DriverInput,
+    ) -> impl Future<Output = Reply> {
+        let (ticket, answer) = ReplyTicket::awaited();
         self.push(input(ticket));
         answer
     }
@@ -378,7 +383,8 @@ impl DriverHandle {
     /// Runs a blocking query. A hung driver cannot reject it, so that is done here.
     pub async fn wait(&self, query: Bytes, deadline: Time) -> Reply {
         let mut is_hung = self.is_hung.subscribe();
-        let reply = async { self.operate(|reply| Input::Wait { query, deadline, reply }).await };
+        let reply =
+            async { self.operate(|reply| DriverInput::Wait { query, deadline, reply }).await };
         tokio::select! {
             biased;
             _ = is_hung.wait_for(|is_hung| *is_hung) => Err(ReplicaError::NoQuorum),
@@ -389,13 +395,15 @@ impl DriverHandle {
     /// The replica's phase and status.
     pub async fn status(&self) -> Progress {
         match &*self.progress.lock() {
-            Phase::Doubtful => return Progress::Doubtful,
-            Phase::Forming(missing) => return Progress::Forming { missing: missing.clone() },
-            Phase::Stopped(stopped) => return Progress::Stopped(stopped.clone()),
-            Phase::Running => {}
+            ReplicaPhase::Doubtful => return Progress::Doubtful,
+            ReplicaPhase::Forming(missing) => {
+                return Progress::Forming { missing: missing.clone() };
+            }
+            ReplicaPhase::Stopped(stopped) => return Progress::Stopped(stopped.clone()),
+            ReplicaPhase::Running => {}
         }
         let (reply, answer) = oneshot::channel();
-        self.push(Input::Status { reply });
+        self.push(DriverInput::Status { reply });
         match answer.await {
             Ok(status) => Progress::Running(status),
             Err(_) => Progress::Stopped(stopped_by(StopCause::Asked, &"the replica is stopping")),

@@ -2,21 +2,21 @@
 
 use bytes::Bytes;
 
-use super::Driver;
-use super::handle::Input;
-use super::mesh::{Announced, Mesh};
+use super::ReplicaDriver;
+use super::handle::DriverInput;
+use super::mesh::{AnnouncedReplica, NodeAccess};
 use crate::consensus::wire;
 use crate::core::MemberChange;
 use crate::error::ReplicaError;
 use crate::id::NodeId;
 use crate::machine::Machine;
-use crate::operation::Verb;
+use crate::operation::MemberVerb;
 
 /// With at least this many inputs per turn, one shared read round is cheaper than parallel reads by
 /// clients.
 const BUSY_FROM: usize = 4;
 
-impl<M: Machine, N: Mesh> Driver<'_, M, N> {
+impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
     pub(super) fn take_inputs(&mut self) {
         let mut inputs = std::mem::take(&mut self.inputs);
         self.shared.take(&mut inputs);
@@ -26,40 +26,44 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
             match input {
                 // The caller has timed out, and the operation must not take effect after being
                 // reported as failed.
-                Input::Inquire { deadline, reply, .. }
-                | Input::Member { deadline, reply, .. }
-                | Input::Propose { deadline, reply, .. }
-                | Input::Read { deadline, reply, .. }
-                | Input::ReadInParallel { deadline, reply, .. }
+                DriverInput::Inquire { deadline, reply, .. }
+                | DriverInput::Member { deadline, reply, .. }
+                | DriverInput::Propose { deadline, reply, .. }
+                | DriverInput::Read { deadline, reply, .. }
+                | DriverInput::ReadInParallel { deadline, reply, .. }
                     if deadline <= now =>
                 {
                     reply.answer(Err(ReplicaError::NoQuorum));
                 }
-                Input::Frame { from, frame } => self.frame(&from, &frame),
-                Input::Inquire { id, owner, deadline, reply } => {
+                DriverInput::Frame { from, frame } => self.frame(&from, &frame),
+                DriverInput::Inquire { id, owner, deadline, reply } => {
                     self.core.read_as(Some(id), owner, deadline, reply);
                 }
-                Input::Member { verb, name, deadline, reply } => {
+                DriverInput::Member { verb, name, deadline, reply } => {
                     match self.member_change(verb, &name) {
                         Ok(change) => self.core.change_member(change, deadline, reply),
                         Err(error) => reply.answer(Err(error)),
                     }
                 }
-                Input::Propose { command, acks, deadline, reply } => {
+                DriverInput::Propose { command, acks, deadline, reply } => {
                     self.core.propose_with(command, acks, deadline, reply);
                 }
-                Input::Read { query, deadline, reply } => self.core.read(query, deadline, reply),
-                Input::ReadInParallel { followers, query, deadline, reply } => {
+                DriverInput::Read { query, deadline, reply } => {
+                    self.core.read(query, deadline, reply)
+                }
+                DriverInput::ReadInParallel { followers, query, deadline, reply } => {
                     let followers = if is_busy { &[] } else { &followers[..] };
                     self.core.read_in_parallel(followers, query, deadline, reply);
                 }
-                Input::ReadStale { query, reply } => self.core.answer_stale(&query, reply),
-                Input::Resign { reply } => {
+                DriverInput::ReadStale { query, reply } => self.core.answer_stale(&query, reply),
+                DriverInput::Resign { reply } => {
                     self.core.resign();
                     self.resigning.push(reply);
                 }
-                Input::Status { reply } => drop(reply.send(Box::new(self.status()))),
-                Input::Wait { query, deadline, reply } => self.core.wait(query, deadline, reply),
+                DriverInput::Status { reply } => drop(reply.send(Box::new(self.status()))),
+                DriverInput::Wait { query, deadline, reply } => {
+                    self.core.wait(query, deadline, reply)
+                }
             }
         }
         self.inputs = inputs;
@@ -95,7 +99,7 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
         let is_leaderless = consensus.leader().is_none();
         let outside = !consensus.membership().contains(self.core.raft_id());
         if (is_leaderless || outside)
-            && let Some(Announced { raft_id, .. }) = self.announced(node)
+            && let Some(AnnouncedReplica { raft_id, .. }) = self.announced(node)
         {
             self.core.admit(raft_id);
             self.names.insert(raft_id, node.clone());
@@ -103,25 +107,30 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
     }
 
     /// What a connected node announces, if its directory belongs to this cluster.
-    fn announced(&self, node: &NodeId) -> Option<Announced> {
+    fn announced(&self, node: &NodeId) -> Option<AnnouncedReplica> {
         let cluster = self.core.consensus().cluster().to_string();
         self.mesh.announced_by(node, &cluster)
     }
 
-    fn member_change(&self, verb: Verb, name: &Bytes) -> Result<MemberChange, ReplicaError> {
+    fn member_change(&self, verb: MemberVerb, name: &Bytes) -> Result<MemberChange, ReplicaError> {
         let (former, name) = match (verb, name.split_first_chunk::<8>()) {
-            (Verb::Replace, Some((former, name))) => (u64::from_le_bytes(*former), name),
-            (Verb::Replace, None) => return Err(ReplicaError::MemberName),
-            (Verb::Add | Verb::Promote | Verb::Remove | Verb::Transfer, _) => (0, &name[..]),
+            (MemberVerb::Replace, Some((former, name))) => (u64::from_le_bytes(*former), name),
+            (MemberVerb::Replace, None) => return Err(ReplicaError::MemberName),
+            (
+                MemberVerb::Add | MemberVerb::Promote | MemberVerb::Remove | MemberVerb::Transfer,
+                _,
+            ) => (0, &name[..]),
         };
         let text = String::from_utf8_lossy(name);
         let node = NodeId::new(&text).map_err(|_| ReplicaError::MemberName)?;
         Ok(match verb {
-            Verb::Add | Verb::Replace => {
+            MemberVerb::Add | MemberVerb::Replace => {
                 let known = self.core.consensus().membership();
-                let is_free =
-                    |it: &Announced| known.contains(it.raft_id) || !self.mesh.was_member(&node);
-                let Some(Announced { raft_id, level }) = self.announced(&node).filter(is_free)
+                let is_free = |it: &AnnouncedReplica| {
+                    known.contains(it.raft_id) || !self.mesh.was_member(&node)
+                };
+                let Some(AnnouncedReplica { raft_id, level }) =
+                    self.announced(&node).filter(is_free)
                 else {
                     return Err(ReplicaError::MemberUnknown { node });
                 };
@@ -129,15 +138,15 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
                 if level < agreed {
                     return Err(ReplicaError::MemberOutdated { node, level, agreed });
                 }
-                if verb == Verb::Replace {
+                if verb == MemberVerb::Replace {
                     MemberChange::Replace { node, former, raft_id }
                 } else {
                     MemberChange::AddLearner { node, raft_id }
                 }
             }
-            Verb::Promote => MemberChange::Promote(node),
-            Verb::Remove => MemberChange::Remove(node),
-            Verb::Transfer => MemberChange::Transfer(node),
+            MemberVerb::Promote => MemberChange::Promote(node),
+            MemberVerb::Remove => MemberChange::Remove(node),
+            MemberVerb::Transfer => MemberChange::Transfer(node),
         })
     }
 }

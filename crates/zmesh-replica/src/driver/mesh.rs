@@ -10,7 +10,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::memory::Budget;
 
 /// One replica's access to its node and to that node's peers. No method blocks.
-pub trait Mesh {
+pub trait NodeAccess {
     /// What the node grants the replica.
     fn resources(&self) -> Resources;
 
@@ -27,7 +27,7 @@ pub trait Mesh {
     fn expect_pause(&self, at_most: Duration);
 
     /// What a connected node announces, if its directory belongs to `cluster`.
-    fn announced_by(&self, node: &NodeId, cluster: &str) -> Option<Announced>;
+    fn announced_by(&self, node: &NodeId, cluster: &str) -> Option<AnnouncedReplica>;
 
     /// The feature levels that the connected replicas of `cluster` support, by Raft id.
     fn announced_levels(&self, cluster: &str) -> BTreeMap<u64, u32>;
@@ -67,7 +67,7 @@ pub struct Resources {
 
 /// What a node announces about its replica.
 #[derive(Clone, Copy, Debug)]
-pub struct Announced {
+pub struct AnnouncedReplica {
     /// The Raft id of its directory.
     pub raft_id: u64,
     /// The newest feature level that it supports.

@@ -7,40 +7,40 @@ use crate::error::ReplicaError;
 
 /// Delivers exactly one reply. If dropped unanswered, it reports that the replica stopped during
 /// the operation.
-pub struct Ticket(Option<Recipient>);
+pub struct ReplyTicket(Option<ReplyTarget>);
 
-enum Recipient {
+enum ReplyTarget {
     Channel(oneshot::Sender<Reply>),
     Function(Box<dyn FnOnce(Reply) + Send>),
 }
 
-impl Ticket {
+impl ReplyTicket {
     /// Creates a ticket and a future for its reply.
     pub fn awaited() -> (Self, impl Future<Output = Reply>) {
         let (sender, answer) = oneshot::channel();
         let answer = async { answer.await.unwrap_or_else(|_| stopped()) };
-        (Self(Some(Recipient::Channel(sender))), answer)
+        (Self(Some(ReplyTarget::Channel(sender))), answer)
     }
 
     /// Creates a ticket that passes its reply to a callback, which must not block.
     pub fn calling(function: impl FnOnce(Reply) + Send + 'static) -> Self {
-        Self(Some(Recipient::Function(Box::new(function))))
+        Self(Some(ReplyTarget::Function(Box::new(function))))
     }
 
     /// Delivers the reply.
     pub fn answer(mut self, reply: Reply) {
         match self.0.take() {
             // The caller may have stopped waiting.
-            Some(Recipient::Channel(sender)) => drop(sender.send(reply)),
-            Some(Recipient::Function(function)) => function(reply),
+            Some(ReplyTarget::Channel(sender)) => drop(sender.send(reply)),
+            Some(ReplyTarget::Function(function)) => function(reply),
             None => {}
         }
     }
 }
 
-impl Drop for Ticket {
+impl Drop for ReplyTicket {
     fn drop(&mut self) {
-        if let Some(Recipient::Function(function)) = self.0.take() {
+        if let Some(ReplyTarget::Function(function)) = self.0.take() {
             function(stopped());
         }
     }
@@ -62,12 +62,12 @@ mod tests {
         let (sender, answers) = mpsc::channel();
         let calling = || {
             let sender = sender.clone();
-            Ticket::calling(move |reply| sender.send(reply).unwrap())
+            ReplyTicket::calling(move |reply| sender.send(reply).unwrap())
         };
         calling().answer(Err(ReplicaError::NoQuorum));
         drop(calling());
         assert_eq!(Vec::from_iter(answers.try_iter()), [Err(ReplicaError::NoQuorum), stopped()]);
-        let (ticket, answer) = Ticket::awaited();
+        let (ticket, answer) = ReplyTicket::awaited();
         drop(ticket);
         assert_eq!(answer.await, stopped());
     }

@@ -6,14 +6,14 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use super::Driver;
+use super::ReplicaDriver;
 use super::handle::DriverHandle;
-use super::mesh::Mesh;
+use super::mesh::NodeAccess;
 use crate::consensus::Persist;
 use crate::disk::writer::{Begun, Syncing, Written};
 use crate::machine::Machine;
 use crate::status::Status;
-use crate::turn::{TaskDone, Work};
+use crate::turn::{TaskDone, TurnWork};
 
 /// How often a replica that is blocked on disk answers status requests.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
@@ -22,9 +22,9 @@ const HUNG_AFTER: Duration = Duration::from_secs(1);
 /// The number of committed entries from which applying them during a sync is worth a wake-up.
 const OVERLAPPED_FROM: u64 = 16;
 
-impl<M: Machine, N: Mesh> Driver<'_, M, N> {
+impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
     /// Starts a write, and returns once the log can be read again.
-    pub(super) async fn write(&mut self, work: &mut Work, persist: Persist) {
+    pub(super) async fn write(&mut self, work: &mut TurnWork, persist: Persist) {
         let has_work = self.core.has_more() || self.core.unapplied() >= OVERLAPPED_FROM;
         let sleeps_through = self.waiting.is_fast() && !has_work && self.arm_timer();
         self.mesh.expect_pause(self.waiting.worth_polling());
@@ -40,7 +40,7 @@ impl<M: Machine, N: Mesh> Driver<'_, M, N> {
         work.writing();
     }
 
-    pub(super) fn written(&mut self, work: &mut Work, (persist, result): Written) {
+    pub(super) fn written(&mut self, work: &mut TurnWork, (persist, result): Written) {
         self.mesh.expect_pause(Duration::ZERO);
         let done = TaskDone::Written(persist, result);
         work.done(&mut self.core, &self.store, &mut self.unwritten, done);

@@ -26,10 +26,10 @@ const NAME_BYTES: usize = 100;
 
 /// A bounded FIFO cache of the applied named commands and their responses.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Names {
+pub(super) struct NameCache {
     /// The cached commands in apply order, shared copy-on-write with snapshots that are being
     /// written.
-    kept: Queue<Named>,
+    kept: Queue<NamedResult>,
     /// The log index of each name, by its owner.
     indexes: BTreeMap<(CommandId, u64), u64>,
     bytes: usize,
@@ -39,7 +39,7 @@ pub(super) struct Names {
 
 /// A command that was applied.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Named {
+pub(super) struct NamedResult {
     pub(super) id: CommandId,
     pub(super) owner: u64,
     pub(super) index: u64,
@@ -48,7 +48,7 @@ pub(super) struct Named {
     pub(super) response: Bytes,
 }
 
-impl Names {
+impl NameCache {
     /// Creates an empty cache in which names up to `forgotten` count as evicted.
     pub(super) fn forgotten_up_to(forgotten: u64) -> Self {
         Self { forgotten, ..Self::default() }
@@ -60,13 +60,13 @@ impl Names {
     }
 
     /// The cached commands, in the order in which they were applied.
-    pub(super) fn kept(&self) -> Queue<Named> {
+    pub(super) fn kept(&self) -> Queue<NamedResult> {
         self.kept.clone()
     }
 
     /// Each owner has its own names. But a command with an owner and one without may be the same,
     /// from before and after a change of the policy, so each finds the other.
-    pub(super) fn find(&self, id: CommandId, owner: u64) -> Option<&Named> {
+    pub(super) fn find(&self, id: CommandId, owner: u64) -> Option<&NamedResult> {
         let index = match owner {
             0 => self.indexes.range((id, 0)..=(id, u64::MAX)).next()?.1,
             _ => self.indexes.get(&(id, owner)).or_else(|| self.indexes.get(&(id, 0)))?,
@@ -81,7 +81,7 @@ impl Names {
         id: CommandId,
         owner: u64,
         began: u64,
-    ) -> Result<Option<&Named>, SessionError> {
+    ) -> Result<Option<&NamedResult>, SessionError> {
         match self.find(id, owner) {
             Some(named) if (named.owner, named.began) == (owner, began) => Ok(Some(named)),
             Some(_) => Err(SessionError::Mismatch),
@@ -91,7 +91,7 @@ impl Names {
     }
 
     /// Appends an applied command, and evicts the oldest ones if the limits are exceeded.
-    pub(super) fn keep(&mut self, named: Named, limits: &SessionLimits) {
+    pub(super) fn keep(&mut self, named: NamedResult, limits: &SessionLimits) {
         self.bytes += named.bytes();
         self.indexes.insert((named.id, named.owner), named.index);
         self.kept.push_back(named);
@@ -119,7 +119,7 @@ impl Names {
     }
 }
 
-impl Named {
+impl NamedResult {
     fn bytes(&self) -> usize {
         NAME_BYTES + self.response.len()
     }

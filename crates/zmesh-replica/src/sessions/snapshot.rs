@@ -20,10 +20,11 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::machine::InvalidSnapshot;
-use super::names::{Named, Names};
-use super::{Fingerprint, Kept, Session, SessionLimits};
+use super::SessionLimits;
+use super::names::{NameCache, NamedResult};
+use super::session::{CachedResponse, ClientSession, Fingerprint};
 use crate::cow::Queue;
+use crate::machine::InvalidSnapshot;
 use crate::submission::{self, CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
 /// The format versions. `LIFTED` adds the offset between log indexes and assigned numbers,
@@ -33,11 +34,12 @@ const LIFTED: u8 = 2;
 const NAMED: u8 = 3;
 const OWNED: u8 = 4;
 
-type Map = BTreeMap<u64, Arc<Session>>;
+type Map = BTreeMap<u64, Arc<ClientSession>>;
 
 pub(super) fn write(
     lift: u64,
-    (forgotten, names): (u64, &Queue<Named>),
+    forgotten: u64,
+    names: &Queue<NamedResult>,
     sessions: &Map,
     out: &mut dyn Write,
 ) -> io::Result<()> {
@@ -58,7 +60,7 @@ pub(super) fn write(
     if version >= NAMED {
         out.put_u64(forgotten)?;
         out.put_u64(names.len() as u64)?;
-        for Named { id, owner, index, began, response } in names.iter() {
+        for NamedResult { id, owner, index, began, response } in names.iter() {
             has_owners.then(|| out.put_u64(*owner)).transpose()?;
             for number in [id.session, id.serial, *index, *began, response.len() as u64] {
                 out.put_u64(number)?;
@@ -89,7 +91,7 @@ pub(super) fn write(
 pub(super) fn read(
     snapshot: &mut dyn Read,
     limits: &SessionLimits,
-) -> Result<(u64, Names, Map), InvalidSnapshot> {
+) -> Result<(u64, NameCache, Map), InvalidSnapshot> {
     let mut input = Summing { inner: snapshot, checksum: 0 };
     let [version] = input.take::<1>()?;
     if !(PLAIN..=OWNED).contains(&version) {
@@ -101,7 +103,7 @@ pub(super) fn read(
     }
     let names = match version {
         NAMED | OWNED => read_names(&mut input, version, limits)?,
-        _ => Names::default(),
+        _ => NameCache::default(),
     };
     let mut sessions = Map::new();
     for _ in 0..input.take_u64()? {
@@ -122,9 +124,9 @@ fn read_names(
     input: &mut Summing<&mut dyn Read>,
     version: u8,
     limits: &SessionLimits,
-) -> Result<Names, InvalidSnapshot> {
+) -> Result<NameCache, InvalidSnapshot> {
     let forgotten = input.take_u64()?;
-    let (mut names, mut last) = (Names::forgotten_up_to(forgotten), forgotten);
+    let (mut names, mut last) = (NameCache::forgotten_up_to(forgotten), forgotten);
     for _ in 0..input.take_u64()? {
         let owner = read_owner(input, version)?;
         let id = CommandId { session: input.take_u64()?, serial: input.take_u64()? };
@@ -135,7 +137,7 @@ fn read_names(
             return Err(InvalidSnapshot::new("invalid command name"));
         }
         last = index;
-        names.keep(Named { id, owner, index, began, response }, limits);
+        names.keep(NamedResult { id, owner, index, began, response }, limits);
     }
     if names.forgotten() == forgotten {
         Ok(names)
@@ -151,14 +153,15 @@ fn read_owner(input: &mut Summing<&mut dyn Read>, version: u8) -> Result<u64, In
 fn read_session(
     input: &mut Summing<&mut dyn Read>,
     version: u8,
-) -> Result<(u64, Session), InvalidSnapshot> {
+) -> Result<(u64, ClientSession), InvalidSnapshot> {
     let (owner, id) = (read_owner(input, version)?, input.take_u64()?);
     let idle = Duration::from_millis(input.take_u64()?);
     let (active, lowest) = (input.take_u64()?, input.take_u64()?);
     if active < id || !(IDLE_MIN..=IDLE_MAX).contains(&idle) {
         return Err(InvalidSnapshot::new("invalid session"));
     }
-    let mut session = Session { owner, idle, active, lowest, kept: BTreeMap::new(), kept_bytes: 0 };
+    let mut session =
+        ClientSession { owner, idle, active, lowest, kept: BTreeMap::new(), kept_bytes: 0 };
     for _ in 0..input.take_u64()? {
         let (serial, index, bytes) = (input.take_u64()?, input.take_u64()?, input.take_u64()?);
         let body = Fingerprint { bytes, checksum: u32::from_le_bytes(input.take()?) };
@@ -168,7 +171,7 @@ fn read_session(
         if serial <= last || serial < lowest || index > active {
             return Err(InvalidSnapshot::new("invalid result in a session"));
         }
-        session.keep(serial, Kept { index, body, response: response.into() });
+        session.keep(serial, CachedResponse { index, body, response: response.into() });
     }
     Ok((id, session))
 }

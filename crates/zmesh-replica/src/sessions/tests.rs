@@ -3,7 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::machine::image_bytes;
+use crate::applied_log::{AppliedCommands, AppliedLogError};
+use crate::machine::{FEATURE_LEVEL, image_bytes};
 
 mod names;
 
@@ -67,7 +68,7 @@ struct World {
 impl World {
     fn new(limits: SessionLimits) -> Self {
         let sessions = Sessions::with_limits(Counter::default(), limits);
-        Self { sessions, index: 1, alarms: BTreeMap::new(), level: 1 }
+        Self { sessions, index: 1, alarms: BTreeMap::new(), level: FEATURE_LEVEL }
     }
 
     fn apply(&mut self, bytes: &Bytes) -> Outcome {
@@ -370,7 +371,7 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
 /// survive a snapshot.
 #[test]
 fn numbers_exceed_the_requested_minimum_and_never_decrease() {
-    let mut world = World::new(SessionLimits::default());
+    let mut world = World { level: 1, ..World::new(SessionLimits::default()) };
     let early = world.open();
     let above = |number| Submission::Above { number }.encode();
     let plain = image_bytes(world.sessions.snapshot());

@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 
 use super::Admin;
-use crate::replica::client::Attempts;
+use crate::replica::client::RetryState;
 use crate::replica::error::ClientError;
 use crate::replica::labels::{ENROLLS_LABEL, cluster_label, raft_id_label, role_label};
-use crate::replica::operation::{Operation, Verb};
+use crate::replica::operation::{MemberVerb, OperationKind};
 
 /// The timeout of one step, and the pause after one that has failed.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,8 +73,9 @@ impl Admin {
                 let mut payload = BytesMut::new();
                 payload.put_u64_le(former);
                 payload.put_slice(name.as_str().as_bytes());
-                let subject = Operation::Member(Verb::Replace).subject(&self.service);
-                self.ask(&subject, &payload.freeze(), STEP_TIMEOUT, Attempts::of_members()).await?;
+                let subject = OperationKind::Member(MemberVerb::Replace).subject(&self.service);
+                self.ask(&subject, &payload.freeze(), STEP_TIMEOUT, RetryState::of_members())
+                    .await?;
                 tracing::info!(service = self.service, "replaced the member whose disk was lost");
             }
             Some(member) if member.voter => return Ok(true),

@@ -21,7 +21,7 @@ const CHANGE_MIN: Duration = Duration::from_secs(3);
 
 /// The results of the attempts at one operation so far.
 #[derive(Debug)]
-pub(in crate::replica) struct Attempts {
+pub(in crate::replica) struct RetryState {
     /// Whether the operation is safe to retry, because it is read-only or deduplicated.
     is_repeatable: bool,
     /// How long the next attempt may take.
@@ -36,7 +36,7 @@ pub(in crate::replica) struct Attempts {
     pub(super) cluster: Option<Uuid>,
 }
 
-impl Attempts {
+impl RetryState {
     /// Attempts for a command without a session, which is retried only if it had no effect.
     pub(super) fn once() -> Self {
         Self {
@@ -142,7 +142,7 @@ mod tests {
     /// A later rejection proves nothing about an earlier submission whose outcome is unknown.
     #[test]
     fn later_refusal_does_not_make_an_unknown_outcome_certain() {
-        let mut attempts = Attempts::numbered();
+        let mut attempts = RetryState::numbered();
         assert!(attempts.may_repeat(&refused()));
         assert!(!attempts.is_uncertain());
         assert_eq!(attempts.conclude(refused()), refused());
@@ -154,7 +154,7 @@ mod tests {
     /// Without a session, a retry could apply the command twice.
     #[test]
     fn unknown_outcome_without_a_session_is_not_repeated() {
-        let mut attempts = Attempts::once();
+        let mut attempts = RetryState::once();
         assert!(attempts.may_repeat(&refused()));
         assert!(!attempts.may_repeat(&unknown()));
         let too_large = ClientError::answered(ErrorCode::PayloadTooLarge, String::new());
@@ -165,7 +165,7 @@ mod tests {
     /// Clients that failed together must not retry together, or too often.
     #[test]
     fn pauses_grow_to_a_limit_and_differ() {
-        let mut attempts = Attempts::numbered();
+        let mut attempts = RetryState::numbered();
         let pauses: Vec<_> =
             [0.0, 1.0, 0.0, 1.0, 1.0, 1.0].map(|c| attempts.pause(c, Duration::MAX)).into();
         let ms = |pauses: &[Duration]| pauses.iter().map(Duration::as_millis).collect::<Vec<_>>();
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn large_command_gets_more_time_and_is_resent_less_often() {
-        let (mut attempts, ms) = (Attempts::numbered().sending(8_000_000), Duration::from_millis);
+        let (mut attempts, ms) = (RetryState::numbered().sending(8_000_000), Duration::from_millis);
         assert_eq!(attempts.limit(ms(20_000)), ms(4_000));
         assert_eq!(attempts.pause(1.0, ms(20_000)), ms(320));
         assert_eq!(attempts.pause(1.0, ms(1_000)), ms(500), "time is left for the attempt");
@@ -183,11 +183,11 @@ mod tests {
     /// A paused leader must not consume the time in which a new leader could respond.
     #[test]
     fn submissions_wait_longer_each_time_and_never_past_the_deadline() {
-        let mut attempts = Attempts::numbered();
+        let mut attempts = RetryState::numbered();
         let seconds = Duration::from_secs;
         assert_eq!(attempts.limit(seconds(5)), seconds(1));
         assert_eq!(attempts.limit(seconds(4)), seconds(2));
         assert_eq!(attempts.limit(seconds(2)), seconds(2));
-        assert_eq!(Attempts::read_only().limit(seconds(5)), seconds(5));
+        assert_eq!(RetryState::read_only().limit(seconds(5)), seconds(5));
     }
 }

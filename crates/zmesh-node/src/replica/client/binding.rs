@@ -63,17 +63,17 @@ pub(super) struct ReplicaInfo {
 /// The cluster that a client is bound to, and the cached route to its replicas.
 #[derive(Debug, Default)]
 pub(super) struct ClusterBinding {
-    current: Option<Current>,
+    current: Option<BoundCluster>,
     left: Vec<Uuid>,
     /// The first and latest times at which cluster selection was inconclusive, for the grace
     /// period.
     undecided: Option<(Time, Time)>,
     /// The cached route, with the peer table revision it is valid for.
-    route: Option<(u64, Arc<Route>)>,
+    route: Option<(u64, Arc<ClusterRoute>)>,
 }
 
 #[derive(Debug)]
-struct Current {
+struct BoundCluster {
     cluster: Uuid,
     /// All nodes that have hosted a replica of the cluster.
     nodes: BTreeSet<NodeId>,
@@ -82,7 +82,7 @@ struct Current {
     level: u32,
 }
 
-impl Current {
+impl BoundCluster {
     fn new(cluster: Uuid) -> Self {
         Self { cluster, nodes: BTreeSet::new(), level: LEVEL_MIN }
     }
@@ -90,7 +90,7 @@ impl Current {
 
 /// The replicas that requests may be sent to.
 #[derive(Debug)]
-pub(super) struct Route {
+pub(super) struct ClusterRoute {
     /// The replicas' cluster. `None` if it has not formed, in which case they respond with an
     /// error.
     pub(super) cluster: Option<Uuid>,
@@ -150,7 +150,7 @@ impl LabelNames {
 impl ClusterBinding {
     /// Creates a binding to a known cluster.
     pub(super) fn in_cluster(cluster: Uuid) -> Self {
-        Self { current: Some(Current::new(cluster)), ..Self::default() }
+        Self { current: Some(BoundCluster::new(cluster)), ..Self::default() }
     }
 
     /// The bound cluster, if any.
@@ -164,7 +164,7 @@ impl ClusterBinding {
     }
 
     /// The cached route, if the peer table still has this revision.
-    pub(super) fn route(&self, revision: u64) -> Option<Arc<Route>> {
+    pub(super) fn route(&self, revision: u64) -> Option<Arc<ClusterRoute>> {
         let (seen_at, route) = self.route.as_ref()?;
         (*seen_at == revision).then(|| Arc::clone(route))
     }
@@ -173,10 +173,11 @@ impl ClusterBinding {
     pub(super) fn decide(
         &mut self,
         now: Time,
-        (revision, seen): (u64, &[ReplicaInfo]),
+        revision: u64,
+        seen: &[ReplicaInfo],
         names: &LabelNames,
         locators: &Locators,
-    ) -> Result<Arc<Route>, Undecided> {
+    ) -> Result<Arc<ClusterRoute>, Undecided> {
         let cluster = self.select_cluster(now, seen)?;
         self.undecided = None;
         let is_of = |it: &&ReplicaInfo| it.cluster == cluster;
@@ -198,8 +199,16 @@ impl ClusterBinding {
             return Err(Undecided { error: ClientError::NoReplica, until: now });
         }
         let locator = locators.get(names.service, cluster);
-        let route =
-            Route { cluster, locator, level, supported, applied, replicas, leaders, followers };
+        let route = ClusterRoute {
+            cluster,
+            locator,
+            level,
+            supported,
+            applied,
+            replicas,
+            leaders,
+            followers,
+        };
         let route = Arc::new(route);
         self.route = Some((revision, Arc::clone(&route)));
         Ok(route)
@@ -251,14 +260,14 @@ impl ClusterBinding {
     }
 
     fn move_to(&mut self, cluster: Uuid) {
-        if let Some(former) = self.current.replace(Current::new(cluster)) {
+        if let Some(former) = self.current.replace(BoundCluster::new(cluster)) {
             tracing::info!(was = %former.cluster, is = %cluster, "switched to a different cluster");
             self.left.push(former.cluster);
         }
     }
 }
 
-impl Route {
+impl ClusterRoute {
     /// The leader, if the labels can be trusted: exactly one replica claims leadership, and none is
     /// a suspect.
     pub(super) fn leader(&self) -> Option<&NodeId> {

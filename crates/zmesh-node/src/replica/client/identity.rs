@@ -10,14 +10,14 @@ use crate::replica::submission::CommandId;
 
 /// The id of one command, with the cluster that it belongs to.
 #[derive(Debug)]
-pub(super) enum Identity {
-    Name(Name),
+pub(super) enum CommandIdentity {
+    Name(CommandName),
     Serial(SequenceNumber),
 }
 
 /// The id of a named command, which needs no session.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Name {
+pub(super) struct CommandName {
     pub(super) id: CommandId,
     pub(super) cluster: Uuid,
     /// The start index: a log index that was applied before the command was first submitted.
@@ -26,8 +26,8 @@ pub(super) struct Name {
     pub(super) is_early: bool,
 }
 
-impl Identity {
-    /// See [`Name::is_early`].
+impl CommandIdentity {
+    /// See [`CommandName::is_early`].
     pub(super) fn is_early(&self) -> bool {
         matches!(self, Self::Name(name) if name.is_early)
     }

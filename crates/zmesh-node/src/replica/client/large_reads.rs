@@ -17,11 +17,12 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::Client;
-use super::request::Answer;
+use super::request::ReplicaAnswer;
 use crate::memory::SMALL_BYTES_MAX;
+use crate::replica::ReplicaError;
 use crate::replica::ack::Applied;
-use crate::replica::error::{ClientError, ReplicaError};
-use crate::replica::operation::Operation;
+use crate::replica::error::ClientError;
+use crate::replica::operation::OperationKind;
 use crate::time::Time;
 
 /// How long a query counts as large after a large response.
@@ -52,7 +53,7 @@ struct Readers {
     /// The number of requests that have begun.
     requests: AtomicU64,
     /// The last result and the number of its request. It is locked during a request.
-    last: tokio::sync::Mutex<Option<(u64, Result<Answer, ClientError>)>>,
+    last: tokio::sync::Mutex<Option<(u64, Result<ReplicaAnswer, ClientError>)>>,
 }
 
 impl LargeReads {
@@ -86,14 +87,16 @@ impl Client {
     /// operation is a large read that a concurrent attempt answers.
     pub(super) async fn combining<F>(
         &self,
-        (operation, bytes, cluster): (Operation, &Bytes, Option<Uuid>),
+        operation: OperationKind,
+        bytes: &Bytes,
+        cluster: Option<Uuid>,
         mut limit: Duration,
         send: impl FnOnce(Duration) -> F,
-    ) -> Result<Answer, ClientError>
+    ) -> Result<ReplicaAnswer, ClientError>
     where
-        F: Future<Output = Result<Answer, ClientError>>,
+        F: Future<Output = Result<ReplicaAnswer, ClientError>>,
     {
-        let (large, is_query) = (&self.shared.large, operation == Operation::Query);
+        let (large, is_query) = (&self.shared.large, operation == OperationKind::Query);
         let may_be_large = is_query && large.has_queries.load(Ordering::Relaxed);
         let readers = may_be_large.then(|| large.readers(self.clock.now(), bytes, cluster));
         let (readers, mut turn) = (readers.flatten(), None);
@@ -113,11 +116,12 @@ impl Client {
         }
         let mut result = send(limit).await;
         let is_large = result.as_ref().is_ok_and(|it| it.applied.response.len() > SMALL_BYTES_MAX);
-        if is_large && (is_query || operation == Operation::Wait) {
+        if is_large && (is_query || operation == OperationKind::Wait) {
             if is_query && bytes.len() <= SMALL_BYTES_MAX {
                 large.note(self.clock.now(), bytes, cluster);
             }
-            result = result.and_then(|it| Ok(Answer { applied: self.share(it.applied)?, ..it }));
+            result =
+                result.and_then(|it| Ok(ReplicaAnswer { applied: self.share(it.applied)?, ..it }));
         }
         if let Some((mut last, number)) = turn {
             *last = Some((number, result.clone()));

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::node::{HandlerError, Node};
 use crate::replica::ack::Applied;
-use crate::replica::operation::{Operation, Response};
+use crate::replica::operation::{OperationKind, OperationResponse};
 
 /// An operation on a [`LocalReplica`].
 pub(crate) type LocalFuture<'a, T> =
@@ -31,10 +31,10 @@ pub(crate) trait LocalReplica: Debug + Send + Sync {
     fn operate<'a>(
         &'a self,
         node: &'a Node,
-        operation: Operation,
+        operation: OperationKind,
         bytes: Bytes,
         timeout: Duration,
-    ) -> LocalFuture<'a, Response>;
+    ) -> LocalFuture<'a, OperationResponse>;
 
     /// Submits a command, locally or to the leader, without waiting for its outcome.
     fn send<'a>(&'a self, node: &'a Node, bytes: Bytes) -> LocalFuture<'a, ()>;

@@ -34,7 +34,7 @@ pub(super) struct Parallel {
 
 /// The parameters of one parallel read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Plan {
+pub(super) struct ParallelPlan {
     first: usize,
     /// The timeout for the followers' responses.
     pub(super) timeout: Duration,
@@ -53,9 +53,9 @@ impl Parallel {
     }
 
     /// Plans a parallel read. Returns `None` while backing off to regular reads.
-    pub(super) fn plan(&self, now: Time) -> Option<Plan> {
+    pub(super) fn plan(&self, now: Time) -> Option<ParallelPlan> {
         let timeout = FOLLOWER_TIMEOUT + self.leader_latency * 2;
-        (self.resumes <= now).then_some(Plan { first: self.first, timeout })
+        (self.resumes <= now).then_some(ParallelPlan { first: self.first, timeout })
     }
 
     /// Records the leader's latency for a parallel read, and whether the followers confirmed it.
@@ -70,7 +70,7 @@ impl Parallel {
     }
 }
 
-impl Plan {
+impl ParallelPlan {
     /// Picks enough followers to form a majority with the leader.
     pub(super) fn choose<T>(self, followers: &[T]) -> impl ExactSizeIterator<Item = &T> + Clone {
         let count = followers.len();

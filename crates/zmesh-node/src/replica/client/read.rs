@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::binding::Route;
+use super::binding::ClusterRoute;
 use super::parallel::Parallel;
 use super::{Client, answered};
 use crate::error::ErrorCode;
@@ -15,13 +15,13 @@ use crate::id::NodeId;
 use crate::node::mark::Kind;
 use crate::replica::ack::{self, AckLevel, Acks, Applied};
 use crate::replica::error::ClientError;
-use crate::replica::operation::{self, Operation};
+use crate::replica::operation::{self, OperationKind};
 use crate::time::Time;
 
 /// A guard that counts an in-flight read.
-struct Counted<'a>(&'a Mutex<Parallel>);
+struct ReadGuard<'a>(&'a Mutex<Parallel>);
 
-impl Drop for Counted<'_> {
+impl Drop for ReadGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().end();
     }
@@ -30,25 +30,25 @@ impl Drop for Counted<'_> {
 impl Client {
     pub(super) async fn read(
         &self,
-        route: &Route,
+        route: &ClusterRoute,
         query: Bytes,
         deadline: Time,
     ) -> Result<(NodeId, Applied), ClientError> {
         let is_only_read = self.shared.parallel.lock().begin();
-        let _counted = Counted(&self.shared.parallel);
+        let _counted = ReadGuard(&self.shared.parallel);
         // Boxed to keep this future small, since a busy client has many reads in flight.
         if is_only_read
             && let Some(answer) = Box::pin(self.read_in_parallel(route, &query, deadline)).await?
         {
             return Ok(answer);
         }
-        self.request_leader(route, Operation::Query, query, deadline).await
+        self.request_leader(route, OperationKind::Query, query, deadline).await
     }
 
     /// Returns `None` if the caller must fall back to a regular read.
     async fn read_in_parallel(
         &self,
-        route: &Route,
+        route: &ClusterRoute,
         query: &Bytes,
         deadline: Time,
     ) -> Result<Option<(NodeId, Applied)>, ClientError> {
@@ -69,7 +69,8 @@ impl Client {
         let terms =
             followers.map(|(node, id)| (*id, send(node, &subject, Bytes::new(), term_timeout)));
         let terms: Vec<_> = terms.collect();
-        let answer = send(leader, &Operation::ParallelQuery.subject(self.name), query, left).await;
+        let answer =
+            send(leader, &OperationKind::ParallelQuery.subject(self.name), query, left).await;
         let took = self.clock.now() - began;
         let note = |is_confirmed| {
             self.shared.parallel.lock().note(self.clock.now(), took, is_confirmed);

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::attempts::{Attempts, PAUSE_MIN};
-use super::binding::{Route, Undecided};
+use super::attempts::{PAUSE_MIN, RetryState};
+use super::binding::{ClusterRoute, Undecided};
 use super::local::LocalReplica;
 use super::{Client, answered};
 use crate::error::{Effect, ErrorCode};
@@ -18,7 +18,7 @@ use crate::replica::ack::Applied;
 use crate::replica::caller::has_caller_left;
 use crate::replica::error::ClientError;
 use crate::replica::locator::{Locators, kind_of};
-use crate::replica::operation::Operation;
+use crate::replica::operation::OperationKind;
 use crate::time::{Clock, Time};
 
 /// Another attempt requires one fifth of the timeout to remain, but never more than 200 ms. That is
@@ -28,7 +28,7 @@ const ATTEMPT_MIN_MAX: Duration = Duration::from_millis(200);
 
 /// The answer of a replica.
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
+pub(super) struct ReplicaAnswer {
     pub(super) node: NodeId,
     /// The replica's cluster, if it was known when the request was sent.
     pub(super) cluster: Option<Uuid>,
@@ -40,14 +40,14 @@ impl Client {
     /// passes.
     pub(super) async fn repeat(
         &self,
-        operation: Operation,
+        operation: OperationKind,
         bytes: Bytes,
         deadline: Time,
-        attempts: &mut Attempts,
-    ) -> Result<Answer, ClientError> {
+        attempts: &mut RetryState,
+    ) -> Result<ReplicaAnswer, ClientError> {
         let (cluster, until) = (attempts.cluster, self.budget(deadline));
         let send = |limit| self.attempt(operation, bytes.clone(), limit, cluster);
-        let attempt = |limit| self.combining((operation, &bytes, cluster), limit, send);
+        let attempt = |limit| self.combining(operation, &bytes, cluster, limit, send);
         until.repeat(attempts, attempt).await
     }
 
@@ -58,18 +58,18 @@ impl Client {
     /// Makes one attempt through the local replica, the leader or any replica.
     async fn attempt(
         &self,
-        operation: Operation,
+        operation: OperationKind,
         bytes: Bytes,
         limit: Duration,
         belongs_to: Option<Uuid>,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<ReplicaAnswer, ClientError> {
         if let Some(replica) = &self.local {
             let cluster = replica.cluster();
             ClientError::check(belongs_to, cluster)?;
-            if operation == Operation::Wait {
+            if operation == OperationKind::Wait {
                 // Boxed to keep the future of reads and writes small.
                 let (node, applied) = Box::pin(self.wait_locally(&**replica, bytes, limit)).await?;
-                return Ok(Answer { node, cluster, applied });
+                return Ok(ReplicaAnswer { node, cluster, applied });
             }
             let done = replica.operate(&self.node, operation, bytes, limit).await;
             let answer = done.map_err(|error| ClientError::answered(error.code, error.message))?;
@@ -77,18 +77,18 @@ impl Client {
             let Some(applied) = answer.decode() else {
                 return Err(ClientError::InvalidAnswer { node });
             };
-            return Ok(Answer { node, cluster, applied });
+            return Ok(ReplicaAnswer { node, cluster, applied });
         }
         let deadline = self.clock.now() + limit;
         let route = self.route(deadline).await?;
         ClientError::check(belongs_to, route.cluster)?;
-        let (node, applied) = if operation == Operation::Query {
+        let (node, applied) = if operation == OperationKind::Query {
             self.read(&route, bytes, deadline).await?
         } else {
             self.request_leader(&route, operation, bytes, deadline).await?
         };
         route.locator.hear_of(applied.term);
-        Ok(Answer { node, cluster: route.cluster, applied })
+        Ok(ReplicaAnswer { node, cluster: route.cluster, applied })
     }
 
     /// Runs a blocking query on the local replica, and on another if the local one refuses.
@@ -110,7 +110,7 @@ impl Client {
         }
         let locator = Locators::of(&self.node).get(self.name, replica.cluster());
         let Some(other) = locator.choose(&self.node, Some(own)) else { return Err(error) };
-        let (subject, left) = (Operation::Wait.subject(self.name), deadline - self.clock.now());
+        let (subject, left) = (OperationKind::Wait.subject(self.name), deadline - self.clock.now());
         let answer = locator.request(&self.node, &other, &subject, query, Kind::LongPoll, left);
         answered(other, answer.await?)
     }
@@ -118,8 +118,8 @@ impl Client {
     /// Sends a request to the [chosen](Self::choose) replica.
     pub(super) async fn request_leader(
         &self,
-        route: &Route,
-        operation: Operation,
+        route: &ClusterRoute,
+        operation: OperationKind,
         bytes: Bytes,
         deadline: Time,
     ) -> Result<(NodeId, Applied), ClientError> {
@@ -133,7 +133,7 @@ impl Client {
     }
 
     /// The leader or, if it is unknown or a suspect, another replica, which forwards to the leader.
-    pub(super) fn choose(&self, route: &Route) -> Result<NodeId, ClientError> {
+    pub(super) fn choose(&self, route: &ClusterRoute) -> Result<NodeId, ClientError> {
         let chosen = route.leader().cloned().or_else(|| route.locator.choose(&self.node, None));
         chosen.ok_or(ClientError::NoReplica)
     }
@@ -144,7 +144,7 @@ impl Client {
     }
 
     /// Returns the route to the replicas, waiting briefly while their cluster is undecided.
-    pub(super) async fn route(&self, deadline: Time) -> Result<Arc<Route>, ClientError> {
+    pub(super) async fn route(&self, deadline: Time) -> Result<Arc<ClusterRoute>, ClientError> {
         loop {
             let Undecided { error, until } = match self.current_route() {
                 Ok(route) => return Ok(route),
@@ -160,7 +160,7 @@ impl Client {
 
     /// Returns the route given the replicas of this node and its peers. It is cached until the peer
     /// table changes.
-    pub(super) fn current_route(&self) -> Result<Arc<Route>, Undecided> {
+    pub(super) fn current_route(&self) -> Result<Arc<ClusterRoute>, Undecided> {
         let mut binding = self.shared.binding.lock();
         if let Some(route) = binding.route(self.node.peers_revision()) {
             return Ok(route);
@@ -168,7 +168,7 @@ impl Client {
         let mut seen = Vec::new();
         let revision =
             self.node.for_each_node(|node, labels| seen.extend(self.labels.read(node, labels)));
-        binding.decide(self.clock.now(), (revision, &seen), &self.labels, &Locators::of(&self.node))
+        binding.decide(self.clock.now(), revision, &seen, &self.labels, &Locators::of(&self.node))
     }
 
     /// Sends a request to the given replica, which must belong to this client's cluster. If the
@@ -222,7 +222,7 @@ impl Client {
         self.budget(deadline).has_time()
     }
 
-    pub(super) async fn pause(&self, attempts: &mut Attempts, deadline: Time) {
+    pub(super) async fn pause(&self, attempts: &mut RetryState, deadline: Time) {
         self.budget(deadline).pause(attempts).await;
     }
 }
@@ -243,7 +243,7 @@ impl TimeBudget<'_> {
     /// stops or the caller leaves. `ask` receives the timeout of its attempt.
     pub(in crate::replica) async fn repeat<T, F>(
         self,
-        attempts: &mut Attempts,
+        attempts: &mut RetryState,
         mut ask: impl FnMut(Duration) -> F,
     ) -> Result<T, ClientError>
     where
@@ -277,7 +277,7 @@ impl TimeBudget<'_> {
     }
 
     /// Sleeps with jitter, so that clients that failed together do not retry together.
-    async fn pause(self, attempts: &mut Attempts) {
+    async fn pause(self, attempts: &mut RetryState) {
         let left = self.deadline.saturating_since(self.clock.now());
         let pause = attempts.pause(fastrand::f64(), left);
         let _elapsed = tokio::time::timeout(pause, self.node.stopped()).await;

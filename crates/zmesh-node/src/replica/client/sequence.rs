@@ -23,7 +23,7 @@ const WINDOW: u64 = 1_024;
 pub(super) struct Sequencer {
     cluster: Uuid,
     session: u64,
-    state: Mutex<State>,
+    state: Mutex<SequenceState>,
     capacity: Notify,
     /// A FIFO queue of callers waiting for capacity in the window. Each caller holds a clone of the
     /// `Arc`; only the first in line holds the lock and checks for capacity.
@@ -31,7 +31,7 @@ pub(super) struct Sequencer {
 }
 
 #[derive(Debug)]
-struct State {
+struct SequenceState {
     next: u64,
     in_flight: BTreeSet<u64>,
     /// The lost commands: those abandoned without a known outcome, which may be looked up later.
@@ -49,7 +49,7 @@ pub(super) struct SequenceNumber {
 
 impl Sequencer {
     pub(super) fn new(cluster: Uuid, session: u64) -> Self {
-        let state = State { next: 1, in_flight: BTreeSet::new(), lost: BTreeSet::new() };
+        let state = SequenceState { next: 1, in_flight: BTreeSet::new(), lost: BTreeSet::new() };
         Self {
             cluster,
             session,
@@ -98,7 +98,7 @@ impl Sequencer {
     }
 }
 
-impl State {
+impl SequenceState {
     /// Takes the next sequence number if the window has capacity. Lost commands are evicted to free
     /// capacity, oldest first.
     fn take(&mut self) -> Option<u64> {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::attempts::Attempts;
-use super::identity::{Identity, Name};
-use super::request::Answer;
+use super::attempts::RetryState;
+use super::identity::{CommandIdentity, CommandName};
+use super::request::ReplicaAnswer;
 use super::sequence::Sequencer;
 use super::{Client, ClusterInfo};
 use crate::error::{Effect, ErrorCode};
@@ -15,7 +15,7 @@ use crate::feature::Feature;
 use crate::id::NodeId;
 use crate::replica::ack::{self, Acks, Applied};
 use crate::replica::error::ClientError;
-use crate::replica::operation::Operation;
+use crate::replica::operation::OperationKind;
 use crate::replica::submission::{self, CommandId, Outcome, SessionError, Submission};
 use crate::time::Time;
 
@@ -46,7 +46,7 @@ impl Client {
         ClientError::check(self.cluster, route.cluster)?;
         let replica = self.choose(&route)?;
         let (subject, announced) =
-            (Operation::Command.subject(self.name), route.locator.announced());
+            (OperationKind::Command.subject(self.name), route.locator.announced());
         match self.node.system_tick_if_announced(&replica, &subject, &bytes, announced) {
             Ok(()) => Ok(replica),
             Err(error) => {
@@ -68,9 +68,9 @@ impl Client {
         // client has already been answered.
         if self.key.is_none() && (self.at_most_once || acks == Acks::Leader) {
             let bytes = ack::prefix(acks, Submission::Once { command }.encode());
-            let mut attempts = Attempts::once().of(self.cluster).sending(bytes.len());
-            let Answer { node, applied, .. } =
-                self.repeat(Operation::Command, bytes, deadline, &mut attempts).await?;
+            let mut attempts = RetryState::once().of(self.cluster).sending(bytes.len());
+            let ReplicaAnswer { node, applied, .. } =
+                self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await?;
             return match outcome(&applied, acks) {
                 Some(Outcome::Done { response, .. }) => Ok((node, Applied { response, ..applied })),
                 Some(Outcome::Refused(error)) => Err(ClientError::refused_by_session(error)),
@@ -78,7 +78,7 @@ impl Client {
             };
         }
         while let Some(name) = self.name(deadline).await? {
-            let submitted = self.submit(Identity::Name(name), &command, acks, deadline);
+            let submitted = self.submit(CommandIdentity::Name(name), &command, acks, deadline);
             if let Some(result) = submitted.await {
                 return result;
             }
@@ -92,7 +92,7 @@ impl Client {
             let Some(number) = self.until(deadline, session.next()).await else {
                 return Err(self.or_stopped(ClientError::refused_by_session(SessionError::Full)));
             };
-            match self.submit(Identity::Serial(number), &command, acks, deadline).await {
+            match self.submit(CommandIdentity::Serial(number), &command, acks, deadline).await {
                 Some(result) => return result,
                 None => self.forget(&session),
             }
@@ -101,14 +101,14 @@ impl Client {
 
     /// Returns a name for a command that has an idempotency key or is among the client's first
     /// writes. Returns `None` if the command needs a session.
-    async fn name(&self, deadline: Time) -> Result<Option<Name>, ClientError> {
+    async fn name(&self, deadline: Time) -> Result<Option<CommandName>, ClientError> {
         let has_names =
             || self.shared.names.lock().len() < NAMES_MAX && self.shared.session.lock().is_none();
         if self.key.is_none() && !has_names() {
             return Ok(None);
         }
         let agreement_deadline = deadline.min(self.clock.now() + AGREEMENT);
-        let mut attempts = Attempts::read_only();
+        let mut attempts = RetryState::read_only();
         loop {
             let ClusterInfo { cluster, level, supported, applied } =
                 self.await_cluster(deadline).await?;
@@ -116,7 +116,7 @@ impl Client {
             match self.key {
                 Some(key) if Feature::NamedCommands.is_enabled_at(level) => {
                     let (id, began) = (submission::id_of_key(key), submission::began_of_key(key));
-                    return Ok(Some(Name { id, cluster: ours, began, is_early: false }));
+                    return Ok(Some(CommandName { id, cluster: ours, began, is_early: false }));
                 }
                 Some(_) if self.node.is_stopped() => {
                     return Err(ClientError::Stopped { effect: Effect::None });
@@ -137,7 +137,7 @@ impl Client {
                 {
                     let (id, is_early) =
                         (self.generate_name(), !Feature::NamedCommands.is_enabled_at(level));
-                    let name = Name { id, cluster, began: applied, is_early };
+                    let name = CommandName { id, cluster, began: applied, is_early };
                     let mut names = self.shared.names.lock();
                     let has_capacity = names.len() < NAMES_MAX;
                     names.extend(has_capacity.then_some(name));
@@ -159,17 +159,18 @@ impl Client {
     /// command was definitely not applied and its session has expired or its cluster is gone.
     async fn submit(
         &self,
-        mut identity: Identity,
+        mut identity: CommandIdentity,
         command: &Bytes,
         acks: Acks,
         deadline: Time,
     ) -> Option<Result<(NodeId, Applied), ClientError>> {
         let id = identity.id();
-        let mut attempts = Attempts::numbered().of(Some(identity.cluster())).sending(command.len());
+        let mut attempts =
+            RetryState::numbered().of(Some(identity.cluster())).sending(command.len());
         loop {
             let (lowest, command) = (identity.lowest(), command.clone());
             let bytes = ack::prefix(acks, Submission::Numbered { id, lowest, command }.encode());
-            let answer = self.repeat(Operation::Command, bytes, deadline, &mut attempts).await;
+            let answer = self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await;
             let error = match answer {
                 Err(ClientError::OtherCluster { was, is }) if attempts.is_uncertain() => {
                     ClientError::unknown_in(was, is).of(id)
@@ -179,7 +180,7 @@ impl Client {
                     return None;
                 }
                 Err(error) => error.of(id),
-                Ok(Answer { node, applied, .. }) => match outcome(&applied, acks) {
+                Ok(ReplicaAnswer { node, applied, .. }) => match outcome(&applied, acks) {
                     Some(Outcome::Done { index, response }) => {
                         identity.settle();
                         return Some(Ok((node, Applied { index, response, ..applied })));
@@ -237,12 +238,13 @@ impl Client {
         if let Some(session) = open() {
             return Ok(session);
         }
-        let mut attempts = Attempts::numbered().of(self.cluster);
+        let mut attempts = RetryState::numbered().of(self.cluster);
         loop {
             let bytes = Submission::Open { idle: SESSION_IDLE }.encode();
             // If the response with the new session's id is lost, that session expires on its own.
-            let opened = self.repeat(Operation::Command, bytes, deadline, &mut attempts).await;
-            let Answer { node, cluster, applied } = opened.map_err(ClientError::without_effect)?;
+            let opened = self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await;
+            let ReplicaAnswer { node, cluster, applied } =
+                opened.map_err(ClientError::without_effect)?;
             let Some(Outcome::Done { index, .. }) = Outcome::decode(&applied.response) else {
                 return Err(ClientError::InvalidAnswer { node }.without_effect());
             };

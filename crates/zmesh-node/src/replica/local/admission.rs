@@ -17,11 +17,11 @@ use crate::guard::Guard;
 use crate::keys::Role;
 use crate::node::{HandlerError, Node, Sender};
 use crate::replica::ack::{self, Applied};
-use crate::replica::operation::{Operation, split_followers};
+use crate::replica::operation::{OperationKind, split_followers};
 use crate::replica::submission::{self, Outcome};
 
 /// The checks of one replicated service.
-pub(super) struct Admission {
+pub(super) struct AccessCheck {
     name: &'static str,
     guard: Arc<Guard>,
     /// Without one, every operation needs the right to call the service.
@@ -40,7 +40,7 @@ pub(super) enum Asker {
 #[derive(Debug)]
 pub(super) struct Admitted {
     pub(super) bytes: Bytes,
-    /// The caller's rights, if the response has to be [reviewed](Admission::review).
+    /// The caller's rights, if the response has to be [reviewed](AccessCheck::review).
     pub(super) review: Option<Rights>,
 }
 
@@ -78,7 +78,7 @@ impl Asker {
     }
 }
 
-impl Admission {
+impl AccessCheck {
     pub(super) fn new(
         name: &'static str,
         guard: Arc<Guard>,
@@ -92,7 +92,7 @@ impl Admission {
         &self,
         node: &Node,
         asker: &Asker,
-        operation: Operation,
+        operation: OperationKind,
         bytes: Bytes,
         purpose: Purpose,
     ) -> Result<Admitted, HandlerError> {
@@ -112,7 +112,7 @@ impl Admission {
     pub(super) fn admit_sender(
         &self,
         sender: &Sender,
-        operation: Operation,
+        operation: OperationKind,
         bytes: Bytes,
         purpose: Purpose,
     ) -> Result<Admitted, HandlerError> {
@@ -141,11 +141,11 @@ impl Admission {
         &self,
         rights: &Rights,
         client: Option<&Identity>,
-        operation: Operation,
+        operation: OperationKind,
         bytes: Bytes,
         purpose: Purpose,
     ) -> Result<Admitted, HandlerError> {
-        if let Some(client) = client.filter(|_| operation == Operation::Command) {
+        if let Some(client) = client.filter(|_| operation == OperationKind::Command) {
             self.check_reserved(client, &bytes).map_err(|denied| self.refuse(&denied))?;
         }
         if rights.allows_every_topic() {
@@ -170,24 +170,24 @@ impl Admission {
     fn inspect(
         &self,
         inspection: &mut Inspection<'_>,
-        operation: Operation,
+        operation: OperationKind,
         bytes: Bytes,
     ) -> Result<Admitted, Denied> {
         let bytes = match operation {
-            Operation::Command => return self.inspect_submission(inspection, bytes),
+            OperationKind::Command => return self.inspect_submission(inspection, bytes),
             _ if inspection.rights().is_unrestricted() => bytes,
-            Operation::Inquire => owner::attach_to_inquiry(inspection.owner(), &bytes),
-            Operation::Member(_) => {
+            OperationKind::Inquire => owner::attach_to_inquiry(inspection.owner(), &bytes),
+            OperationKind::Member(_) => {
                 inspection.require_administrator(Verb::Manage, "the members")?;
                 bytes
             }
-            Operation::ParallelQuery => {
+            OperationKind::ParallelQuery => {
                 let query = split_followers(bytes.clone()).unwrap_or_default().1;
                 let followers = &bytes[..bytes.len() - query.len()];
                 let replaced = self.inspect_query(inspection, &query)?;
                 replaced.map_or_else(|| bytes.clone(), |it| [followers, &it].concat().into())
             }
-            Operation::Query | Operation::Wait => {
+            OperationKind::Query | OperationKind::Wait => {
                 self.inspect_query(inspection, &bytes)?.unwrap_or(bytes)
             }
         };

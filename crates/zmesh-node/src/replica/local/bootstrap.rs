@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_protocol::replica::error::StopCause;
-use zmesh_replica::__private::{JOIN_MARK, Phase, Rejoin, must_join, stop_cause};
+use zmesh_replica::__private::{JOIN_MARK, Rejoin, ReplicaPhase, must_join, stop_cause};
 use zmesh_replica::{Confidence, ReplicaSettings, Store, StoreError};
 
 use super::mesh::{announce, announce_former, announce_member};
@@ -202,7 +202,7 @@ async fn find_cluster(
 ) -> Result<Bootstrap, BootstrapError> {
     let label = cluster_label(name);
     let mut events = node.events();
-    *shared.driver.progress.lock() = Phase::Forming(Vec::new());
+    *shared.driver.progress.lock() = ReplicaPhase::Forming(Vec::new());
     loop {
         let peers = node.peers();
         // Members of a superseded cluster may still be running.
@@ -285,11 +285,11 @@ async fn wait_for_initial_members(
             }
             PeerCluster::ExcludesUs { .. } | PeerCluster::Unanswered => {}
         }
-        if !matches!(&*shared.driver.progress.lock(), Phase::Forming(before) if *before == missing)
+        if !matches!(&*shared.driver.progress.lock(), ReplicaPhase::Forming(before) if *before == missing)
         {
             tracing::debug!(?missing, "waiting for the initial members");
         }
-        *shared.driver.progress.lock() = Phase::Forming(missing);
+        *shared.driver.progress.lock() = ReplicaPhase::Forming(missing);
         if node.is_stopped() {
             return Err(BootstrapError::Closed);
         }

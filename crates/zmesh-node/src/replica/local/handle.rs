@@ -10,10 +10,10 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 use zmesh_base::watch;
 use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped, stopped_by};
-use zmesh_replica::__private::{DriverHandle, Input, Phase, run};
+use zmesh_replica::__private::{DriverHandle, DriverInput, ReplicaPhase, run};
 use zmesh_replica::{InSync, Leadership, Machine, Progress, ReplicaSettings, Reply, Sessions};
 
-use super::admission::{Admission, Asker};
+use super::admission::{AccessCheck, Asker};
 use super::disk_gauge::DiskGauge;
 use super::mesh::{NodeMesh, withdraw};
 use super::rejoin::Rejoining;
@@ -24,7 +24,7 @@ use crate::id::NodeId;
 use crate::node::{Node, RegisterError, WeakNode};
 use crate::replica::ack::{self, Acknowledged, Acks, Applied};
 use crate::replica::client::local::{LocalFuture, LocalReplica};
-use crate::replica::operation::{Operation, Response};
+use crate::replica::operation::{OperationKind, OperationResponse};
 use crate::replica::submission::{Outcome, Submission};
 use crate::time::histogram::Durations;
 use crate::wal::{Disk, RealDisk};
@@ -68,10 +68,10 @@ impl LocalReplica for ReplicaOwner {
     fn operate<'a>(
         &'a self,
         node: &'a Node,
-        operation: Operation,
+        operation: OperationKind,
         bytes: Bytes,
         timeout: Duration,
-    ) -> LocalFuture<'a, Response> {
+    ) -> LocalFuture<'a, OperationResponse> {
         Box::pin(service::operate(node, &self.shared, operation, bytes, timeout))
     }
 
@@ -153,7 +153,7 @@ impl Replica {
     {
         let others = settings.members.iter().filter(|_| !settings.join);
         let others = others.filter(|member| *member != node.id());
-        let admission = Admission::new(name, Arc::clone(node.guard()), machine.inspector());
+        let admission = AccessCheck::new(name, Arc::clone(node.guard()), machine.inspector());
         let driver = DriverHandle::new(node.clock(), others.cloned().collect());
         let held = node.memory().add_replica();
         let shared = Arc::new(ReplicaState::new(name, driver, admission, held));
@@ -254,14 +254,14 @@ impl Replica {
     }
 
     fn is_stopped(&self) -> bool {
-        matches!(&*self.handle.shared.driver.progress.lock(), Phase::Stopped(_))
+        matches!(&*self.handle.shared.driver.progress.lock(), ReplicaPhase::Stopped(_))
     }
 
     fn why_not_ready(&self) -> ReplicaError {
         match &*self.handle.shared.driver.progress.lock() {
-            Phase::Stopped(stopped) => ReplicaError::Io { reason: stopped.reason.clone() },
-            Phase::Forming(missing) => ReplicaError::NotFormed { missing: missing.clone() },
-            Phase::Doubtful | Phase::Running => ReplicaError::NoQuorum,
+            ReplicaPhase::Stopped(stopped) => ReplicaError::Io { reason: stopped.reason.clone() },
+            ReplicaPhase::Forming(missing) => ReplicaError::NotFormed { missing: missing.clone() },
+            ReplicaPhase::Doubtful | ReplicaPhase::Running => ReplicaError::NoQuorum,
         }
     }
 
@@ -333,7 +333,7 @@ impl Replica {
     /// Dropping the future changes nothing.
     pub async fn read(&self, query: Bytes, timeout: Duration) -> Reply {
         let deadline = self.handle.shared.driver.clock.now() + timeout;
-        let input = |reply| Input::Read { query, deadline, reply };
+        let input = |reply| DriverInput::Read { query, deadline, reply };
         self.handle.shared.driver.operate(input).await
     }
 
@@ -348,7 +348,7 @@ impl Replica {
     ///
     /// Dropping the future changes nothing.
     pub async fn read_stale(&self, query: Bytes) -> Result<Applied, ReplicaError> {
-        let input = |reply| Input::ReadStale { query, reply };
+        let input = |reply| DriverInput::ReadStale { query, reply };
         self.handle.shared.driver.operate(input).await
     }
 
@@ -394,7 +394,7 @@ impl Replica {
     pub async fn stopped(&self) -> Stopped {
         let mut leadership = self.leadership_in_order();
         loop {
-            if let Phase::Stopped(stopped) = &*self.handle.shared.driver.progress.lock() {
+            if let ReplicaPhase::Stopped(stopped) = &*self.handle.shared.driver.progress.lock() {
                 return stopped.clone();
             }
             // The handle owns the sender, so the channel cannot close and this waits for a change.
@@ -442,7 +442,7 @@ impl Replica {
     /// Dropping the future cancels nothing.
     pub fn resign(&self, timeout: Duration) -> impl Future<Output = ()> + use<> {
         let (reply, resigned) = oneshot::channel();
-        self.handle.shared.driver.push(Input::Resign { reply });
+        self.handle.shared.driver.push(DriverInput::Resign { reply });
         // An error means that the replica has stopped or has not started.
         async move { drop(tokio::time::timeout(timeout, resigned).await) }
     }

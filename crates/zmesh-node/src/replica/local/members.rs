@@ -12,7 +12,7 @@ use crate::id::NodeId;
 use crate::replica::ack::Applied;
 use crate::replica::client::local::LocalReplica;
 use crate::replica::error::ClientError;
-use crate::replica::operation::{Operation, Verb};
+use crate::replica::operation::{MemberVerb, OperationKind};
 
 impl Replica {
     /// Adds a node as a learner. The node must run a [joining](crate::replica::ReplicaSettings::joining)
@@ -55,7 +55,7 @@ impl Replica {
         node: &NodeId,
         timeout: Duration,
     ) -> Result<Applied, ClientError> {
-        self.change_member(Verb::Add, node, timeout).await
+        self.change_member(MemberVerb::Add, node, timeout).await
     }
 
     /// Promotes a learner to a voter.
@@ -68,7 +68,7 @@ impl Replica {
     ///
     /// Same as [`add_learner`](Self::add_learner).
     pub async fn promote(&self, node: &NodeId, timeout: Duration) -> Result<Applied, ClientError> {
-        self.change_member(Verb::Promote, node, timeout).await
+        self.change_member(MemberVerb::Promote, node, timeout).await
     }
 
     /// Removes a member permanently; its directory can never rejoin. A leader transfers leadership
@@ -82,7 +82,7 @@ impl Replica {
     ///
     /// Same as [`add_learner`](Self::add_learner).
     pub async fn remove(&self, node: &NodeId, timeout: Duration) -> Result<Applied, ClientError> {
-        self.change_member(Verb::Remove, node, timeout).await
+        self.change_member(MemberVerb::Remove, node, timeout).await
     }
 
     /// Transfers leadership to a voter. The voter is brought up to date first, and commands wait
@@ -96,19 +96,19 @@ impl Replica {
     ///
     /// Same as [`add_learner`](Self::add_learner).
     pub async fn transfer(&self, node: &NodeId, timeout: Duration) -> Result<Applied, ClientError> {
-        self.change_member(Verb::Transfer, node, timeout).await
+        self.change_member(MemberVerb::Transfer, node, timeout).await
     }
 
     async fn change_member(
         &self,
-        verb: Verb,
+        verb: MemberVerb,
         member: &NodeId,
         timeout: Duration,
     ) -> Result<Applied, ClientError> {
         let node = self.handle.node.upgrade();
         let node = node.ok_or(ReplicaError::Stopped)?;
         let name = Bytes::copy_from_slice(member.as_str().as_bytes());
-        let operation = Operation::Member(verb);
+        let operation = OperationKind::Member(verb);
         let answer = self.handle.operate(&node, operation, name, timeout).await;
         let response = answer.map_err(|error| ClientError::answered(error.code, error.message))?;
         response.decode().ok_or_else(|| ClientError::InvalidAnswer { node: node.id().clone() })

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_replica::__private::{Announced, Mesh, Resources, own_level};
+use zmesh_replica::__private::{AnnouncedReplica, NodeAccess, Resources, own_level};
 use zmesh_replica::Leadership;
 
 use super::state::ReplicaState;
@@ -35,13 +35,13 @@ impl<'a> NodeMesh<'a> {
         Self { node, shared, subject: frames_subject(shared.name) }
     }
 
-    fn announced_in(&self, labels: &Labels, cluster: &str) -> Option<Announced> {
+    fn announced_in(&self, labels: &Labels, cluster: &str) -> Option<AnnouncedReplica> {
         let raft_id = raft_id_of(labels, self.shared.name, cluster)?;
-        Some(Announced { raft_id, level: understood(labels) })
+        Some(AnnouncedReplica { raft_id, level: understood(labels) })
     }
 }
 
-impl Mesh for NodeMesh<'_> {
+impl NodeAccess for NodeMesh<'_> {
     fn resources(&self) -> Resources {
         Resources {
             incarnation: self.node.incarnation(),
@@ -67,7 +67,7 @@ impl Mesh for NodeMesh<'_> {
         self.node.expect_pause(at_most);
     }
 
-    fn announced_by(&self, node: &NodeId, cluster: &str) -> Option<Announced> {
+    fn announced_by(&self, node: &NodeId, cluster: &str) -> Option<AnnouncedReplica> {
         self.announced_in(&self.node.peer(node.as_str())?.labels, cluster)
     }
 

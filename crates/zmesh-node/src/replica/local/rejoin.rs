@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_protocol::replica::error::{StopCause, Stopped, stopped_by};
-use zmesh_replica::__private::{ANY_RAFT_ID, Phase, Rejoin};
+use zmesh_replica::__private::{ANY_RAFT_ID, Rejoin, ReplicaPhase};
 use zmesh_replica::ReplicaSettings;
 
 use super::service;
@@ -23,7 +23,7 @@ use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::replica::labels;
-use crate::replica::operation::{self, Operation, Verb};
+use crate::replica::operation::{self, MemberVerb, OperationKind};
 use crate::replica::roster::{Roster, RosterMember};
 use crate::wal::Disk;
 
@@ -48,7 +48,7 @@ impl Rejoining<'_> {
              the directories by force"
         );
         loop {
-            *self.shared.driver.progress.lock() = Phase::Doubtful;
+            *self.shared.driver.progress.lock() = ReplicaPhase::Doubtful;
             if self.has_confirmed_leader(rejoin).await {
                 return true;
             }
@@ -102,7 +102,7 @@ impl Rejoining<'_> {
             }
             let promoted = match replaced {
                 Ok(()) if rejoin.was_voter() => {
-                    self.ask(rejoin, Verb::Promote, own_name.clone()).await
+                    self.ask(rejoin, MemberVerb::Promote, own_name.clone()).await
                 }
                 other => other,
             };
@@ -157,7 +157,7 @@ impl Rejoining<'_> {
             let mut payload = BytesMut::new();
             payload.put_u64_le(former);
             payload.put_slice(self.node.id().as_str().as_bytes());
-            match self.ask(rejoin, Verb::Replace, payload.freeze()).await {
+            match self.ask(rejoin, MemberVerb::Replace, payload.freeze()).await {
                 Err(ErrorCode::DirectoryUnknown) => {}
                 answer => return answer,
             }
@@ -167,7 +167,7 @@ impl Rejoining<'_> {
 
     /// Whether a quorum confirms a leader. An inquiry is only answered after such confirmation.
     async fn has_confirmed_leader(&self, rejoin: &Rejoin) -> bool {
-        let subject = Operation::Inquire.subject(self.shared.name);
+        let subject = OperationKind::Inquire.subject(self.shared.name);
         for leader in self.leaders(rejoin) {
             if self.request(&leader, &subject, Bytes::from_static(&[0; 16])).await.is_ok() {
                 return true;
@@ -177,8 +177,13 @@ impl Rejoining<'_> {
     }
 
     /// Sends a membership change to the leader.
-    async fn ask(&self, rejoin: &Rejoin, verb: Verb, payload: Bytes) -> Result<(), ErrorCode> {
-        let (Self { node, shared }, operation) = (self, Operation::Member(verb));
+    async fn ask(
+        &self,
+        rejoin: &Rejoin,
+        verb: MemberVerb,
+        payload: Bytes,
+    ) -> Result<(), ErrorCode> {
+        let (Self { node, shared }, operation) = (self, OperationKind::Member(verb));
         if let Some(leader) = self.leaders(rejoin).into_iter().next() {
             return self.request(&leader, &operation.subject(shared.name), payload).await.map(drop);
         }

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use zmesh_protocol::replica::error::ReplicaError;
-use zmesh_replica::__private::{Input, Ticket, hash_report, roster};
+use zmesh_replica::__private::{DriverInput, ReplyTicket, hash_report, roster};
 use zmesh_replica::{Progress, Reply, Status};
 
 use super::admission::{Admitted, Asker, Purpose};
@@ -45,8 +45,8 @@ use crate::replica::ack::{self, Acks};
 use crate::replica::caller::has_caller_left;
 use crate::replica::locator::{Locator, Locators, PROBE, kind_of};
 use crate::replica::operation::{
-    Operation, Response, Verb, bootstrap_subject, encode_term, frames_subject, hash_subject,
-    list_subject, split_followers, stale_subject, term_subject,
+    MemberVerb, OperationKind, OperationResponse, bootstrap_subject, encode_term, frames_subject,
+    hash_subject, list_subject, split_followers, stale_subject, term_subject,
 };
 use crate::replica::submission::CommandId;
 use crate::time::Time;
@@ -86,7 +86,7 @@ pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), Re
     on(&stale_subject(name))
         .request_raw(move |call| query_stale(weak.clone(), own.clone(), call))?;
     let (weak, own) = (replica.clone(), node.downgrade());
-    on(&Operation::Wait.subject(name))
+    on(&OperationKind::Wait.subject(name))
         .request_raw(move |call| query_wait(weak.clone(), own.clone(), call))?;
     let weak = replica.clone();
     for_role(Role::Peer, &bootstrap_subject(name))
@@ -104,14 +104,18 @@ pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), Re
         serve_status(shared, move |status| hash_report(id, status))
     })?;
     for direct in [false, true] {
-        let subject = Operation::Command.subject(name) + if direct { ".direct" } else { "" };
+        let subject = OperationKind::Command.subject(name) + if direct { ".direct" } else { "" };
         let (node, weak) = (node.downgrade(), replica.clone());
-        let service = OperationHandler { operation: Operation::Command, node, replica: weak };
+        let service = OperationHandler { operation: OperationKind::Command, node, replica: weak };
         on(&subject).tick_raw(move |call| service.clone().take_unanswered(call, direct))?;
     }
-    let members = Verb::ALL.map(Operation::Member);
-    let others =
-        [Operation::Command, Operation::Inquire, Operation::ParallelQuery, Operation::Query];
+    let members = MemberVerb::ALL.map(OperationKind::Member);
+    let others = [
+        OperationKind::Command,
+        OperationKind::Inquire,
+        OperationKind::ParallelQuery,
+        OperationKind::Query,
+    ];
     for operation in others.into_iter().chain(members) {
         for direct in [false, true] {
             let subject = operation.subject(name) + if direct { ".direct" } else { "" };
@@ -130,7 +134,7 @@ async fn take_frame(shared: Option<Arc<ReplicaState>>, call: Call) -> Result<Byt
     if let Some(shared) = shared {
         let from = call.peer.id().clone();
         // If the inbox is full, the frame is dropped and counted; the sender retransmits.
-        shared.driver.push(Input::Frame { from, frame: call.payload });
+        shared.driver.push(DriverInput::Frame { from, frame: call.payload });
     }
     Ok(Bytes::new())
 }
@@ -170,10 +174,11 @@ async fn query_stale(
 ) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let (sender, admission) = (call.peer.sender(), &shared.admission);
-    let query = admission.admit_sender(sender, Operation::Query, call.payload, Purpose::Run)?.bytes;
-    let reply = shared.driver.operate(|reply| Input::ReadStale { query, reply }).await;
+    let query =
+        admission.admit_sender(sender, OperationKind::Query, call.payload, Purpose::Run)?.bytes;
+    let reply = shared.driver.operate(|reply| DriverInput::ReadStale { query, reply }).await;
     let applied = reply.map_err(|error| refusal(&error, None))?;
-    encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
+    encode_when_fits(&node, &call.peer, OperationResponse::Applied(applied)).await
 }
 
 async fn query_wait(
@@ -186,7 +191,7 @@ async fn query_wait(
     let (own, asker) =
         (node.upgrade().ok_or_else(gone)?, Asker::Remote(call.peer.sender().clone()));
     let applied = wait(&shared, &own, &asker, call.payload, deadline).await?;
-    encode_when_fits(&node, &call.peer, Response::Applied(applied)).await
+    encode_when_fits(&node, &call.peer, OperationResponse::Applied(applied)).await
 }
 
 /// The caller's remaining time, minus the reserve for delivering the response.
@@ -198,28 +203,30 @@ fn time_to_work(left: Option<Duration>) -> Duration {
 /// Passes an operation to the driver, or rejects it.
 fn submit(
     shared: &ReplicaState,
-    operation: Operation,
+    operation: OperationKind,
     bytes: Bytes,
     deadline: Time,
-    reply: Ticket,
+    reply: ReplyTicket,
 ) {
-    let malformed = |reply: Ticket| reply.answer(Err(ReplicaError::CommandEmpty));
+    let malformed = |reply: ReplyTicket| reply.answer(Err(ReplicaError::CommandEmpty));
     shared.driver.push(match operation {
-        Operation::Command => match ack::split(bytes) {
-            Some((acks, command)) => Input::Propose { command, acks, deadline, reply },
+        OperationKind::Command => match ack::split(bytes) {
+            Some((acks, command)) => DriverInput::Propose { command, acks, deadline, reply },
             None => return malformed(reply),
         },
-        Operation::Inquire => match decode_id(bytes) {
-            Some((id, owner)) => Input::Inquire { id, owner, deadline, reply },
+        OperationKind::Inquire => match decode_id(bytes) {
+            Some((id, owner)) => DriverInput::Inquire { id, owner, deadline, reply },
             None => return malformed(reply),
         },
-        Operation::Member(verb) => Input::Member { verb, name: bytes, deadline, reply },
-        Operation::ParallelQuery => match split_followers(bytes) {
-            Some((followers, query)) => Input::ReadInParallel { followers, query, deadline, reply },
+        OperationKind::Member(verb) => DriverInput::Member { verb, name: bytes, deadline, reply },
+        OperationKind::ParallelQuery => match split_followers(bytes) {
+            Some((followers, query)) => {
+                DriverInput::ReadInParallel { followers, query, deadline, reply }
+            }
             None => return malformed(reply),
         },
-        Operation::Query => Input::Read { query: bytes, deadline, reply },
-        Operation::Wait => Input::Wait { query: bytes, deadline, reply },
+        OperationKind::Query => DriverInput::Read { query: bytes, deadline, reply },
+        OperationKind::Wait => DriverInput::Wait { query: bytes, deadline, reply },
     });
 }
 
@@ -230,7 +237,7 @@ fn gone() -> HandlerError {
 /// The handler for one kind of operation, from clients and other replicas.
 #[derive(Clone)]
 struct OperationHandler {
-    operation: Operation,
+    operation: OperationKind,
     node: WeakNode,
     replica: Weak<ReplicaState>,
 }
@@ -248,7 +255,7 @@ impl OperationHandler {
         let Some(_held) = held else { return Err(forwarder.refuse(&ReplicaError::ProposalsFull)) };
         let response = if direct {
             let reply = forwarder.run_locally(bytes, deadline).await?;
-            reply.map(Response::Applied).map_err(|error| forwarder.refuse(&error))
+            reply.map(OperationResponse::Applied).map_err(|error| forwarder.refuse(&error))
         } else {
             forwarder.route(bytes, deadline).await
         };
@@ -286,7 +293,7 @@ pub(super) async fn send(
     shared: &ReplicaState,
     bytes: Bytes,
 ) -> Result<(), HandlerError> {
-    Forwarder { operation: Operation::Command, node, shared, asker: Asker::Local }
+    Forwarder { operation: OperationKind::Command, node, shared, asker: Asker::Local }
         .send_unacknowledged(bytes, false)
         .await
 }
@@ -295,17 +302,17 @@ pub(super) async fn send(
 pub(super) async fn operate(
     node: &Node,
     shared: &ReplicaState,
-    operation: Operation,
+    operation: OperationKind,
     bytes: Bytes,
     timeout: Duration,
-) -> Result<Response, HandlerError> {
+) -> Result<OperationResponse, HandlerError> {
     let deadline = shared.driver.clock.now() + timeout;
     Forwarder { operation, node, shared, asker: Asker::Local }.route(bytes, deadline).await
 }
 
 /// Routes one operation to the leader.
 struct Forwarder<'a> {
-    operation: Operation,
+    operation: OperationKind,
     node: &'a Node,
     shared: &'a ReplicaState,
     asker: Asker,
@@ -327,9 +334,9 @@ impl Forwarder<'_> {
     async fn run_locally(&self, bytes: Bytes, deadline: Time) -> Result<Reply, HandlerError> {
         let purpose = if self.shared.driver.leads() { Purpose::Run } else { Purpose::Verify };
         let Admitted { bytes, review } = self.admit(bytes, purpose)?;
-        let (ticket, answer) = Ticket::awaited();
+        let (ticket, answer) = ReplyTicket::awaited();
         submit(self.shared, self.operation, bytes, deadline, ticket);
-        let reply = if self.operation == Operation::Command {
+        let reply = if self.operation == OperationKind::Command {
             self.shared.committing(answer).await
         } else {
             answer.await
@@ -358,7 +365,7 @@ impl Forwarder<'_> {
                     ack::split(self.admit(bytes, Purpose::Run)?.bytes).unwrap_or_default();
                 let deadline = self.shared.driver.clock.now() + REQUEST_TIMEOUT;
                 let acks = Acks::None;
-                let input = |reply| Input::Propose { command, acks, deadline, reply };
+                let input = |reply| DriverInput::Propose { command, acks, deadline, reply };
                 self.shared.driver.operate(input).await.map(drop)
             }
         };
@@ -366,17 +373,17 @@ impl Forwarder<'_> {
     }
 
     /// Tries locally or at the leader until the operation succeeds, fails permanently or times out.
-    async fn route(&self, bytes: Bytes, deadline: Time) -> Result<Response, HandlerError> {
+    async fn route(&self, bytes: Bytes, deadline: Time) -> Result<OperationResponse, HandlerError> {
         loop {
             let changed = self.shared.driver.leadership_changed();
             let refusal = match self.next_hop(&bytes) {
                 // Boxed to keep this future small: most clients contact the leader directly.
                 Some(hop) => match Box::pin(self.forward(hop, bytes.clone(), deadline)).await {
-                    Ok(answer) => return Ok(Response::Encoded(answer)),
+                    Ok(answer) => return Ok(OperationResponse::Encoded(answer)),
                     Err(refusal) => refusal,
                 },
                 None => match self.run_locally(bytes.clone(), deadline).await? {
-                    Ok(applied) => return Ok(Response::Applied(applied)),
+                    Ok(applied) => return Ok(OperationResponse::Applied(applied)),
                     Err(error) if is_gone(&error) => return Err(self.refuse(&error)),
                     Err(error) => self.refuse(&error),
                 },
@@ -412,7 +419,7 @@ impl Forwarder<'_> {
             Some(leader) if leader == *self.node.id() => return None,
             Some(leader) => (leader, ".direct"),
             // The answer to a probe states that this replica reaches the leader without a relay.
-            None if self.operation == Operation::Inquire && bytes[..] == *PROBE => return None,
+            None if self.operation == OperationKind::Inquire && bytes[..] == *PROBE => return None,
             None if self.shared.driver.is_closed() => return None,
             None => (self.locator()?.relay(self.node, self.shared.driver.leaderless_since())?, ""),
         };
@@ -445,7 +452,7 @@ impl Forwarder<'_> {
 }
 
 /// Converts the error of a forwarded request into the error for the caller.
-fn failed(operation: Operation, error: RequestError) -> HandlerError {
+fn failed(operation: OperationKind, error: RequestError) -> HandlerError {
     let unknown = error.effect() == Effect::Unknown;
     match (error, operation) {
         (RequestError::Handler { code, message, .. }, _) => HandlerError::new(code, message),
@@ -453,7 +460,7 @@ fn failed(operation: Operation, error: RequestError) -> HandlerError {
             HandlerError::new(invalid.code(), invalid.to_string())
         }
         // The request was sent but not answered, so it may still be committed.
-        (other, Operation::Command | Operation::Member(_)) if unknown => {
+        (other, OperationKind::Command | OperationKind::Member(_)) if unknown => {
             HandlerError::new(ErrorCode::QuorumFailed, other.to_string())
         }
         (other, _) => HandlerError::new(ErrorCode::NoQuorum, other.to_string()),
@@ -467,8 +474,8 @@ fn is_gone(error: &ReplicaError) -> bool {
 
 /// Whether a failed operation may be retried. The error must be transient, and a command must
 /// definitely have had no effect.
-fn should_retry(operation: Operation, refusal: &HandlerError) -> bool {
-    let is_safe = operation != Operation::Command || refusal.code.effect() == Effect::None;
+fn should_retry(operation: OperationKind, refusal: &HandlerError) -> bool {
+    let is_safe = operation != OperationKind::Command || refusal.code.effect() == Effect::None;
     is_safe
         && matches!(
             refusal.code,
@@ -521,12 +528,12 @@ mod tests {
     #[test]
     fn only_operations_without_effect_are_retried() {
         let unknown = HandlerError::new(ErrorCode::QuorumFailed, "");
-        assert!(!should_retry(Operation::Command, &unknown));
-        assert!(should_retry(Operation::Query, &unknown));
+        assert!(!should_retry(OperationKind::Command, &unknown));
+        assert!(should_retry(OperationKind::Query, &unknown));
         let moved = HandlerError::new(ErrorCode::NotLeader, "");
-        assert!(should_retry(Operation::Command, &moved));
+        assert!(should_retry(OperationKind::Command, &moved));
         let full = HandlerError::new(ErrorCode::NoSpace, "");
-        assert!(!should_retry(Operation::Command, &full));
+        assert!(!should_retry(OperationKind::Command, &full));
     }
 
     /// A forwarded command whose response was lost may have been proposed. The forwarding replica
@@ -537,14 +544,14 @@ mod tests {
         let lost = || RequestError::PeerLost { peer: peer.clone() };
         let late = || RequestError::Timeout { peer: peer.clone(), after: Duration::from_secs(1) };
         for error in [lost(), late()] {
-            let error = failed(Operation::Command, error);
+            let error = failed(OperationKind::Command, error);
             assert_eq!(error.code.effect(), Effect::Unknown, "{error:?}");
-            assert!(!should_retry(Operation::Command, &error), "{error:?}");
+            assert!(!should_retry(OperationKind::Command, &error), "{error:?}");
         }
-        let error = failed(Operation::Query, lost());
-        assert!(should_retry(Operation::Query, &error), "a query changes nothing");
-        let unsent = failed(Operation::Command, RequestError::NotConnected { peer });
+        let error = failed(OperationKind::Query, lost());
+        assert!(should_retry(OperationKind::Query, &error), "a query changes nothing");
+        let unsent = failed(OperationKind::Command, RequestError::NotConnected { peer });
         assert_eq!(unsent.code.effect(), Effect::None);
-        assert!(should_retry(Operation::Command, &unsent), "nothing was sent");
+        assert!(should_retry(OperationKind::Command, &unsent), "nothing was sent");
     }
 }

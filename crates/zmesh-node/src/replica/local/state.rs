@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use zmesh_replica::__private::{DriverHandle, Input};
+use zmesh_replica::__private::{DriverHandle, DriverInput};
 use zmesh_replica::Reply;
 
-use super::admission::Admission;
+use super::admission::AccessCheck;
 use crate::node::trace::Span;
 use crate::replica::ack::Acks;
 use crate::replica::locator::Locator;
@@ -22,7 +22,7 @@ pub(super) struct ReplicaState {
     /// The name of the service.
     pub(super) name: &'static str,
     pub(super) driver: DriverHandle,
-    pub(super) admission: Admission,
+    pub(super) admission: AccessCheck,
     /// The node's locator for the replica's cluster, once an operation has been forwarded.
     pub(super) locator: OnceLock<Arc<Locator>>,
     /// Bytes of the operations that are held for clients and not answered yet.
@@ -36,7 +36,7 @@ impl ReplicaState {
     pub(super) fn new(
         name: &'static str,
         driver: DriverHandle,
-        admission: Admission,
+        admission: AccessCheck,
         held: Option<(Arc<AtomicUsize>, usize)>,
     ) -> Self {
         let (held_bytes, bytes_max) = held.unwrap_or_else(|| (Arc::default(), HELD_BYTES_MAX));
@@ -45,16 +45,16 @@ impl ReplicaState {
     }
 
     /// Reserves `bytes` for a client operation, unless that exceeds the budget.
-    pub(super) fn hold(&self, bytes: usize) -> Option<Held> {
+    pub(super) fn hold(&self, bytes: usize) -> Option<HeldBytes> {
         let before = self.held_bytes.fetch_add(bytes, Ordering::Relaxed);
         // On rejection the guard is dropped here, which releases the bytes.
-        let held = Held { total: Arc::clone(&self.held_bytes), bytes };
+        let held = HeldBytes { total: Arc::clone(&self.held_bytes), bytes };
         (before == 0 || before + bytes <= self.held_bytes_max).then_some(held)
     }
 
     /// Proposes a command on this replica, which must be the leader.
     pub(super) async fn propose(&self, command: Bytes, acks: Acks, deadline: Time) -> Reply {
-        let input = |reply| Input::Propose { command, acks, deadline, reply };
+        let input = |reply| DriverInput::Propose { command, acks, deadline, reply };
         self.committing(self.driver.operate(input)).await
     }
 
@@ -75,12 +75,12 @@ impl ReplicaState {
 }
 
 /// A guard that accounts for a held client operation until dropped. See [`ReplicaState::hold`].
-pub(super) struct Held {
+pub(super) struct HeldBytes {
     total: Arc<AtomicUsize>,
     bytes: usize,
 }
 
-impl Drop for Held {
+impl Drop for HeldBytes {
     fn drop(&mut self) {
         self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
@@ -96,7 +96,7 @@ mod tests {
     #[tokio::test]
     async fn held_operations_are_limited_in_bytes_and_released_when_answered() {
         let guard = Arc::new(crate::guard::Guard::new(Clock::start()));
-        let admission = Admission::new("s", guard, None);
+        let admission = AccessCheck::new("s", guard, None);
         let shared =
             ReplicaState::new("s", DriverHandle::new(Clock::start(), Vec::new()), admission, None);
         let first = shared.hold(HELD_BYTES_MAX + 1).expect("nothing else is held");

@@ -16,7 +16,7 @@
 //! A suspect's requests are abandoned, and it gets no new ones until it answers a probe. Without a
 //! quorum, or while the leader is merely slow, nobody answers earlier, so nothing is sent twice.
 //!
-//! Pure: time enters as `now`, effects leave as a [`Plan`].
+//! Pure: time enters as `now`, effects leave as a [`ProbePlan`].
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::id::NodeId;
 use crate::node::watched::Traffic;
 use crate::time::Time;
 
-/// The interval between two [steps](Selector::step), and the age at which a request is stalled.
+/// The interval between two [steps](ReplicaSelector::step), and the age at which a request is stalled.
 pub(super) const STEP: Duration = Duration::from_millis(100);
 /// The timeout of a probe.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,13 +39,13 @@ const POLL_SILENCE: Duration = Duration::from_millis(2_500);
 const SILENCE: Duration = Duration::from_millis(200);
 /// Extends [`SILENCE`] for each KiB in flight, behind which the probe is queued.
 const SILENCE_PER_KIB: Duration = Duration::from_millis(1);
-/// How long an answer qualifies a replica as a [relay](Selector::relay).
+/// How long an answer qualifies a replica as a [relay](ReplicaSelector::relay).
 const ANSWER_VALID: Duration = Duration::from_secs(1);
 
 /// What one node knows about the replicas of one Raft group.
 #[derive(Debug, Default)]
-pub(super) struct Selector {
-    replicas: Vec<Replica>,
+pub(super) struct ReplicaSelector {
+    replicas: Vec<KnownReplica>,
     /// The highest term that any replica has reported.
     term: u64,
     /// Whether a relay was asked for since the last step.
@@ -66,20 +66,20 @@ pub(super) enum Probed {
 
 /// The effects of one step.
 #[derive(Debug, Default, Eq, PartialEq)]
-pub(super) struct Plan {
+pub(super) struct ProbePlan {
     pub(super) probe: Vec<NodeId>,
     /// Suspects, each with the send time up to which its requests are abandoned.
     pub(super) abandon: Vec<(NodeId, Time)>,
 }
 
 #[derive(Debug)]
-struct Replica {
+struct KnownReplica {
     node: NodeId,
     claims: bool,
     traffic: Traffic,
     /// When the last probe was sent, and whether it is still in flight.
     probed: Option<(Time, bool)>,
-    answer: Option<Answer>,
+    answer: Option<ProbeAnswer>,
     doubt: Option<Doubt>,
     /// Since when the replica is a suspect.
     suspected: Option<Time>,
@@ -89,7 +89,7 @@ struct Replica {
 
 /// The last confirmed probe of a replica.
 #[derive(Clone, Copy, Debug)]
-struct Answer {
+struct ProbeAnswer {
     sent: Time,
     arrived: Time,
     term: u64,
@@ -104,14 +104,15 @@ struct Doubt {
     is_leaderless: bool,
 }
 
-impl Selector {
+impl ReplicaSelector {
     /// Replaces the set of replicas, each with whether it claims leadership.
     pub(super) fn observe(&mut self, seen: Vec<(NodeId, bool, Traffic)>) {
         let mut before = std::mem::take(&mut self.replicas);
         for (node, claims, traffic) in seen {
             let known = before.iter().position(|it| it.node == node);
-            let replica = known.map_or_else(|| Replica::new(node), |at| before.swap_remove(at));
-            self.replicas.push(Replica { claims, traffic, ..replica });
+            let replica =
+                known.map_or_else(|| KnownReplica::new(node), |at| before.swap_remove(at));
+            self.replicas.push(KnownReplica { claims, traffic, ..replica });
         }
     }
 
@@ -130,7 +131,8 @@ impl Selector {
                 let was_suspect = replica.suspected.take().is_some();
                 let took = now - sent;
                 replica.slack = if was_suspect { took } else { took.min(replica.slack) };
-                (replica.answer, replica.doubt) = (Some(Answer { sent, arrived: now, term }), None);
+                (replica.answer, replica.doubt) =
+                    (Some(ProbeAnswer { sent, arrived: now, term }), None);
                 self.hear_of(term);
             }
             (Probed::Leaderless, Some(doubt)) => doubt.is_leaderless = true,
@@ -139,14 +141,14 @@ impl Selector {
     }
 
     /// Judges the replicas in doubt, and plans probes. Call it every [`STEP`] and after each probe.
-    pub(super) fn step(&mut self, now: Time) -> Plan {
+    pub(super) fn step(&mut self, now: Time) -> ProbePlan {
         for at in 0..self.replicas.len() {
             let replica = &self.replicas[at];
             if self.trusted().any(|witness| replica.is_refuted_by(now, witness)) {
                 self.replicas[at].suspected.get_or_insert(now);
             }
         }
-        let mut plan = Plan::default();
+        let mut plan = ProbePlan::default();
         let has_alternative = self.trusted().next().is_some();
         let is_contested = self.trusted().filter(|it| it.claims).count() > 1;
         let asks_all = std::mem::take(&mut self.wants_relay)
@@ -203,12 +205,12 @@ impl Selector {
         self.wants_relay || self.replicas.iter().any(|it| it.traffic.requests > 0)
     }
 
-    fn trusted(&self) -> impl Iterator<Item = &Replica> {
+    fn trusted(&self) -> impl Iterator<Item = &KnownReplica> {
         self.replicas.iter().filter(|it| it.suspected.is_none())
     }
 }
 
-impl Replica {
+impl KnownReplica {
     fn new(node: NodeId) -> Self {
         Self {
             node,

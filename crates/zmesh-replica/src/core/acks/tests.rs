@@ -12,17 +12,17 @@ fn at(ms: u64) -> Time {
     Time::from_start(Duration::from_millis(ms))
 }
 
-fn tracker() -> Tracker {
+fn tracker() -> InSyncTracker {
     Acknowledgements::<()>::new(LAG_MAX, GRACE, Duration::from_secs(3_600)).tracker
 }
 
 /// Observes the active followers 2 and 3 with the given match indexes.
-fn observe_both(tracker: &mut Tracker, ms: u64, last: u64, matched: [u64; 2]) -> bool {
+fn observe_both(tracker: &mut InSyncTracker, ms: u64, last: u64, matched: [u64; 2]) -> bool {
     let voters = [(2, matched[0], true), (3, matched[1], true)];
-    tracker.observe(at(ms), (TERM, last), voters.into_iter())
+    tracker.observe(at(ms), TERM, last, voters.into_iter())
 }
 
-fn in_sync(tracker: &Tracker) -> Vec<u64> {
+fn in_sync(tracker: &InSyncTracker) -> Vec<u64> {
     let followers = tracker.followers.iter();
     followers.filter(|(_, it)| it.is_in_sync).map(|(raft_id, _)| *raft_id).collect()
 }
@@ -85,9 +85,9 @@ fn stalled_follower_leaves_at_the_limit_and_rejoins_when_caught_up() {
 fn silent_follower_of_an_idle_leader_leaves_too() {
     let mut tracker = tracker();
     observe_both(&mut tracker, 0, 10, [10, 10]);
-    let idle = |tracker: &mut Tracker, ms| {
+    let idle = |tracker: &mut InSyncTracker, ms| {
         let voters = [(2, 10, true), (3, 10, false)];
-        tracker.observe(at(ms), (TERM, 10), voters.into_iter())
+        tracker.observe(at(ms), TERM, 10, voters.into_iter())
     };
     idle(&mut tracker, 10_000);
     assert_eq!(in_sync(&tracker), [2, 3]);
@@ -117,7 +117,7 @@ fn leader_pause_does_not_count_as_follower_lag() {
 fn added_and_removed_voters_change_the_set() {
     let mut tracker = tracker();
     let mut observe = |ms: u64, voters: &[(u64, u64, bool)]| {
-        let changed = tracker.observe(at(ms), (TERM, 10), voters.iter().copied());
+        let changed = tracker.observe(at(ms), TERM, 10, voters.iter().copied());
         (changed, in_sync(&tracker), tracker.count(), tracker.min_index(10))
     };
     assert_eq!(observe(0, &[(2, 10, true)]), (true, vec![2], 2, 10));
@@ -145,7 +145,7 @@ proptest! {
                 matched = last.min(matched + taken);
             }
             moments.push((ms, last));
-            tracker.observe(at(ms), (TERM, last), [(2, matched, is_active)].into_iter());
+            tracker.observe(at(ms), TERM, last, [(2, matched, is_active)].into_iter());
             let in_grace = ms <= moments[0].0 + 1_000;
             if in_sync(&tracker) == [2] && !in_grace {
                 let had = moments.iter().any(|(then, of)| then + 10_000 >= ms && matched >= *of);

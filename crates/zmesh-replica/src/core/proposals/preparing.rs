@@ -44,7 +44,7 @@ pub(super) struct Preparing<T> {
     /// The commands whose trial was interrupted.
     slow: VecDeque<OpenOperation<T>>,
     stale: VecDeque<OpenOperation<T>>,
-    round: Option<Round<T>>,
+    round: Option<PreparationRound<T>>,
     /// The work of the round, until the driver takes it.
     work: Option<Preparation>,
     /// The term and the index of the entry that the next round waits for.
@@ -60,16 +60,16 @@ pub(super) struct Preparing<T> {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Queue {
+enum PreparationQueue {
     Fresh,
     Slow,
     Stale,
 }
 
 /// The commands that are being prepared.
-struct Round<T> {
+struct PreparationRound<T> {
     operations: Vec<OpenOperation<T>>,
-    queue: Queue,
+    queue: PreparationQueue,
     is_trial: bool,
     started: Time,
     term: u64,
@@ -115,25 +115,25 @@ impl<T> Preparing<T> {
         fresh.into_iter().chain(slow).chain(stale).chain(running).collect()
     }
 
-    fn queue(&mut self, queue: Queue) -> &mut VecDeque<OpenOperation<T>> {
+    fn queue(&mut self, queue: PreparationQueue) -> &mut VecDeque<OpenOperation<T>> {
         match queue {
-            Queue::Fresh => &mut self.fresh,
-            Queue::Slow => &mut self.slow,
-            Queue::Stale => &mut self.stale,
+            PreparationQueue::Fresh => &mut self.fresh,
+            PreparationQueue::Slow => &mut self.slow,
+            PreparationQueue::Stale => &mut self.stale,
         }
     }
 
     /// The queue that the next round is taken from, if one can start.
-    fn next_queue(&self, now: Time) -> Option<Queue> {
+    fn next_queue(&self, now: Time) -> Option<PreparationQueue> {
         let waits =
             |queue: &VecDeque<OpenOperation<T>>| !queue.iter().all(OpenOperation::is_abandoned);
         let is_slow_due = !self.is_paused(now) && (self.owed_trials == 0 || !waits(&self.fresh));
         if waits(&self.stale) {
-            Some(Queue::Stale)
+            Some(PreparationQueue::Stale)
         } else if is_slow_due && waits(&self.slow) {
-            Some(Queue::Slow)
+            Some(PreparationQueue::Slow)
         } else {
-            waits(&self.fresh).then_some(Queue::Fresh)
+            waits(&self.fresh).then_some(PreparationQueue::Fresh)
         }
     }
 
@@ -196,7 +196,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.now = now;
         self.expire();
         let Some(round) = self.proposals.preparing.round.take() else { return };
-        let Round { operations: mut attempted, queue, is_trial, started, term, time } = round;
+        let PreparationRound { operations: mut attempted, queue, is_trial, started, term, time } =
+            round;
         let may_propose =
             self.is_leader() && self.consensus.term() == term && !self.consensus.is_transferring();
         let rest = attempted.split_off(if may_propose { attempts.len() } else { 0 });
@@ -242,9 +243,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let is_busy = preparing.round.is_some() || preparing.is_paused(now);
         let error = if is_busy { ReplicaError::ScriptsRunning } else { ReplicaError::NoQuorum };
         let (mut late, mut tickets) = (Vec::new(), Vec::new());
-        for queue in [Queue::Fresh, Queue::Slow, Queue::Stale] {
+        for queue in [PreparationQueue::Fresh, PreparationQueue::Slow, PreparationQueue::Stale] {
             let ends = |it: &OpenOperation<T>| {
-                it.deadline <= now && (queue == Queue::Fresh || it.ticket.is_none())
+                it.deadline <= now && (queue == PreparationQueue::Fresh || it.ticket.is_none())
             };
             let (ended, rest): (VecDeque<_>, _) = preparing.queue(queue).drain(..).partition(ends);
             *preparing.queue(queue) = rest;
@@ -263,7 +264,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return;
         }
         let queue = self.proposals.preparing.next_queue(self.now);
-        if queue != Some(Queue::Stale) {
+        if queue != Some(PreparationQueue::Stale) {
             self.end_exclusion();
         }
         let is_paused = self.proposals.preparing.is_paused(self.now);
@@ -293,7 +294,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.proposals.preparing.awaited = (term, self.require_tick().unwrap_or(0));
             return;
         }
-        self.proposals.preparing.is_exclusive = queue == Queue::Stale;
+        self.proposals.preparing.is_exclusive = queue == PreparationQueue::Stale;
         if self.proposals.preparing.is_exclusive
             && self.applier.index() < self.consensus.last_index()
         {
@@ -305,16 +306,16 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             let preparer = self.machine.preparer(time, self.options.command_bytes_max);
             let is_alone =
                 operations.len() == 1 && self.proposals.preparing.slow.is_empty() && !is_paused;
-            let (is_trial, started) = (queue == Queue::Fresh && !is_alone, self.now);
+            let (is_trial, started) = (queue == PreparationQueue::Fresh && !is_alone, self.now);
             self.proposals.preparing.work = Some(Preparation { preparer, commands, is_trial });
             self.proposals.preparing.round =
-                Some(Round { operations, queue, is_trial, started, term, time });
+                Some(PreparationRound { operations, queue, is_trial, started, term, time });
         }
     }
 
     /// Takes the next commands. A retry waits for the original, and then needs no preparation.
-    fn choose_round(&mut self, queue: Queue) -> Vec<OpenOperation<T>> {
-        let most = if queue == Queue::Slow { 1 } else { ROUND_MAX };
+    fn choose_round(&mut self, queue: PreparationQueue) -> Vec<OpenOperation<T>> {
+        let most = if queue == PreparationQueue::Slow { 1 } else { ROUND_MAX };
         let queue = self.proposals.preparing.queue(queue);
         let (mut chosen, mut ids) = (Vec::new(), BTreeSet::new());
         for operation in std::mem::take(queue) {

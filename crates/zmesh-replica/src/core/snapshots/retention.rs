@@ -31,7 +31,7 @@ const KEPT_MAX: usize = 16;
 /// The snapshots on disk, and the policy for keeping and offering them.
 #[derive(Debug, Default)]
 pub(super) struct Retention {
-    kept: Vec<Kept>,
+    kept: Vec<KeptSnapshot>,
     /// Whether disk space is so low that only one snapshot is kept.
     is_low_on_space: bool,
     /// The index of the snapshot up to which compaction was last requested.
@@ -39,7 +39,7 @@ pub(super) struct Retention {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct KeptSnapshot {
     point: Point,
     /// The size and checksum of the snapshot file, once verified.
     file: Option<Snapshot>,
@@ -58,8 +58,9 @@ pub(super) enum Offered<'a> {
 
 impl Retention {
     pub(super) fn new(older: Vec<Point>, newest: Option<Snapshot>) -> Self {
-        let mut kept: Vec<_> = older.into_iter().map(|point| Kept { point, file: None }).collect();
-        kept.extend(newest.map(|file| Kept { point: file.point, file: Some(file) }));
+        let mut kept: Vec<_> =
+            older.into_iter().map(|point| KeptSnapshot { point, file: None }).collect();
+        kept.extend(newest.map(|file| KeptSnapshot { point: file.point, file: Some(file) }));
         assert!(kept.is_sorted_by(|a, b| a.point.index < b.point.index), "snapshots in order");
         Self { kept, is_low_on_space: false, compacted: 0 }
     }
@@ -68,7 +69,7 @@ impl Retention {
     pub(super) fn put(&mut self, snapshot: Snapshot) {
         let point = snapshot.point;
         self.kept.retain(|kept| kept.point.index < point.index);
-        self.kept.push(Kept { point, file: Some(snapshot) });
+        self.kept.push(KeptSnapshot { point, file: Some(snapshot) });
     }
 
     /// Sets whether disk space is too low for more than the newest snapshot.
@@ -110,8 +111,8 @@ impl Retention {
     /// entry the state machine refers to.
     pub(super) fn offered(&self, low_water: Option<u64>) -> Offered<'_> {
         match self.below(low_water).map(|at| &self.kept[at]) {
-            Some(Kept { file: Some(snapshot), .. }) => Offered::Verified(snapshot),
-            Some(Kept { point, file: None }) => Offered::Unverified(*point),
+            Some(KeptSnapshot { file: Some(snapshot), .. }) => Offered::Verified(snapshot),
+            Some(KeptSnapshot { point, file: None }) => Offered::Unverified(*point),
             None => Offered::Nothing,
         }
     }

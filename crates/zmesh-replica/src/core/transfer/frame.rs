@@ -29,18 +29,18 @@ const HEADER_BYTES: usize = 1 + 1 + 2 + 16 + 4 * 8;
 
 /// One frame.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Frame {
+pub(crate) struct PeerFrame {
     pub(crate) cluster: Uuid,
     pub(crate) from: u64,
     pub(crate) to: u64,
     /// The snapshot or state that the frame refers to.
     pub(crate) point: Point,
-    pub(crate) content: Content,
+    pub(crate) content: FrameContent,
 }
 
 /// The content of a frame.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Content {
+pub(crate) enum FrameContent {
     /// Requests the chunk at `offset`.
     Ask { offset: u64, bytes: u32 },
     /// The response to a probe, with the wall clock in milliseconds since the Unix epoch.
@@ -57,7 +57,7 @@ pub(crate) enum Content {
     Probe { sent: u64 },
 }
 
-impl Frame {
+impl PeerFrame {
     /// Whether the bytes are a transfer frame rather than a consensus frame.
     pub(crate) fn is_one(bytes: &Bytes) -> bool {
         bytes.first() == Some(&VERSION)
@@ -65,25 +65,25 @@ impl Frame {
 
     pub(crate) fn encode(&self) -> Bytes {
         let data = match &self.content {
-            Content::Part { data, .. } => data.len(),
-            Content::Ask { .. }
-            | Content::End { .. }
-            | Content::Hash { .. }
-            | Content::Hold
-            | Content::Clock { .. }
-            | Content::Probe { .. } => 0,
+            FrameContent::Part { data, .. } => data.len(),
+            FrameContent::Ask { .. }
+            | FrameContent::End { .. }
+            | FrameContent::Hash { .. }
+            | FrameContent::Hold
+            | FrameContent::Clock { .. }
+            | FrameContent::Probe { .. } => 0,
         };
         let mut out = BytesMut::with_capacity(HEADER_BYTES + 12 + data);
         out.put_u8(VERSION);
         out.put_u8(match self.content {
-            Content::Ask { .. } => 1,
-            Content::Part { .. } => 2,
-            Content::Hold => 3,
-            Content::End { .. } => 4,
-            Content::Hash { format: 0, .. } => 5,
-            Content::Hash { .. } => 6,
-            Content::Probe { .. } => 7,
-            Content::Clock { .. } => 8,
+            FrameContent::Ask { .. } => 1,
+            FrameContent::Part { .. } => 2,
+            FrameContent::Hold => 3,
+            FrameContent::End { .. } => 4,
+            FrameContent::Hash { format: 0, .. } => 5,
+            FrameContent::Hash { .. } => 6,
+            FrameContent::Probe { .. } => 7,
+            FrameContent::Clock { .. } => 8,
         });
         out.put_u16_le(0);
         out.put_slice(self.cluster.as_bytes());
@@ -91,27 +91,27 @@ impl Frame {
             out.put_u64_le(number);
         }
         match &self.content {
-            Content::Ask { offset, bytes } => {
+            FrameContent::Ask { offset, bytes } => {
                 out.put_u64_le(*offset);
                 out.put_u32_le(*bytes);
             }
-            Content::End { arrived, damaged } => {
+            FrameContent::End { arrived, damaged } => {
                 out.put_u8(u8::from(*arrived) | u8::from(*damaged) << 1);
             }
-            Content::Hash { hash, bytes, format } => {
+            FrameContent::Hash { hash, bytes, format } => {
                 out.put_u64_le(*hash);
                 out.put_u64_le(*bytes);
                 if *format != 0 {
                     out.put_u32_le(*format);
                 }
             }
-            Content::Clock { probed, wall } => {
+            FrameContent::Clock { probed, wall } => {
                 out.put_u64_le(*probed);
                 out.put_u64_le(*wall);
             }
-            Content::Hold => {}
-            Content::Probe { sent } => out.put_u64_le(*sent),
-            Content::Part { offset, data } => {
+            FrameContent::Hold => {}
+            FrameContent::Probe { sent } => out.put_u64_le(*sent),
+            FrameContent::Part { offset, data } => {
                 out.put_u64_le(*offset);
                 out.put_u32_le(crc32c::crc32c(data));
                 out.put_slice(data);
@@ -143,7 +143,7 @@ impl Frame {
         let content = match kind {
             1 => {
                 let (offset, bytes) = (input.try_get_u64_le()?, input.try_get_u32_le()?);
-                Content::Ask { offset, bytes }
+                FrameContent::Ask { offset, bytes }
             }
             2 => {
                 let (offset, sum) = (input.try_get_u64_le()?, input.try_get_u32_le()?);
@@ -151,20 +151,25 @@ impl Frame {
                 if crc32c::crc32c(&data) != sum {
                     return Err(WireError::MalformedSnapshot);
                 }
-                Content::Part { offset, data }
+                FrameContent::Part { offset, data }
             }
-            3 => Content::Hold,
+            3 => FrameContent::Hold,
             4 => match input.try_get_u8()? {
-                flags @ 0..=3 => Content::End { arrived: flags & 1 != 0, damaged: flags & 2 != 0 },
+                flags @ 0..=3 => {
+                    FrameContent::End { arrived: flags & 1 != 0, damaged: flags & 2 != 0 }
+                }
                 _ => return Err(WireError::Reserved),
             },
             5 | 6 => {
                 let (hash, bytes) = (input.try_get_u64_le()?, input.try_get_u64_le()?);
                 let format = if kind == 6 { input.try_get_u32_le()? } else { 0 };
-                Content::Hash { hash, bytes, format }
+                FrameContent::Hash { hash, bytes, format }
             }
-            7 => Content::Probe { sent: input.try_get_u64_le()? },
-            8 => Content::Clock { probed: input.try_get_u64_le()?, wall: input.try_get_u64_le()? },
+            7 => FrameContent::Probe { sent: input.try_get_u64_le()? },
+            8 => FrameContent::Clock {
+                probed: input.try_get_u64_le()?,
+                wall: input.try_get_u64_le()?,
+            },
             kind => return Err(WireError::UnknownKind { kind }),
         };
         match input.remaining() {
@@ -178,9 +183,9 @@ impl Frame {
 mod tests {
     use super::*;
 
-    fn frame(content: Content) -> Frame {
+    fn frame(content: FrameContent) -> PeerFrame {
         let point = Point { index: 5, term: 3 };
-        Frame { cluster: Uuid::from_u128(7), from: 2, to: 1, point, content }
+        PeerFrame { cluster: Uuid::from_u128(7), from: 2, to: 1, point, content }
     }
 
     /// The encoding must stay compatible across versions, and anything else is rejected.
@@ -196,22 +201,26 @@ mod tests {
         };
         let data = Bytes::from_static(b"123456789");
         let cases = [
-            (Content::Ask { offset: 256, bytes: 9 }, 1, vec![0, 1, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0]),
             (
-                Content::Part { offset: 1, data },
+                FrameContent::Ask { offset: 256, bytes: 9 },
+                1,
+                vec![0, 1, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0],
+            ),
+            (
+                FrameContent::Part { offset: 1, data },
                 2,
                 [&[1, 0, 0, 0, 0, 0, 0, 0][..], &0xE306_9283_u32.to_le_bytes(), b"123456789"]
                     .concat(),
             ),
-            (Content::Hold, 3, vec![]),
-            (Content::End { arrived: false, damaged: true }, 4, vec![2]),
+            (FrameContent::Hold, 3, vec![]),
+            (FrameContent::End { arrived: false, damaged: true }, 4, vec![2]),
             (
-                Content::Hash { hash: 258, bytes: 9, format: 0 },
+                FrameContent::Hash { hash: 258, bytes: 9, format: 0 },
                 5,
                 vec![2, 1, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0],
             ),
             (
-                Content::Hash { hash: 258, bytes: 9, format: 7 },
+                FrameContent::Hash { hash: 258, bytes: 9, format: 7 },
                 6,
                 vec![2, 1, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0],
             ),
@@ -222,12 +231,12 @@ mod tests {
             let bytes = frame.encode();
             assert_eq!(bytes, expected);
             assert_eq!(crate::consensus::wire::sender(&bytes), Some(2));
-            assert_eq!(Frame::decode(&bytes, envelope), Ok(frame));
+            assert_eq!(PeerFrame::decode(&bytes, envelope), Ok(frame));
             for cut in 0..bytes.len() {
-                assert!(Frame::decode(&bytes.slice(..cut), envelope).is_err(), "cut at {cut}");
+                assert!(PeerFrame::decode(&bytes.slice(..cut), envelope).is_err(), "cut at {cut}");
             }
             let wrong_sender = Envelope { from: 3, ..envelope };
-            assert_eq!(Frame::decode(&bytes, wrong_sender), Err(WireError::WrongEnvelope));
+            assert_eq!(PeerFrame::decode(&bytes, wrong_sender), Err(WireError::WrongEnvelope));
         }
     }
 }

@@ -35,7 +35,7 @@ fn deliver(from: &mut Transfers, to: &mut Transfers, now: Time, lost: &[usize]) 
             to: to.raft_id,
         };
         if !lost.contains(&number) {
-            to.handle(Frame::decode(bytes, envelope).unwrap(), None, now);
+            to.handle(PeerFrame::decode(bytes, envelope).unwrap(), None, now);
         }
     }
     frames.len()
@@ -83,7 +83,7 @@ fn body_arrives_in_chunks_with_few_in_flight() {
     let ready = receiver.take_ready().unwrap();
     receiver.settled(&ready, true);
     deliver(&mut receiver, &mut sender, at(4), &[]);
-    assert_eq!(sender.take_ended(), [(2, snapshot(1_050).point, Ended::Arrived)]);
+    assert_eq!(sender.take_ended(), [(2, snapshot(1_050).point, TransferEnd::Arrived)]);
     assert_eq!(sender.pinned().count(), 0);
 }
 
@@ -153,7 +153,7 @@ fn sender_times_out_a_silent_receiver_but_not_a_verifying_one() {
         assert!(sender.take_ended().is_empty(), "aborted after {ms} ms");
     }
     sender.turn(at(5_900) + TIMEOUT);
-    assert_eq!(sender.take_ended(), [(2, snapshot(100).point, Ended::Failed)]);
+    assert_eq!(sender.take_ended(), [(2, snapshot(100).point, TransferEnd::Failed)]);
 }
 
 /// Corruption at either end is reported, so that a new snapshot is taken.
@@ -177,7 +177,7 @@ fn corruption_is_reported_to_both_sides() {
             receiver.checked(snapshot(100).point, Err(true), at(0));
             deliver(&mut receiver, &mut sender, at(0), &[]);
         }
-        assert_eq!(sender.take_ended(), [(2, snapshot(100).point, Ended::Damaged)]);
+        assert_eq!(sender.take_ended(), [(2, snapshot(100).point, TransferEnd::Damaged)]);
         assert_eq!(receiver.receiving(), None);
         written(&mut receiver);
     }
@@ -200,7 +200,7 @@ fn out_of_range_request_is_answered_without_reporting_corruption() {
     let (mut sender, mut receiver) = (side(1), side(2));
     sender.offered(2, snapshot(1_050), at(0));
     for (offset, bytes) in [(1_050, 100), (u64::MAX, 100), (0, 0)] {
-        receiver.send(1, snapshot(1_050).point, Content::Ask { offset, bytes });
+        receiver.send(1, snapshot(1_050).point, FrameContent::Ask { offset, bytes });
         deliver(&mut receiver, &mut sender, at(1), &[]);
         assert_eq!(sender.take_work(), None, "{offset}");
         assert_eq!(sender.take_ended(), [], "{offset}");

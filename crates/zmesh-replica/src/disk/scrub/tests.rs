@@ -37,13 +37,13 @@ fn scrubber(store: &Store) -> Scrubber {
 }
 
 /// Runs a full pass, and returns the intact bytes and all steps that reported a problem.
-fn pass(store: &Store, bytes_max: usize) -> (u64, Vec<Step>) {
+fn pass(store: &Store, bytes_max: usize) -> (u64, Vec<ScrubStep>) {
     let (mut scrubber, mut bytes, mut others) = (scrubber(store), 0, Vec::new());
     loop {
         match scrubber.step(bytes_max) {
-            Step::Read(more) => bytes += more,
-            Step::Ended => return (bytes, others),
-            step @ (Step::Damaged { .. } | Step::Failed { .. }) => others.push(step),
+            ScrubStep::Read(more) => bytes += more,
+            ScrubStep::Ended => return (bytes, others),
+            step @ (ScrubStep::Damaged { .. } | ScrubStep::Failed { .. }) => others.push(step),
         }
     }
 }
@@ -81,7 +81,7 @@ fn damage_anywhere_is_found_and_named() {
             let expected = if file == active { 0 } else { 1 };
             assert_eq!(others.len(), expected, "{case}");
             for step in others {
-                let Step::Damaged { reason } = step else { panic!("{case}") };
+                let ScrubStep::Damaged { reason } = step else { panic!("{case}") };
                 assert!(reason.contains(&file.display().to_string()), "{case}");
             }
         }
@@ -103,7 +103,7 @@ fn start_refuses_damage_after_the_snapshot_and_damage_that_a_pass_found() {
         let open = || Store::open(Arc::new(disk.clone()), dir, wal::Options::default());
         if !is_after_snapshot {
             let (_, found) = pass(&open().unwrap().unwrap(), 4_096);
-            assert!(matches!(found[..], [Step::Damaged { .. }]), "{found:?}");
+            assert!(matches!(found[..], [ScrubStep::Damaged { .. }]), "{found:?}");
         }
         let error = open().unwrap_err().to_string();
         assert!(error.contains("is corrupt at byte 80"), "{error}");
@@ -120,7 +120,7 @@ fn segment_whose_last_records_became_zeros_is_found() {
     bytes[80 + 232..].fill(0);
     disk.overwrite(file, bytes);
     let (_, found) = pass(&store, 1_000);
-    assert!(matches!(&found[..], [Step::Damaged { reason }] if reason.contains("should end")));
+    assert!(matches!(&found[..], [ScrubStep::Damaged { reason }] if reason.contains("should end")));
 }
 
 /// A member that restarts more often than the interval is still scrubbed.
@@ -135,15 +135,15 @@ fn first_pass_does_not_wait_for_the_interval() {
 fn files_deleted_during_a_pass_are_not_corruption() {
     let (disk, store) = filled();
     let mut scrubber = scrubber(&store);
-    assert!(matches!(scrubber.step(500), Step::Read(_)));
+    assert!(matches!(scrubber.step(500), ScrubStep::Read(_)));
     for file in disk.list(std::path::Path::new(DIR)).unwrap() {
         disk.remove(&file).unwrap();
     }
     loop {
         match scrubber.step(500) {
-            Step::Read(_) => {}
-            Step::Ended => break,
-            step @ (Step::Damaged { .. } | Step::Failed { .. }) => panic!("{step:?}"),
+            ScrubStep::Read(_) => {}
+            ScrubStep::Ended => break,
+            step @ (ScrubStep::Damaged { .. } | ScrubStep::Failed { .. }) => panic!("{step:?}"),
         }
     }
 }

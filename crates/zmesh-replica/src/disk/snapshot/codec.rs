@@ -80,7 +80,9 @@ pub(crate) struct FileWriter<'a> {
 impl<'a> FileWriter<'a> {
     pub(crate) fn new(
         file: Box<dyn DiskFile>,
-        (cluster, point, membership): (Uuid, Point, &Membership),
+        cluster: Uuid,
+        point: Point,
+        membership: &Membership,
         cancelled: &'a AtomicBool,
     ) -> Self {
         let membership = membership.encode();

@@ -3,7 +3,6 @@
 use super::*;
 use crate::submission::IdempotencyKey;
 
-const NAMES_LEVEL: u32 = Feature::NamedCommands.level();
 /// The number of names cached with the test limits.
 const KEPT: u64 = 5;
 
@@ -36,7 +35,7 @@ impl World {
 /// A write that is safe to retry needs only one log entry.
 #[test]
 fn named_command_is_applied_once_without_a_session() {
-    let mut world = World::of_level(NAMES_LEVEL);
+    let mut world = World::new(small());
     assert_eq!(world.add_named(7, 0, 5), done(2, "5"));
     assert_eq!(world.add_named(8, 0, 1), done(3, "6"));
     assert_eq!(world.add_named(7, 0, 5), done(2, "5"), "the retry got a new response");
@@ -48,7 +47,7 @@ fn named_command_is_applied_once_without_a_session() {
 /// alike.
 #[test]
 fn name_is_an_unknown_session_below_its_feature_level() {
-    for level in [1, NAMES_LEVEL - 1] {
+    for level in 1..Feature::NamedCommands.level() {
         let mut world = World::of_level(level);
         assert_eq!(world.add_named(7, 0, 5), Outcome::Refused(SessionError::Expired));
         let mut expected = World::of_level(level);
@@ -61,7 +60,7 @@ fn name_is_an_unknown_session_below_its_feature_level() {
 /// applied is accepted.
 #[test]
 fn command_is_refused_only_if_it_may_have_been_forgotten() {
-    let mut world = World::of_level(NAMES_LEVEL);
+    let mut world = World::new(small());
     for name in 1..=u128::from(KEPT) {
         world.add_named(name, 0, 1);
     }
@@ -77,7 +76,7 @@ fn command_is_refused_only_if_it_may_have_been_forgotten() {
 /// An idempotency key has no start index: it is valid for any client while it is cached.
 #[test]
 fn key_is_shared_by_all_clients_and_bound_to_one_command() {
-    let mut world = World::of_level(NAMES_LEVEL);
+    let mut world = World::new(small());
     let add = |world: &mut World, key: IdempotencyKey, amount| {
         world.add(
             submission::id_of_key(key).session,
@@ -101,7 +100,7 @@ fn key_is_shared_by_all_clients_and_bound_to_one_command() {
 /// Clients receive a newer index before their new commands would be rejected.
 #[test]
 fn index_is_stale_before_later_names_are_evicted() {
-    let mut world = World::of_level(NAMES_LEVEL);
+    let mut world = World::new(small());
     let mut heard = 0;
     for name in 1..50 {
         if world.sessions.is_long_ago(heard) {
@@ -115,7 +114,7 @@ fn index_is_stale_before_later_names_are_evicted() {
 
 #[test]
 fn inquiry_reports_the_outcome_of_a_named_command() {
-    let mut world = World::of_level(NAMES_LEVEL);
+    let mut world = World::new(small());
     assert_eq!(world.inquire(1, 0, false), Inquiry::NotSeen);
     assert_eq!(world.inquire(1, 0, true), Inquiry::InProgress);
     world.add_named(1, 0, 5);
@@ -131,7 +130,7 @@ fn inquiry_reports_the_outcome_of_a_named_command() {
 /// A replica restored from a snapshot must reject and evict exactly as the others do.
 #[test]
 fn names_survive_snapshots() {
-    let mut world = World::of_level(NAMES_LEVEL);
+    let mut world = World::new(small());
     let old = image_bytes(world.sessions.snapshot());
     assert_eq!(old[0], 1, "older builds can read a state without names");
     for name in 1..20 {

@@ -32,7 +32,7 @@ impl Harness {
         });
         let seen: Vec<_> = replicas.collect();
         let decided =
-            self.binding.decide(now, (self.revision, &seen), &self.names, &Locators::default());
+            self.binding.decide(now, self.revision, &seen, &self.names, &Locators::default());
         decided.map(|route| route.cluster).map_err(|undecided| undecided.error.code())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use zmesh_protocol::access::Rights;
-use zmesh_replica::__private::Ticket;
+use zmesh_replica::__private::ReplyTicket;
 use zmesh_replica::Reply;
 
 use super::large_replies::encode_if_fits;
@@ -16,8 +16,8 @@ use super::{
 use crate::node::Sender;
 use crate::node::shortcut::{Offer, Responder};
 use crate::replica::local::admission::{Admitted, Asker, Purpose};
-use crate::replica::local::state::{HELD_BYTES_MAX, Held};
-use crate::replica::operation::{Operation, Response};
+use crate::replica::local::state::{HELD_BYTES_MAX, HeldBytes};
+use crate::replica::operation::{OperationKind, OperationResponse};
 use crate::time::Time;
 
 /// The minimum size that a fast-path operation counts against `HELD_BYTES_MAX`. This limits the
@@ -51,7 +51,7 @@ impl OperationHandler {
             responder,
             held,
         };
-        let ticket = Ticket::calling(|reply| accepted.complete(reply));
+        let ticket = ReplyTicket::calling(|reply| accepted.complete(reply));
         submit(&shared, self.operation, admitted, deadline, ticket);
     }
 }
@@ -67,7 +67,7 @@ struct FastOperation {
     began: Time,
     deadline: Time,
     responder: Responder,
-    held: Held,
+    held: HeldBytes,
 }
 
 impl FastOperation {
@@ -77,7 +77,7 @@ impl FastOperation {
         let Self { service, sender, review, direct, bytes, began, deadline, responder, held } =
             self;
         let operation = service.operation;
-        if operation == Operation::Command
+        if operation == OperationKind::Command
             && let Some(shared) = service.replica.upgrade()
         {
             shared.note_commit(began, &reply);
@@ -89,8 +89,9 @@ impl FastOperation {
                     Some(shared) => shared.admission.review(review.as_ref(), applied),
                     None => Ok(applied),
                 };
-                let encode =
-                    |it| encode_if_fits(&service.node, route, operation, Response::Applied(it));
+                let encode = |it| {
+                    encode_if_fits(&service.node, route, operation, OperationResponse::Applied(it))
+                };
                 return responder.send(reviewed.and_then(encode));
             }
             Err(error) => error,

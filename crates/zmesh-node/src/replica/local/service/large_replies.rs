@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::error::ErrorCode;
 use crate::memory::SMALL_BYTES_MAX;
 use crate::node::{HandlerError, Peer, WeakNode};
-use crate::replica::operation::{Operation, Response};
+use crate::replica::operation::{OperationKind, OperationResponse};
 use crate::transport::Route;
 
 /// How often a waiting response checks its link.
@@ -23,10 +23,10 @@ const TIME_LEFT_MIN: Duration = Duration::from_millis(50);
 pub(super) fn encode_if_fits(
     node: &WeakNode,
     route: Route,
-    operation: Operation,
-    response: Response,
+    operation: OperationKind,
+    response: OperationResponse,
 ) -> Result<Bytes, HandlerError> {
-    let is_read = matches!(operation, Operation::ParallelQuery | Operation::Query);
+    let is_read = matches!(operation, OperationKind::ParallelQuery | OperationKind::Query);
     if !is_read || fits(node, route, &response) {
         Ok(response.encode())
     } else {
@@ -38,7 +38,7 @@ pub(super) fn encode_if_fits(
 pub(super) async fn encode_when_fits(
     node: &WeakNode,
     reader: &Peer,
-    response: Response,
+    response: OperationResponse,
 ) -> Result<Bytes, HandlerError> {
     while !fits(node, reader.route(), &response) {
         if reader.time_left().is_none_or(|left| left < TIME_LEFT_MIN) {
@@ -49,13 +49,13 @@ pub(super) async fn encode_when_fits(
     Ok(response.encode())
 }
 
-fn fits(node: &WeakNode, route: Route, response: &Response) -> bool {
+fn fits(node: &WeakNode, route: Route, response: &OperationResponse) -> bool {
     let bytes = response.bytes();
     bytes <= SMALL_BYTES_MAX
         || node.upgrade().is_none_or(|node| node.has_capacity_for_reply(route, bytes))
 }
 
-fn busy(response: &Response) -> HandlerError {
+fn busy(response: &OperationResponse) -> HandlerError {
     let message = format!(
         "the replica has too many large replies to send, and no space for {} bytes more: try again",
         response.bytes(),

@@ -7,7 +7,7 @@ use crate::node::{HandlerError, Node};
 use crate::replica::ack::Applied;
 use crate::replica::local::admission::{Asker, Purpose};
 use crate::replica::local::state::ReplicaState;
-use crate::replica::operation::Operation;
+use crate::replica::operation::OperationKind;
 use crate::time::Time;
 
 /// Runs a blocking query on the local replica. It starts again if the caller's rights change what
@@ -26,7 +26,7 @@ pub(in crate::replica::local) async fn wait(
     let admit = |purpose| {
         let asker = asker.current(node);
         let admitted =
-            shared.admission.admit(node, &asker, Operation::Wait, query.clone(), purpose);
+            shared.admission.admit(node, &asker, OperationKind::Wait, query.clone(), purpose);
         admitted.map(|admitted| admitted.bytes)
     };
     let mut running = admit(Purpose::Run)?;

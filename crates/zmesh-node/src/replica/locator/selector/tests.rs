@@ -4,14 +4,14 @@ use super::*;
 
 /// A selector of the replicas `a`, `b` and `c`, of which `a` leads term 5.
 struct Harness {
-    selector: Selector,
+    selector: ReplicaSelector,
     replicas: Vec<(NodeId, bool, Traffic)>,
 }
 
 impl Harness {
     fn new() -> Self {
         let replicas = ["a", "b", "c"].map(|name| (id(name), name == "a", Traffic::default()));
-        let mut harness = Self { selector: Selector::default(), replicas: replicas.into() };
+        let mut harness = Self { selector: ReplicaSelector::default(), replicas: replicas.into() };
         harness.selector.hear_of(5);
         harness.step(0);
         harness
@@ -38,7 +38,7 @@ impl Harness {
     /// Returns the replicas to probe, and those whose requests are abandoned.
     fn step(&mut self, ms: u64) -> (String, String) {
         self.selector.observe(self.replicas.clone());
-        let Plan { probe, abandon } = self.selector.step(at(ms));
+        let ProbePlan { probe, abandon } = self.selector.step(at(ms));
         let abandoned = abandon.iter().map(|(node, _)| node.as_str()).collect();
         (probe.iter().map(NodeId::as_str).collect(), abandoned)
     }
@@ -147,7 +147,7 @@ fn distant_replica_is_suspected_only_once() {
 #[test]
 fn of_two_claimants_the_one_that_answers_wins() {
     let mut harness = Harness::new();
-    harness.selector = Selector::default();
+    harness.selector = ReplicaSelector::default();
     *harness.replica("b") = (id("b"), true, Traffic { heard: at(400), ..Traffic::default() });
     assert_eq!(harness.step(500), probe("ab"));
     assert_eq!(harness.chosen(), "bb", "it was heard last");

@@ -1,0 +1,80 @@
+//! One session: the responses that its client has not acknowledged, and its idle timer.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::machine::Alarm;
+use crate::submission::Submission;
+
+/// The session of one client.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct ClientSession {
+    pub(super) owner: u64,
+    pub(super) idle: Duration,
+    /// The [number](crate::Effects::number) of the session's latest submission.
+    pub(super) active: u64,
+    /// The lowest sequence number whose outcome the client still needs.
+    pub(super) lowest: u64,
+    /// The unacknowledged responses, by sequence number.
+    pub(super) kept: BTreeMap<u64, CachedResponse>,
+    /// The total size of the responses in `kept`, in bytes.
+    pub(super) kept_bytes: usize,
+}
+
+/// The result of a command.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct CachedResponse {
+    pub(super) index: u64,
+    pub(super) body: Fingerprint,
+    pub(super) response: Bytes,
+}
+
+/// Identifies the content of a command, to detect reuse of a sequence number.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Fingerprint {
+    pub(super) bytes: u64,
+    pub(super) checksum: u32,
+}
+
+impl ClientSession {
+    /// Whether a caller may use the session. One without an owner has every right.
+    pub(super) fn admits(&self, owner: u64) -> bool {
+        owner == 0 || owner == self.owner
+    }
+
+    pub(super) fn acknowledge(&mut self, lowest: u64) {
+        if lowest <= self.lowest {
+            return;
+        }
+        self.lowest = lowest;
+        // Remove entries individually instead of splitting the map: usually there is only one.
+        while let Some(first) = self.kept.first_entry().filter(|first| *first.key() < lowest) {
+            self.kept_bytes -= first.remove().response.len();
+        }
+    }
+
+    pub(super) fn keep(&mut self, serial: u64, kept: CachedResponse) {
+        self.kept_bytes += kept.response.len();
+        self.kept.insert(serial, kept);
+    }
+
+    pub(super) fn alarm(&self, id: u64) -> Alarm {
+        let command = Submission::Expire { session: id, seen: self.active }.encode();
+        Alarm { id: session_timer_id(id), after: self.idle, command }
+    }
+}
+
+impl Fingerprint {
+    pub(super) fn of(command: &[u8]) -> Self {
+        Self { bytes: command.len() as u64, checksum: crc32c::crc32c(command) }
+    }
+}
+
+/// Session timers have odd ids; the inner state machine's timers have even ids.
+pub(super) fn session_timer_id(session: u64) -> u64 {
+    session.wrapping_mul(2).wrapping_add(1)
+}
