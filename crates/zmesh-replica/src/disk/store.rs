@@ -1,6 +1,6 @@
 //! A replica's storage: the WAL, the metadata and the snapshots in one directory.
 //!
-//! Only [`Store::persist`] writes entries, term and vote, and the guarantees of the [`Core`] depend
+//! Only [`Store::persist`] writes entries, term and vote, and the guarantees of the core depend
 //! on its write order. The log is shared with the core, which reads old entries from it.
 //!
 //! Touches the disk only through [`wal::Disk`], so simulations run the same code.

@@ -435,10 +435,10 @@ proptest! {
     /// any point reaches the same state with the same responses.
     #[test]
     fn each_serial_is_applied_once_on_every_replica(
-        steps in prop::collection::vec(step(), 1..80), cut in 0..80_usize,
+        steps in prop::collection::vec(step(), 1..80), cut in 0..80_usize, level in 1..=FEATURE_LEVEL,
     ) {
-        let mut world = World::new(small());
-        let mut replica = World::new(small());
+        let [mut world, mut replica] = [level; 2].map(|level| World { level, ..World::new(small()) });
+        let oldest = usize::from(Feature::OldestCommandAdmission.is_enabled_at(level));
         let mut opened = Vec::new();
         let mut applied = BTreeMap::<(u64, u64), (u8, Outcome)>::new();
         for (number, step) in steps.into_iter().enumerate() {
@@ -484,7 +484,7 @@ proptest! {
             for session in world.sessions.sessions.values() {
                 let bytes: usize = session.kept.values().map(|kept| kept.response.len()).sum();
                 prop_assert_eq!(session.kept_bytes, bytes);
-                prop_assert!(session.kept.len() <= small().results);
+                prop_assert!(session.kept.len() <= small().results + oldest);
             }
             prop_assert_eq!(replica.apply(&bytes), outcome);
             if number == cut {
