@@ -13,6 +13,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use zmesh::replica::{Admin, HashAt};
 use zmesh::{Effect, ErrorCode, NodeId};
+use zmesh_base::backoff::ExponentialBackoff;
 
 use super::client::Client;
 use super::failure::{Exit, Failure};
@@ -23,8 +24,8 @@ use super::{Connect, Context};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of a request to one member.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for all hashes before the second mark. The wait doubles with each mark.
-const FIRST_WAIT: Duration = Duration::from_secs(2);
+/// How long to wait for all hashes before the next mark. The command's timeout is the only limit.
+const WAIT: ExponentialBackoff = ExponentialBackoff::from_millis(2_000, u64::MAX);
 
 /// A committed mark, and the hashes that members have reported for it.
 struct Mark<'a> {
@@ -53,8 +54,8 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
             .next("see `zmesh status --all`"));
     }
     // All members are polled concurrently, so that a silent one takes no time from the others.
-    let (mut marks, mut polls, mut wait) = (Vec::new(), JoinSet::new(), FIRST_WAIT);
-    loop {
+    let (mut marks, mut polls) = (Vec::new(), JoinSet::new());
+    for retries in 0.. {
         for service in &services {
             if is_complete(&marks, service) {
                 continue;
@@ -62,7 +63,7 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
             let admin = Admin::new(&client.node, service);
             let (index, members) = match mark(client, &admin).await {
                 Ok(marked) => marked,
-                Err(failure) if wait == FIRST_WAIT => return Err(failure),
+                Err(failure) if retries == 0 => return Err(failure),
                 Err(_) => continue,
             };
             for node in members.iter().cloned() {
@@ -72,6 +73,7 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
             marks.push(Mark { service, index, members, found: BTreeMap::new() });
         }
         let left = client.time_left().saturating_sub(POLL_INTERVAL);
+        let wait = WAIT.without_jitter(retries);
         let collect = async {
             while !services.iter().all(|service| is_complete(&marks, service))
                 && let Some(Ok((number, at, node))) = polls.join_next().await
@@ -82,7 +84,6 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
         if tokio::time::timeout(left.min(wait), collect).await.is_ok() || left <= wait {
             break;
         }
-        wait *= 2;
     }
     let best = services.iter().filter_map(|service| {
         marks.iter().filter(|it| it.service == service).max_by_key(|it| it.found.len())

@@ -14,7 +14,7 @@ use imports::Imports;
 /// Top-level modules, lowest layer first. A module may import from its own layer and lower ones.
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
-    &["feature", "memory", "origin", "polling", "tier", "timestamp", "watch"],
+    &["backoff", "feature", "memory", "origin", "polling", "tier", "timestamp", "watch"],
     &["keys", "layout"],
     &["expand"],
     &["transport"],

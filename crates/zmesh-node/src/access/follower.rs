@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::watch;
 use zmesh_protocol::access::Policy;
 
@@ -33,9 +34,8 @@ const LABEL: &str = "_policy";
 /// The label of the members of a store that has formed.
 const MEMBER_LABEL: &str = "_kv.cluster";
 
-/// The timeout of the first request, after which a silent source is passed over, and its limit.
-const TIMEOUT_MIN: Duration = Duration::from_millis(400);
-const TIMEOUT_MAX: Duration = Duration::from_secs(10);
+/// The timeout of a request, after which a silent source is passed over.
+const TIMEOUT: ExponentialBackoff = ExponentialBackoff::from_millis(400, 10_000);
 /// The delays after a failed request, and after a question to the leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const CONFIRM_DELAY: Duration = Duration::from_secs(1);
@@ -158,7 +158,7 @@ impl Follower {
             }
             let survey = self.survey(&node);
             self.announce(&node, &survey);
-            let timeout = (TIMEOUT_MIN * 2_u32.pow(failures.min(5))).min(TIMEOUT_MAX);
+            let timeout = TIMEOUT.without_jitter(failures);
             retry = match self.step(&node, &survey.sources) {
                 Step::Confirm => {
                     if node.clock().now() >= may_confirm_at {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
+use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_protocol::join::Token;
 
 use super::{Applicant, linked_members};
@@ -13,9 +14,8 @@ use crate::node::Node;
 
 /// The timeout of one application.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between applications, which doubles from the minimum to the maximum.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(16);
+/// The pause between applications.
+const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(1_000, 16_000);
 /// How long a key that may have been admitted earlier waits for the application before it dials.
 const HOLD_MAX: Duration = Duration::from_millis(300);
 /// The time in which other members usually learn of an admission.
@@ -44,7 +44,7 @@ async fn apply_when_unlinked(node: &Node, token: &Token, is_temporary: bool) {
     let Some(keys) = node.keys() else { return };
     let applicant = Applicant { token, keys, peer: None, is_temporary };
     let has_member = || !linked_members(node).is_empty();
-    let (mut pause, mut may_be_admitted) = (PAUSE_MIN, !is_temporary);
+    let (mut retries, mut may_be_admitted) = (0_u32, !is_temporary);
     loop {
         let seeds: Vec<_> = node.unlinked().into_iter().map(|it| it.address).collect();
         match applicant.apply(&seeds, APPLY_TIMEOUT).await {
@@ -61,18 +61,18 @@ async fn apply_when_unlinked(node: &Node, token: &Token, is_temporary: bool) {
                 // A key from an earlier admission needs no valid token.
                 if may_be_admitted {
                     node.dial_now();
-                    sleep(PAUSE_MIN).await;
+                    sleep(BACKOFF.first).await;
                 }
                 if !has_member() {
                     node.not_admitted(&error.to_string());
                 }
             }
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        sleep(BACKOFF.delay(retries, fastrand::f64())).await;
+        retries = retries.saturating_add(1);
         while has_member() {
-            pause = PAUSE_MIN;
-            sleep(PAUSE_MIN).await;
+            retries = 0;
+            sleep(BACKOFF.first).await;
         }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use zmesh_base::backoff::ExponentialBackoff;
 
 use super::store::Store;
 use crate::id::NodeId;
@@ -14,8 +15,8 @@ use crate::kv::redis::reply::{Answer, Reply, require};
 use crate::port::problem::Problem;
 use crate::replica::{AckLevel, Client};
 
-/// The first and the longest delay between two queries to a replica that is behind.
-const PAUSES: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(250)];
+/// The delay between two queries to a replica that is behind.
+const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(2, 250);
 /// How long the replicas are asked if the command may not block, or needs none of them.
 const BRIEF_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -67,16 +68,16 @@ async fn count(client: &Client, index: u64, needed: usize, reached: &mut usize) 
         }
         tokio::select! {
             Some(Ok(())) = polls.join_next() => *reached += 1,
-            () = sleep(PAUSES[1]) => {}
+            () = sleep(BACKOFF.longest) => {}
         }
     }
 }
 
 /// Waits until a replica has applied `index`.
 async fn catch_up(client: Client, replica: NodeId, index: u64) {
-    let (query, [mut pause, longest]) = (Batch::default().encode(), PAUSES);
+    let (query, mut retries) = (Batch::default().encode(), 0_u32);
     while !client.query_stale(&replica, query.clone()).await.is_ok_and(|it| it.1.index >= index) {
-        sleep(pause).await;
-        pause = longest.min(pause * 2);
+        sleep(BACKOFF.without_jitter(retries)).await;
+        retries = retries.saturating_add(1);
     }
 }

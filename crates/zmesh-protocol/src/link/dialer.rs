@@ -18,6 +18,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::backoff::{ExponentialBackoff, jitter};
+
 use super::greeting::{Heartbeat, Identity, LeaveReason, PeerInfo, labels_within_limits};
 use crate::id::NodeId;
 use crate::protocol::system::{Greeting, KnownPeers, LabelsUpdate, Ping, RefuseReason, System};
@@ -29,8 +31,6 @@ const PING_SLOTS: u32 = 50;
 const HANDSHAKE_BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Retry delay after a goodbye, or after a refusal that only time or an operator can resolve.
 const REFUSED_WAIT: Duration = Duration::from_secs(30);
-/// Number of doublings after which the handshake backoff is at its maximum for any setting.
-const DOUBLINGS_MAX: u32 = 16;
 
 /// The state machine of one outbound link. The [module](self) documents its phases.
 #[derive(Debug)]
@@ -220,7 +220,7 @@ impl Dialer {
         self.leave(LeaveReason::Refused);
         match retry_wait(reason, &self.heartbeat) {
             Some(wait) => {
-                let wait = jittered(&mut self.rng, wait);
+                let wait = jitter(wait, self.rng.f64());
                 self.schedule_handshake(now, wait);
             }
             None => {
@@ -348,10 +348,9 @@ impl Dialer {
 
     fn handshake_timed_out(&mut self, now: Time) {
         self.event(DialerEvent::HandshakeTimeout);
-        let doubled = 1_u32 << self.unanswered.min(DOUBLINGS_MAX);
+        let (first, longest) = (self.heartbeat.ping_interval, HANDSHAKE_BACKOFF_MAX);
+        let wait = ExponentialBackoff { first, longest }.delay(self.unanswered, self.rng.f64());
         self.unanswered = self.unanswered.saturating_add(1);
-        let wait = self.heartbeat.ping_interval.saturating_mul(doubled).min(HANDSHAKE_BACKOFF_MAX);
-        let wait = jittered(&mut self.rng, wait);
         self.schedule_handshake(now, wait);
     }
 
@@ -501,11 +500,6 @@ fn retry_wait(reason: RefuseReason, heartbeat: &Heartbeat) -> Option<Duration> {
         | RefuseReason::Malformed
         | RefuseReason::Version => None,
     }
-}
-
-/// A random duration between half of `wait` and `wait`, so that dialers do not retry in lockstep.
-fn jittered(rng: &mut fastrand::Rng, wait: Duration) -> Duration {
-    wait.mul_f64(0.5 + rng.f64() / 2.0)
 }
 
 #[cfg(test)]

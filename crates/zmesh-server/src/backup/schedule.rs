@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::time::Time;
 use zmesh_node::backup::{Phase, State};
 
@@ -19,9 +20,8 @@ use crate::id::NodeId;
 const TURN: Duration = Duration::from_secs(10);
 /// The interval at which the target is read, to notice that it was emptied or is unreachable.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay after the first failure, which doubles with each further one up to the maximum.
-const RETRY_MIN: Duration = Duration::from_secs(2);
-const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
+/// The delay after a failure. The members take turns, so it needs no jitter.
+const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(2_000, 15 * 60_000);
 
 /// The other connected members that have a target.
 pub(super) type Others = [(NodeId, State)];
@@ -45,7 +45,7 @@ pub(super) struct Schedule {
 #[derive(Debug)]
 struct Failure {
     error: String,
-    delay: Duration,
+    retries: u32,
     retry_at: Time,
     /// The newest backup at that time.
     newest_ms: Option<u64>,
@@ -77,7 +77,7 @@ impl Schedule {
             Ok(found_ms) => self.found_ms = found_ms,
             Err(error) => {
                 let failure = self.failure(now, others, error, before);
-                delay = delay.min(failure.delay);
+                delay = delay.min(failure.retry_at - now);
                 self.survey_failure = Some(failure);
             }
         }
@@ -134,8 +134,9 @@ impl Schedule {
         error: String,
         before: Option<Failure>,
     ) -> Failure {
-        let delay = before.map_or(RETRY_MIN, |it| it.delay * 2).min(RETRY_MAX).min(self.interval);
-        Failure { error, delay, retry_at: now + delay, newest_ms: self.newest_ms(others) }
+        let retries = before.map_or(0, |it| it.retries.saturating_add(1));
+        let retry_at = now + BACKOFF.without_jitter(retries).min(self.interval);
+        Failure { error, retries, retry_at, newest_ms: self.newest_ms(others) }
     }
 
     fn error(&self) -> Option<&str> {

@@ -1,10 +1,10 @@
 //! Shell: Relays one lane of the outbox until it is empty.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::Feature;
+use zmesh_base::backoff::ExponentialBackoff;
 
 use super::{Ends, TIMEOUT};
 use crate::codec::Row;
@@ -18,9 +18,8 @@ use crate::log::{self, Append, request};
 use crate::mutant::relay_trims_unconfirmed;
 use crate::replica::{Client, ReplicaError};
 
-/// The first and the longest delay before a failed step is repeated.
-const DELAY_MIN: Duration = Duration::from_millis(20);
-const DELAY_MAX: Duration = Duration::from_secs(1);
+/// The delay before a failed step is repeated.
+const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(20, 1_000);
 
 type Settled = Vec<(GroupId, Vec<Run>)>;
 
@@ -50,18 +49,18 @@ struct Sender {
 /// Relays a lane until it is empty, however long that takes, and returns it.
 pub(super) async fn drain(ends: Ends, lane: Lane) -> Lane {
     let mut sender = Sender { ends, lane, was_refused: false, reason: String::new() };
-    let mut delay = DELAY_MIN;
+    let mut retries = 0_u32;
     loop {
         match sender.step().await {
             Ok(false) => return sender.lane,
-            Ok(true) => delay = DELAY_MIN,
+            Ok(true) => retries = 0,
             Err(failure) => {
                 // A first failure may be a leader change, or be caused by a later record.
-                if delay > DELAY_MIN {
+                if retries > 0 {
                     sender.report(&failure).await;
                 }
-                tokio::time::sleep(delay).await;
-                delay = (delay * 2).min(DELAY_MAX);
+                tokio::time::sleep(BACKOFF.delay(retries, fastrand::f64())).await;
+                retries = retries.saturating_add(1);
             }
         }
     }

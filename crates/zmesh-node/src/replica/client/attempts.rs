@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use uuid::Uuid;
+use zmesh_base::backoff::{ExponentialBackoff, jitter};
 
 use crate::error::{Effect, ErrorCode};
 use crate::replica::error::ClientError;
 
-/// The backoff before the second attempt. It doubles up to `PAUSE_MAX`, and half of it is jitter.
-pub(super) const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The pause between attempts.
+pub(super) const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(20, 200);
 /// The timeout of a write's first submission. It doubles with each retry.
 const SUBMISSION_MIN: Duration = Duration::from_secs(1);
 /// The first submission gets `SUBMISSION_MIN` more for each whole multiple of this size.
@@ -26,7 +26,7 @@ pub(in crate::replica) struct RetryState {
     is_repeatable: bool,
     /// How long the next attempt may take.
     limit: Option<Duration>,
-    pause: Duration,
+    retries: u32,
     pause_factor: u32,
     /// The first failure that may have had an effect.
     uncertain: Option<ClientError>,
@@ -42,7 +42,7 @@ impl RetryState {
         Self {
             is_repeatable: false,
             limit: None,
-            pause: PAUSE_MIN,
+            retries: 0,
             pause_factor: 1,
             uncertain: None,
             answer: None,
@@ -118,12 +118,12 @@ impl RetryState {
         }
     }
 
-    /// The backoff before the next attempt. `jitter` is a random value from 0 to 1. The longer
-    /// backoff of a large command takes at most half of the time that is `left`.
-    pub(super) fn pause(&mut self, jitter: f64, left: Duration) -> Duration {
-        let pause = (self.pause * self.pause_factor).min(left / 2).max(self.pause);
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
-        pause.mul_f64(0.5 + jitter / 2.0).min(left)
+    /// The backoff before the next attempt. `random` is from 0 to 1. The longer backoff
+    /// of a large command takes at most half of the time that is `left`.
+    pub(super) fn pause(&mut self, random: f64, left: Duration) -> Duration {
+        let pause = BACKOFF.without_jitter(self.retries);
+        self.retries = self.retries.saturating_add(1);
+        jitter((pause * self.pause_factor).min(left / 2).max(pause), random).min(left)
     }
 }
 

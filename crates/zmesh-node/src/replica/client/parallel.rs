@@ -11,12 +11,12 @@
 
 use std::time::Duration;
 
+use zmesh_base::backoff::ExponentialBackoff;
+
 use crate::time::Time;
 
-/// How long regular reads are used after a parallel read fails. It doubles with each consecutive
-/// failure.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How long regular reads are used after a parallel read fails.
+const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(20, 10_000);
 /// The base timeout for followers. Twice the leader's last read latency is added.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(10);
 
@@ -26,7 +26,8 @@ pub(super) struct Parallel {
     /// The number of in-flight reads of either kind.
     reads: usize,
     resumes: Time,
-    pause: Duration,
+    /// The number of consecutive parallel reads that have failed.
+    failures: u32,
     /// The position of the first follower to contact.
     first: usize,
     leader_latency: Duration,
@@ -62,10 +63,11 @@ impl Parallel {
     pub(super) fn note(&mut self, now: Time, leader_latency: Duration, is_confirmed: bool) {
         self.leader_latency = leader_latency;
         if is_confirmed {
-            self.pause = Duration::ZERO;
+            self.failures = 0;
         } else {
-            self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-            (self.resumes, self.first) = (now + self.pause, self.first.wrapping_add(1));
+            self.resumes = now + BACKOFF.without_jitter(self.failures);
+            self.failures = self.failures.saturating_add(1);
+            self.first = self.first.wrapping_add(1);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::attempts::{PAUSE_MIN, RetryState};
+use super::attempts::{BACKOFF, RetryState};
 use super::binding::{ClusterRoute, Undecided};
 use super::local::LocalReplica;
 use super::{Client, answered};
@@ -154,7 +154,7 @@ impl Client {
             if now >= until {
                 return Err(error);
             }
-            tokio::time::sleep_until(self.clock.instant(until.min(now + PAUSE_MIN))).await;
+            tokio::time::sleep_until(self.clock.instant(until.min(now + BACKOFF.first))).await;
         }
     }
 
@@ -272,7 +272,7 @@ impl TimeBudget<'_> {
     /// Whether there is time for another attempt. With less time, the response might arrive too
     /// late and turn a definite failure into an unknown outcome.
     fn has_time(self) -> bool {
-        let least = (self.timeout / ATTEMPT_SHARE).min(ATTEMPT_MIN_MAX).max(PAUSE_MIN);
+        let least = (self.timeout / ATTEMPT_SHARE).min(ATTEMPT_MIN_MAX).max(BACKOFF.first);
         self.deadline.saturating_since(self.clock.now()) >= least
     }
 

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
+use zmesh_base::backoff::ExponentialBackoff;
 
 use super::contexts::{Contexts, Lease, MonitorEvent, monitor_event, stop_monitor};
 use super::inproc;
@@ -518,13 +519,13 @@ impl Link {
         matches!(&self.target, Target::Named { candidates, .. } if !candidates.is_empty())
     }
 
-    /// Exponential backoff with a cap, and with jitter so that links do not reconnect in lockstep.
+    /// Counts a failure, and returns the delay before the next attempt.
     fn backoff(&mut self) -> Duration {
-        let first = Duration::from_millis(RECONNECT_MS as u64);
-        let longest = Duration::from_millis(self.reconnect_max_ms.unsigned_abs().into());
-        let wait = first.saturating_mul(1 << self.failures.min(10)).min(longest);
+        let longest = self.reconnect_max_ms.unsigned_abs().into();
+        let backoff = ExponentialBackoff::from_millis(RECONNECT_MS as u64, longest);
+        let wait = backoff.delay(self.failures, self.jitter.f64());
         self.failures = self.failures.saturating_add(1);
-        wait.mul_f64(0.5 + self.jitter.f64() / 2.0)
+        wait
     }
 }
 

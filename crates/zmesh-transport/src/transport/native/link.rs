@@ -11,6 +11,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use zmesh_base::backoff::ExponentialBackoff;
+
 use super::connection::Loss;
 use super::socket::{NO_INPROC, Stream};
 use crate::keys::{KeyPair, PublicKey};
@@ -172,11 +174,9 @@ impl Link {
         // The name may resolve to another host by now.
         self.candidates.clear();
         self.failures = if was_good { 0 } else { self.failures.saturating_add(1) };
-        let longest =
-            self.reconnect_max_ms.min(RECONNECT_MS << self.failures.saturating_sub(1).min(16));
-        // Jitter between half and the full delay, so that peers do not reconnect simultaneously.
-        let wait = self.jitter.u64(longest / 2..=longest);
-        self.dial(Duration::from_millis(wait));
+        let backoff = ExponentialBackoff::from_millis(RECONNECT_MS, self.reconnect_max_ms);
+        let wait = backoff.delay(self.failures.saturating_sub(1), self.jitter.f64());
+        self.dial(wait);
     }
 }
 

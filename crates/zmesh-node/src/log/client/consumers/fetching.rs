@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
+use zmesh_base::backoff::ExponentialBackoff;
 
 use super::consumer::{JoinedConsumer, join};
 use super::delivery::{Delivery, DeliveryTicket, Settler, send_settlements};
@@ -26,10 +27,9 @@ use crate::node::lifecycle::Phase;
 use crate::protocol::headers::Headers;
 use crate::replica::ClientError;
 
-/// The pause after a failed fetch, or an empty one that a replica had reported records for. While
-/// fetches fail or that replica lags, it doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pause after a failed fetch, or an empty one that a replica had reported records for. It
+/// grows while fetches fail or that replica lags.
+const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(10, 500);
 /// Heartbeats per session timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// The largest offset gap that one read spans, as a size in bytes, and the limits on it in records.
@@ -107,7 +107,7 @@ struct FetchTask {
 
 impl FetchTask {
     async fn run(self) -> Result<(), GroupError> {
-        let (mut pause, mut is_likely) = (PAUSE_MIN, false);
+        let (mut retries, mut is_likely) = (0_u32, false);
         // The log index of the last fetch.
         let mut index = 0;
         let mut recent = RecentPages::default();
@@ -128,7 +128,7 @@ impl FetchTask {
                 (Err(error), _) => Err(error),
             };
             if is_current && fetched.is_ok() {
-                pause = PAUSE_MIN;
+                retries = 0;
             }
             let was_guess = is_likely && fetched.is_ok();
             let found = match self.handle_fetch_result(fetched).await {
@@ -137,15 +137,15 @@ impl FetchTask {
             };
             is_likely = found == FetchResult::Part;
             if found != FetchResult::Nothing || was_guess {
-                pause = PAUSE_MIN;
+                retries = 0;
                 continue;
             }
             tokio::select! {
                 biased;
                 () = self.consumer.closed.notified() => break Ok(()),
-                () = tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)) => {}
+                () = tokio::time::sleep(BACKOFF.delay(retries, fastrand::f64())) => {}
             }
-            pause = (pause * 2).min(PAUSE_MAX);
+            retries = retries.saturating_add(1);
         };
         self.leave(ended).await
     }
