@@ -11,7 +11,9 @@ use zmesh::config::{BackupSettings, Period};
 use zmesh::kv::Kv;
 use zmesh::status::Status;
 use zmesh::{Effect, Wall};
-use zmesh_server::backup::{self, Backup, Choice, Location, Name, Phase, State, Target};
+use zmesh_server::backup::{
+    self, Backup, BackupName, BackupTarget, Location, Phase, RestoreChoice, State,
+};
 
 use super::client::Client;
 use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
@@ -80,13 +82,13 @@ async fn now(client: &Client) -> Result<Backup, Failure> {
 }
 
 /// Checks a target's address and credentials, without contacting it.
-pub(super) fn open(target: &str, timeout: Duration) -> Result<Target, Failure> {
+pub(super) fn open(target: &str, timeout: Duration) -> Result<BackupTarget, Failure> {
     let invalid = |why: String| Failure::new(Exit::Usage, format!("backup target: {why}"));
     let location = target.parse::<Location>().map_err(|why| invalid(why.to_owned()))?;
-    Target::open(location, timeout).map_err(|error| invalid(error.to_string()))
+    BackupTarget::open(location, timeout).map_err(|error| invalid(error.to_string()))
 }
 
-fn list(target: &Target) -> Result<Vec<Backup>, Failure> {
+fn list(target: &BackupTarget) -> Result<Vec<Backup>, Failure> {
     let failed = |error: io::Error| {
         Failure::new(Exit::Refused, format!("cannot read {}: {error}", target.location()))
     };
@@ -96,20 +98,20 @@ fn list(target: &Target) -> Result<Vec<Backup>, Failure> {
 /// Returns the backup to restore from `target`: the named one, or else the newest.
 pub(super) async fn find(
     target: &str,
-    name: Option<Name>,
+    name: Option<BackupName>,
     is_merge: bool,
     connect: &Connect,
-) -> Result<(Target, Backup), Failure> {
+) -> Result<(BackupTarget, Backup), Failure> {
     let target = open(target, connect.timeout.0.min(BackupSettings::default().timeout().0))?;
     let (location, mut backups) = (target.location().to_string(), list(&target)?);
     backups.retain(|backup| name.is_none_or(|name| name == backup.name));
     let mut choice = backup::choose(&backups, None);
     // Only an empty cluster accepts a restore without --merge, so its own backups are not meant.
-    if matches!(choice, Choice::Ambiguous(_)) && !is_merge {
+    if matches!(choice, RestoreChoice::Ambiguous(_)) && !is_merge {
         choice = backup::choose(&backups, cluster_id(connect).await?);
     }
     match choice {
-        Choice::Ambiguous(newest) => {
+        RestoreChoice::Ambiguous(newest) => {
             let each = newest.iter().map(|Backup { name, keys, records, .. }| {
                 format!("{name} ({keys} keys, {records} records)")
             });
@@ -117,8 +119,8 @@ pub(super) async fn find(
             let message = format!("{location} has backups of several clusters; the newest: {each}");
             Err(Failure::new(Exit::Usage, message).next("choose one with --backup NAME"))
         }
-        Choice::Newest(backup) => Ok((target, backup.clone())),
-        Choice::Nothing => {
+        RestoreChoice::Newest(backup) => Ok((target, backup.clone())),
+        RestoreChoice::Nothing => {
             let named = name.map(|name| format!(" {name}")).unwrap_or_default();
             Err(Failure::new(Exit::Refused, format!("{location} has no verified backup{named}"))
                 .next(format!("zmesh backup list {location}")))

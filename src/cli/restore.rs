@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use zmesh::dump::{Counts, DumpError, Import, ImportError, Reader};
 use zmesh::{Effect, ErrorCode, kv};
-use zmesh_server::backup::{Backup, Location, Name, Target};
+use zmesh_server::backup::{Backup, BackupName, BackupTarget, Location};
 
 use super::client::Client;
 use super::dump::{QUORUM, has_log, require_quorum, summarize, with_deadline};
@@ -43,7 +43,7 @@ pub(super) struct Args {
     file: PathBuf,
     /// The backup in the target, as `zmesh backup list` names it [default: the newest].
     #[arg(long, value_name = "NAME")]
-    backup: Option<Name>,
+    backup: Option<BackupName>,
     /// Restore into a non-empty cluster. Each key in the dump replaces the whole key of that name.
     /// A non-empty topic must match the start of the dump's topic, as after an interrupted restore,
     /// and receives the remaining records.
@@ -241,7 +241,7 @@ impl Source {
 
     /// Validates the dump of a backup.
     fn of_backup(
-        target: &Target,
+        target: &BackupTarget,
         backup: &Backup,
         context: &Context,
     ) -> Result<(Self, Counts), Failure> {

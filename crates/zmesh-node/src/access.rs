@@ -36,7 +36,7 @@ pub use member::Membership;
 
 pub use crate::guard::Denial;
 pub use crate::kv::command::policy::PolicyChange;
-use follower::Follower;
+use follower::PolicyFollower;
 
 /// The name of the copy of the policy in a data directory.
 #[doc(hidden)]
@@ -83,7 +83,7 @@ impl Builder {
 
 /// Makes a new node follow the policy and report its denials.
 pub(crate) fn start_service(node: &Node, file: Option<PathBuf>) -> Result<(), RegisterError> {
-    let follower = Follower::start(node)?;
+    let follower = PolicyFollower::start(node)?;
     if let Some(file) = file {
         follower.keep_in(node, file);
     }
@@ -118,7 +118,7 @@ impl Access {
     /// Like [`Builder::policy_file`], for a running node that has none.
     #[doc(hidden)]
     pub fn keep_in(&self, file: PathBuf) {
-        Follower::of(&self.node).keep_in(&self.node, file);
+        PolicyFollower::of(&self.node).keep_in(&self.node, file);
     }
 
     /// Records a denial in the metrics, the log output and the audit topic.
@@ -193,7 +193,7 @@ impl Access {
     }
 
     fn kv(&self) -> Kv {
-        Follower::of(&self.node).kv(&self.node).with_timeout(self.timeout)
+        PolicyFollower::of(&self.node).kv(&self.node).with_timeout(self.timeout)
     }
 
     /// How the audit topic names this node as the author of a change.

@@ -28,10 +28,10 @@ mod storage;
 mod target;
 mod worker;
 
-pub use choice::{Choice, choose};
+pub use choice::{RestoreChoice, choose};
 pub use location::Location;
 pub use manifest::Backup;
-pub use name::Name;
-pub use service::{Backups, Options};
-pub use target::Target;
+pub use name::BackupName;
+pub use service::{BackupOptions, Backups};
+pub use target::BackupTarget;
 pub use zmesh_node::backup::{Phase, State, request};

@@ -5,13 +5,13 @@ use std::convert::Infallible;
 use zmesh::Node;
 use zmesh::config::Config;
 use zmesh::host::Host;
-use zmesh_server::backup::{Backups, Options, Target};
+use zmesh_server::backup::{BackupOptions, BackupTarget, Backups};
 
 use crate::cli::backup::open;
 use crate::cli::failure::{Exit, Failure};
 
 /// Checks the configured target without contacting it: its outage must not keep a member down.
-pub(super) fn target(config: &Config) -> Result<Option<Target>, Failure> {
+pub(super) fn target(config: &Config) -> Result<Option<BackupTarget>, Failure> {
     let settings = config.backup();
     settings.target.as_deref().map(|target| open(target, settings.timeout().0)).transpose()
 }
@@ -20,11 +20,11 @@ pub(super) fn target(config: &Config) -> Result<Option<Target>, Failure> {
 pub(super) fn start(
     node: &Node,
     host: Option<&Host>,
-    target: Option<Target>,
+    target: Option<BackupTarget>,
     config: &Config,
 ) -> Result<impl Future<Output = Infallible> + use<>, Failure> {
     let settings = config.backup();
-    let options = Options {
+    let options = BackupOptions {
         mesh: config.node.cluster.clone(),
         interval: settings.interval().0,
         keep: usize::try_from(settings.keep()).unwrap_or(usize::MAX),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use zmesh_protocol::access::AUDIT_TOPIC;
 
-use super::follower::Follower;
+use super::follower::PolicyFollower;
 use crate::error::ErrorCode;
 use crate::guard::{Denial, Denials};
 use crate::keys::Role;
@@ -63,7 +63,7 @@ impl fmt::Display for AuditEvent {
 }
 
 /// Starts reporting the denials of a new node.
-pub(super) fn start(node: &Node, follower: Arc<Follower>) -> Result<(), RegisterError> {
+pub(super) fn start(node: &Node, follower: Arc<PolicyFollower>) -> Result<(), RegisterError> {
     let on = node.on_system(SUBJECT, Role::Client).ordered();
     on.request_raw(|call| std::future::ready(receive(&call)))?;
     node.spawn(node.internal(report(node.weak(), follower)));
@@ -157,7 +157,7 @@ fn receive(call: &Call) -> Result<Bytes, HandlerError> {
     Ok(Bytes::new())
 }
 
-async fn report(node: Node, follower: Arc<Follower>) {
+async fn report(node: Node, follower: Arc<PolicyFollower>) {
     // The denials that could not be delivered.
     let mut lost = 0_u64;
     loop {
@@ -178,7 +178,7 @@ async fn report(node: Node, follower: Arc<Follower>) {
     }
 }
 
-async fn deliver(node: &Node, follower: &Follower, denials: Denials) -> Option<()> {
+async fn deliver(node: &Node, follower: &PolicyFollower, denials: Denials) -> Option<()> {
     let Some(member) = follower.member() else {
         let (to, json) = (follower.upstream(node)?, serde_json::to_vec(&denials).ok()?);
         return node.system_request(to, SUBJECT, json.into()).await.ok().map(drop);

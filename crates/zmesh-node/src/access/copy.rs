@@ -16,7 +16,7 @@ use uuid::Uuid;
 use zmesh_base::watch;
 use zmesh_protocol::access::Definition;
 
-use super::selector::Version;
+use super::selector::PolicyVersion;
 use crate::id::Incarnation;
 
 /// The delay before a failed write is repeated.
@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub(super) struct PolicyCopy {
-    pub(super) version: Version,
+    pub(super) version: PolicyVersion,
     /// Whether it is from the store of the node's own site.
     pub(super) is_local: bool,
     pub(super) definition: Arc<Definition>,
@@ -34,7 +34,7 @@ impl PolicyCopy {
     /// The policy of this site's store, if it has one.
     pub(super) fn of_store(cluster: Uuid, definition: Arc<Definition>) -> Option<Self> {
         let (revision, checksum) = (definition.revision, crc32c::crc32c(&definition.encode()));
-        let version = Version { cluster, revision, checksum };
+        let version = PolicyVersion { cluster, revision, checksum };
         (revision > 0).then_some(Self { version, is_local: true, definition })
     }
 
@@ -63,7 +63,7 @@ impl PolicyCopy {
         let text = std::str::from_utf8(bytes).map_err(|_| invalid())?;
         let (head, json) = text.split_once('\n').ok_or_else(invalid)?;
         Ok(Self {
-            version: Version::parse(head).ok_or_else(invalid)?,
+            version: PolicyVersion::parse(head).ok_or_else(invalid)?,
             is_local: !head.ends_with(" hub"),
             definition: Arc::new(Definition::decode(json.as_bytes()).map_err(io::Error::other)?),
         })

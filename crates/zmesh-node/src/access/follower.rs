@@ -17,7 +17,7 @@ use zmesh_base::watch;
 use zmesh_protocol::access::Policy;
 
 use super::copy::{self, PolicyCopy};
-use super::selector::{Kind, Selector, Source, Step, Version};
+use super::selector::{PolicySelector, PolicySource, PolicyStep, PolicyVersion, SourceKind};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::keys::Role;
@@ -44,18 +44,18 @@ const EXPIRY_POLL: Duration = Duration::from_secs(1);
 
 /// The state of one node.
 #[derive(Debug, Default)]
-pub(super) struct Follower {
+pub(super) struct PolicyFollower {
     /// Also orders the installation of policies.
-    selector: Mutex<Selector>,
+    selector: Mutex<PolicySelector>,
     copy: watch::Sender<Option<PolicyCopy>>,
-    member: Mutex<Option<Member>>,
+    member: Mutex<Option<LocalReplicas>>,
     has_file: AtomicBool,
     wake: Notify,
 }
 
 /// The replicas on this node.
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(super) struct LocalReplicas {
     #[cfg(feature = "replica")]
     pub(super) store: crate::replica::Replica,
     pub(super) log: Option<Log>,
@@ -63,7 +63,7 @@ pub(super) struct Member {
     pub(super) applied: Option<PolicyCopy>,
 }
 
-impl Follower {
+impl PolicyFollower {
     /// Starts following on a new node.
     pub(super) fn start(node: &Node) -> Result<Arc<Self>, RegisterError> {
         let follower = Arc::new(Self::default());
@@ -90,7 +90,7 @@ impl Follower {
         let mut selector = self.selector.lock();
         let is_unsaved = self.copy.borrow().is_some();
         match PolicyCopy::load(&path) {
-            Ok(Some(copy)) if selector.accepts(copy.version, Kind::Member) => {
+            Ok(Some(copy)) if selector.accepts(copy.version, SourceKind::Member) => {
                 self.hold(node, &mut selector, copy);
             }
             Ok(_) => {}
@@ -111,12 +111,12 @@ impl Follower {
     }
 
     /// Changes what is known about the replicas on this node.
-    pub(super) fn update_member(&self, change: impl FnOnce(&mut Option<Member>)) {
+    pub(super) fn update_member(&self, change: impl FnOnce(&mut Option<LocalReplicas>)) {
         change(&mut self.member.lock());
         self.wake.notify_one();
     }
 
-    pub(super) fn member(&self) -> Option<Member> {
+    pub(super) fn member(&self) -> Option<LocalReplicas> {
         self.member.lock().clone()
     }
 
@@ -134,7 +134,7 @@ impl Follower {
         let version = self.copy.borrow().as_ref()?.version;
         let sources = self.survey(node).sources.into_iter();
         let same = sources.filter(|it| it.version.is_some_and(|it| it.cluster == version.cluster));
-        same.min_by_key(|source| source.kind == Kind::Gateway).map(|source| source.node)
+        same.min_by_key(|source| source.kind == SourceKind::Gateway).map(|source| source.node)
     }
 
     async fn follow(self: Arc<Self>, node: Node, mut events: Events) {
@@ -160,34 +160,35 @@ impl Follower {
             self.announce(&node, &survey);
             let timeout = TIMEOUT.without_jitter(failures);
             retry = match self.step(&node, &survey.sources) {
-                Step::Confirm => {
+                PolicyStep::Confirm => {
                     if node.clock().now() >= may_confirm_at {
                         self.confirm(&node, &survey.sources).await;
                         may_confirm_at = node.clock().now() + CONFIRM_DELAY;
                     }
                     Some(CONFIRM_DELAY)
                 }
-                Step::Fetch(nodes) => {
+                PolicyStep::Fetch(nodes) => {
                     let from = &nodes[failures as usize % nodes.len()];
                     let is_fetched = self.fetch(&node, from, &survey, timeout).await.is_some();
                     failures = if is_fetched { 0 } else { failures.wrapping_add(1) };
                     Some(if is_fetched { Duration::ZERO } else { RETRY_DELAY })
                 }
-                Step::Forget => Some(Duration::ZERO),
-                Step::Keep => None,
+                PolicyStep::Forget => Some(Duration::ZERO),
+                PolicyStep::Keep => None,
             };
             self.announce(&node, &survey);
         }
     }
 
-    fn step(&self, node: &Node, sources: &[Source]) -> Step {
+    fn step(&self, node: &Node, sources: &[PolicySource]) -> PolicyStep {
         let mut selector = self.selector.lock();
         let step = selector.step(sources);
-        if step == Step::Forget {
+        if step == PolicyStep::Forget {
             self.copy.send_replace(None);
             selector.step(sources);
         }
-        if step == Step::Forget || selector.is_pending() != node.guard().policy().is_pending() {
+        if step == PolicyStep::Forget || selector.is_pending() != node.guard().policy().is_pending()
+        {
             self.install(node, &selector);
         }
         step
@@ -197,11 +198,11 @@ impl Follower {
         &self,
         node: &Node,
         from: &NodeId,
-        survey: &Survey,
+        survey: &PolicySurvey,
         timeout: Duration,
     ) -> Option<()> {
         let kind = survey.sources.iter().find(|source| source.node == *from)?.kind;
-        let mut copy = if kind == Kind::Own {
+        let mut copy = if kind == SourceKind::Own {
             self.member()?.applied?
         } else {
             let answer = node.system_request(from, SUBJECT, Bytes::new()).timeout(timeout).await;
@@ -209,14 +210,14 @@ impl Follower {
             copy.inspect_err(|error| tracing::debug!(%from, %error, "no access policy")).ok()?
         };
         copy.is_local = kind.is_of_store();
-        if kind == Kind::Hub && survey.is_hub_a_client {
+        if kind == SourceKind::Hub && survey.is_hub_a_client {
             copy = copy.without_credentials();
         }
         let mut selector = self.selector.lock();
         selector.accepts(copy.version, kind).then(|| self.hold(node, &mut selector, copy))
     }
 
-    async fn confirm(&self, node: &Node, sources: &[Source]) {
+    async fn confirm(&self, node: &Node, sources: &[PolicySource]) {
         let kv = self.kv(node).with_timeout(CONFIRM_DELAY);
         // The local replica may have news meanwhile, which must not wait for a timeout.
         let definition = tokio::select! {
@@ -244,7 +245,7 @@ impl Follower {
         self.install(node, &self.selector.lock());
     }
 
-    fn hold(&self, node: &Node, selector: &mut Selector, copy: PolicyCopy) {
+    fn hold(&self, node: &Node, selector: &mut PolicySelector, copy: PolicyCopy) {
         let (revision, enforced) = (copy.version.revision, copy.definition.enforced);
         tracing::info!(revision, enforced, "applying the access policy");
         selector.hold(copy.version, copy.is_local);
@@ -252,7 +253,7 @@ impl Follower {
         self.install(node, selector);
     }
 
-    fn install(&self, node: &Node, selector: &Selector) {
+    fn install(&self, node: &Node, selector: &PolicySelector) {
         let definition = self.copy.borrow().as_ref().map(|copy| Arc::clone(&copy.definition));
         let policy = Arc::new(match definition {
             Some(definition) => Policy::new(definition, now(node)),
@@ -263,9 +264,10 @@ impl Follower {
         node.guard().publish(policy);
     }
 
-    fn announce(&self, node: &Node, survey: &Survey) {
+    fn announce(&self, node: &Node, survey: &PolicySurvey) {
         let version = self.version().map(|version| version.to_string());
-        let is_source = survey.sources.iter().any(|it| matches!(it.kind, Kind::Hub | Kind::Own));
+        let is_source =
+            survey.sources.iter().any(|it| matches!(it.kind, SourceKind::Hub | SourceKind::Own));
         for (label, is_due) in [(LABEL, is_source), (HUB_POLICY_LABEL, survey.is_hub)] {
             let version = version.clone().filter(|_| is_due);
             // Peers would reject all labels of a node that has too many.
@@ -278,33 +280,37 @@ impl Follower {
         }
     }
 
-    fn version(&self) -> Option<Version> {
+    fn version(&self) -> Option<PolicyVersion> {
         self.copy.borrow().as_ref().map(|copy| copy.version)
     }
 
-    fn survey(&self, node: &Node) -> Survey {
-        let (mut survey, allowed) = (Survey::default(), node.allow_list());
+    fn survey(&self, node: &Node) -> PolicySurvey {
+        let (mut survey, allowed) = (PolicySurvey::default(), node.allow_list());
         if let Some(member) = &*self.member.lock() {
             let version = member.applied.as_ref().map(|copy| copy.version);
-            survey.sources.push(Source { node: node.id().clone(), kind: Kind::Own, version });
+            survey.sources.push(PolicySource {
+                node: node.id().clone(),
+                kind: SourceKind::Own,
+                version,
+            });
         }
         node.for_each_linked(|linked| {
             let (kind, label) = if let Some(hub) = linked.uplink {
                 survey.is_hub_a_client |=
                     hub.key().is_some_and(|it| allowed.role(&it) == Role::Client);
-                (Kind::Hub, HUB_POLICY_LABEL)
+                (SourceKind::Hub, HUB_POLICY_LABEL)
             } else if linked.labels.contains_key(UPLINK_LABEL) {
                 survey.is_hub = true;
                 return;
             } else if linked.labels.contains_key(MEMBER_LABEL) {
-                (Kind::Member, LABEL)
+                (SourceKind::Member, LABEL)
             } else if linked.labels.contains_key(LABEL) {
-                (Kind::Gateway, LABEL)
+                (SourceKind::Gateway, LABEL)
             } else {
                 return;
             };
-            let version = linked.labels.get(label).and_then(|text| Version::parse(text));
-            survey.sources.push(Source { node: linked.node.clone(), kind, version });
+            let version = linked.labels.get(label).and_then(|text| PolicyVersion::parse(text));
+            survey.sources.push(PolicySource { node: linked.node.clone(), kind, version });
         });
         survey
     }
@@ -312,8 +318,8 @@ impl Follower {
 
 /// What the links of a node mean for its policy.
 #[derive(Debug, Default)]
-struct Survey {
-    sources: Vec<Source>,
+struct PolicySurvey {
+    sources: Vec<PolicySource>,
     /// Whether a node of another site has dialed this one.
     is_hub: bool,
     /// Whether this node's hub has the role `client` here, and so must not admit others.

@@ -9,7 +9,7 @@ use zmesh_base::watch;
 
 use super::audit;
 use super::copy::PolicyCopy;
-use super::follower::{Follower, Member};
+use super::follower::{LocalReplicas, PolicyFollower};
 use crate::kv::Kv;
 use crate::kv::command::policy::{PolicyCommand, PolicyTable};
 use crate::log::Log;
@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The link between a node's replicas and its policy. Dropping it ends that.
 #[derive(Debug)]
 pub struct Membership {
-    follower: Arc<Follower>,
+    follower: Arc<PolicyFollower>,
     task: AbortHandle,
 }
 
@@ -35,10 +35,10 @@ impl Membership {
         (store, log): (&Replica, &[Replica]),
         tables: watch::Receiver<Arc<PolicyTable>>,
     ) -> Self {
-        let (follower, weak) = (Follower::of(node), node.weak());
+        let (follower, weak) = (PolicyFollower::of(node), node.weak());
         let kv = Kv::local(&weak, store);
         let log = (!log.is_empty()).then(|| Log::local(&weak, log.to_vec()));
-        let member = Member { store: store.clone(), log: log.clone(), applied: None };
+        let member = LocalReplicas { store: store.clone(), log: log.clone(), applied: None };
         follower.update_member(|own| *own = Some(member));
         let (store, shared) = (store.clone(), Arc::clone(&follower));
         let task = node.spawn(node.internal(async move {
@@ -63,7 +63,7 @@ impl Drop for Membership {
 }
 
 async fn offer(
-    follower: &Follower,
+    follower: &PolicyFollower,
     store: &Replica,
     mut tables: watch::Receiver<Arc<PolicyTable>>,
 ) {

@@ -15,7 +15,7 @@ use crate::id::NodeId;
 
 /// Identifies the content of a policy. Its text form is `CLUSTER REVISION CHECKSUM`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Version {
+pub(super) struct PolicyVersion {
     pub(super) cluster: Uuid,
     pub(super) revision: u64,
     pub(super) checksum: u32,
@@ -23,14 +23,14 @@ pub(super) struct Version {
 
 /// A node that may have a policy.
 #[derive(Clone, Debug)]
-pub(super) struct Source {
+pub(super) struct PolicySource {
     pub(super) node: NodeId,
-    pub(super) kind: Kind,
-    pub(super) version: Option<Version>,
+    pub(super) kind: SourceKind,
+    pub(super) version: Option<PolicyVersion>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Kind {
+pub(super) enum SourceKind {
     /// A node of this site that is linked to the hub.
     Gateway,
     /// The hub that this node has dialed.
@@ -42,8 +42,8 @@ pub(super) enum Kind {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Step {
-    /// Read the policy from the leader, and report it with [`Selector::confirmed`].
+pub(super) enum PolicyStep {
+    /// Read the policy from the leader, and report it with [`PolicySelector::confirmed`].
     Confirm,
     /// Get the policy from one of these nodes, of which the first is best.
     Fetch(Vec<NodeId>),
@@ -53,19 +53,19 @@ pub(super) enum Step {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Selector {
+pub(super) struct PolicySelector {
     /// The version that the node applies, and whether it is from the store of this site.
-    held: Option<(Version, bool)>,
+    held: Option<(PolicyVersion, bool)>,
     has_store: bool,
     /// Whether a policy is known to exist.
     is_expected: bool,
     /// The versions that were announced when the leader confirmed another one.
-    dismissed: Vec<Version>,
+    dismissed: Vec<PolicyVersion>,
 }
 
-impl Selector {
+impl PolicySelector {
     /// Records that the node applies this version.
-    pub(super) fn hold(&mut self, version: Version, is_local: bool) {
+    pub(super) fn hold(&mut self, version: PolicyVersion, is_local: bool) {
         self.held = Some((version, is_local));
         self.has_store |= is_local;
     }
@@ -76,16 +76,16 @@ impl Selector {
     }
 
     /// Records the leader's answer. `sources` were read before the question.
-    pub(super) fn confirmed(&mut self, version: Option<Version>, sources: &[Source]) {
+    pub(super) fn confirmed(&mut self, version: Option<PolicyVersion>, sources: &[PolicySource]) {
         let announced = sources.iter().filter_map(|source| source.version);
         self.dismissed = announced.filter(|it| Some(*it) != version).collect();
     }
 
-    pub(super) fn step(&mut self, sources: &[Source]) -> Step {
+    pub(super) fn step(&mut self, sources: &[PolicySource]) -> PolicyStep {
         self.has_store |= sources.iter().any(|it| it.kind.is_of_store());
         if self.has_store && self.held.take_if(|(_, is_local)| !*is_local).is_some() {
             self.is_expected = false;
-            return Step::Forget;
+            return PolicyStep::Forget;
         }
         let held = self.held.map(|(version, _)| version);
         let mut offers = self.offers(sources);
@@ -95,25 +95,30 @@ impl Selector {
             self.dismissed.clear();
         }
         offers.retain(|(version, _)| Some(*version) != held && !self.dismissed.contains(version));
-        let is_other = |version: &Version| held.is_some_and(|it| it.cluster != version.cluster);
-        let is_wanted = |(version, source): &&(Version, &Source)| match source.kind {
-            Kind::Gateway | Kind::Hub if is_other(version) => !is_shared,
-            Kind::Gateway | Kind::Hub | Kind::Member | Kind::Own => {
+        let is_other =
+            |version: &PolicyVersion| held.is_some_and(|it| it.cluster != version.cluster);
+        let is_wanted = |(version, source): &&(PolicyVersion, &PolicySource)| match source.kind {
+            SourceKind::Gateway | SourceKind::Hub if is_other(version) => !is_shared,
+            SourceKind::Gateway | SourceKind::Hub | SourceKind::Member | SourceKind::Own => {
                 self.accepts(*version, source.kind)
             }
         };
         let wanted = Vec::from_iter(offers.iter().filter(is_wanted).map(|it| it.1.node.clone()));
         if !wanted.is_empty() {
-            return Step::Fetch(wanted);
+            return PolicyStep::Fetch(wanted);
         }
-        let is_doubtful = |(version, source): &(Version, &Source)| {
-            !is_shared || is_other(version) || source.kind == Kind::Own
+        let is_doubtful = |(version, source): &(PolicyVersion, &PolicySource)| {
+            !is_shared || is_other(version) || source.kind == SourceKind::Own
         };
-        if self.has_store && offers.iter().any(is_doubtful) { Step::Confirm } else { Step::Keep }
+        if self.has_store && offers.iter().any(is_doubtful) {
+            PolicyStep::Confirm
+        } else {
+            PolicyStep::Keep
+        }
     }
 
     /// Whether the node may apply this version from such a source without asking the leader.
-    pub(super) fn accepts(&self, version: Version, kind: Kind) -> bool {
+    pub(super) fn accepts(&self, version: PolicyVersion, kind: SourceKind) -> bool {
         self.held.is_none_or(|(held, _)| {
             if held.cluster == version.cluster {
                 version.revision > held.revision
@@ -129,27 +134,27 @@ impl Selector {
     }
 
     /// The versions of the sources that count, best first.
-    fn offers<'a>(&self, sources: &'a [Source]) -> Vec<(Version, &'a Source)> {
-        let has_hub = sources.iter().any(|source| source.kind == Kind::Hub);
-        let counts = |source: &&Source| match source.kind {
-            Kind::Gateway => !self.has_store && !has_hub,
-            Kind::Hub => !self.has_store,
-            Kind::Member | Kind::Own => true,
+    fn offers<'a>(&self, sources: &'a [PolicySource]) -> Vec<(PolicyVersion, &'a PolicySource)> {
+        let has_hub = sources.iter().any(|source| source.kind == SourceKind::Hub);
+        let counts = |source: &&PolicySource| match source.kind {
+            SourceKind::Gateway => !self.has_store && !has_hub,
+            SourceKind::Hub => !self.has_store,
+            SourceKind::Member | SourceKind::Own => true,
         };
         let mut offers =
             Vec::from_iter(sources.iter().filter(counts).filter_map(|it| Some((it.version?, it))));
-        offers.sort_by_key(|(it, source)| (u64::MAX - it.revision, source.kind != Kind::Own));
+        offers.sort_by_key(|(it, source)| (u64::MAX - it.revision, source.kind != SourceKind::Own));
         offers
     }
 }
 
-impl Kind {
+impl SourceKind {
     pub(super) const fn is_of_store(self) -> bool {
         matches!(self, Self::Member | Self::Own)
     }
 }
 
-impl Version {
+impl PolicyVersion {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         Some(Self {
@@ -160,7 +165,7 @@ impl Version {
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for PolicyVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.cluster, self.revision, self.checksum)
     }
@@ -170,65 +175,75 @@ impl fmt::Display for Version {
 mod tests {
     use super::*;
 
-    fn version(cluster: u128, revision: u64) -> Version {
-        Version { cluster: Uuid::from_u128(cluster), revision, checksum: 0 }
+    fn version(cluster: u128, revision: u64) -> PolicyVersion {
+        PolicyVersion { cluster: Uuid::from_u128(cluster), revision, checksum: 0 }
     }
 
-    fn source(node: &str, kind: Kind, cluster: u128, revision: u64) -> Source {
+    fn source(node: &str, kind: SourceKind, cluster: u128, revision: u64) -> PolicySource {
         let version = (revision > 0).then(|| version(cluster, revision));
-        Source { node: node.parse().unwrap(), kind, version }
+        PolicySource { node: node.parse().unwrap(), kind, version }
     }
 
-    fn holding(revision: u64, is_local: bool) -> Selector {
-        let mut selector = Selector::default();
+    fn holding(revision: u64, is_local: bool) -> PolicySelector {
+        let mut selector = PolicySelector::default();
         selector.hold(version(1, revision), is_local);
         selector
     }
 
-    fn fetch(nodes: &[&str]) -> Step {
-        Step::Fetch(nodes.iter().map(|node| node.parse().unwrap()).collect())
+    fn fetch(nodes: &[&str]) -> PolicyStep {
+        PolicyStep::Fetch(nodes.iter().map(|node| node.parse().unwrap()).collect())
     }
 
     #[test]
     fn a_node_is_pending_from_the_first_announcement_until_it_has_a_copy() {
-        let mut selector = Selector::default();
-        assert_eq!(selector.step(&[source("a", Kind::Member, 1, 0)]), Step::Keep);
+        let mut selector = PolicySelector::default();
+        assert_eq!(selector.step(&[source("a", SourceKind::Member, 1, 0)]), PolicyStep::Keep);
         assert!(!selector.is_pending(), "the store has no policy");
-        let members = [source("a", Kind::Member, 1, 2), source("b", Kind::Member, 1, 3)];
+        let members =
+            [source("a", SourceKind::Member, 1, 2), source("b", SourceKind::Member, 1, 3)];
         assert_eq!(selector.step(&members), fetch(&["b", "a"]));
-        assert_eq!(selector.step(&[]), Step::Keep);
+        assert_eq!(selector.step(&[]), PolicyStep::Keep);
         assert!(selector.is_pending(), "losing the members must not open the node");
         selector.hold(version(1, 3), true);
-        assert_eq!((selector.step(&members), selector.is_pending()), (Step::Keep, false));
+        assert_eq!((selector.step(&members), selector.is_pending()), (PolicyStep::Keep, false));
     }
 
     #[test]
     fn only_the_leader_can_take_a_node_back_or_to_another_cluster() {
         // The node's own replica passes through old revisions while it replays another cluster's log.
-        let own = source("me", Kind::Own, 2, 1);
-        for other in [source("a", Kind::Member, 1, 4), source("a", Kind::Member, 2, 9), own] {
-            assert_eq!(holding(5, true).step(&[other]), Step::Confirm);
+        let own = source("me", SourceKind::Own, 2, 1);
+        for other in
+            [source("a", SourceKind::Member, 1, 4), source("a", SourceKind::Member, 2, 9), own]
+        {
+            assert_eq!(holding(5, true).step(&[other]), PolicyStep::Confirm);
         }
-        assert_eq!(holding(5, true).step(&[source("a", Kind::Member, 2, 0)]), Step::Keep);
+        assert_eq!(
+            holding(5, true).step(&[source("a", SourceKind::Member, 2, 0)]),
+            PolicyStep::Keep
+        );
     }
 
     #[test]
     fn a_revision_that_was_rolled_back_is_not_fetched_again() {
         let mut selector = holding(9, true);
-        let sources = [source("me", Kind::Own, 1, 5), source("b", Kind::Member, 1, 9)];
-        assert_eq!(selector.step(&sources), Step::Confirm);
+        let sources = [source("me", SourceKind::Own, 1, 5), source("b", SourceKind::Member, 1, 9)];
+        assert_eq!(selector.step(&sources), PolicyStep::Confirm);
         selector.confirmed(Some(version(1, 5)), &sources);
         selector.hold(version(1, 5), true);
-        assert_eq!(selector.step(&sources), Step::Keep);
+        assert_eq!(selector.step(&sources), PolicyStep::Keep);
     }
 
     #[test]
     fn a_site_follows_its_hub_only_if_it_has_no_store() {
-        let (hub, gateway) = (source("hub", Kind::Hub, 2, 1), source("g", Kind::Gateway, 1, 7));
+        let (hub, gateway) =
+            (source("hub", SourceKind::Hub, 2, 1), source("g", SourceKind::Gateway, 1, 7));
         let mut selector = holding(5, false);
         assert_eq!(selector.step(std::slice::from_ref(&gateway)), fetch(&["g"]));
         assert_eq!(selector.step(&[gateway, hub.clone()]), fetch(&["hub"]));
-        assert_eq!(selector.step(&[hub.clone(), source("a", Kind::Member, 3, 0)]), Step::Forget);
-        assert_eq!((selector.step(&[hub]), selector.is_pending()), (Step::Keep, false));
+        assert_eq!(
+            selector.step(&[hub.clone(), source("a", SourceKind::Member, 3, 0)]),
+            PolicyStep::Forget
+        );
+        assert_eq!((selector.step(&[hub]), selector.is_pending()), (PolicyStep::Keep, false));
     }
 }

@@ -50,7 +50,7 @@ pub enum ApplyError {
 
 /// The state of the link to one member.
 #[derive(Debug)]
-struct Link {
+struct MemberLink {
     address: Address,
     is_ready: bool,
     /// Whether the handshake failed: the member does not know the token, or has another key.
@@ -61,7 +61,7 @@ struct Link {
     problem: String,
 }
 
-type Links = BTreeMap<LinkId, Link>;
+type MemberLinks = BTreeMap<LinkId, MemberLink>;
 
 impl Applicant<'_> {
     /// Applies to the members that the token names, and at the `others` that have a key.
@@ -87,14 +87,17 @@ impl Applicant<'_> {
         // Applicants share the token's key, and may also share a seed.
         let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
         let incarnation = Incarnation((high ^ low).max(1));
-        let mut links = Links::new();
+        let mut links = MemberLinks::new();
         for (number, address) in (1..).zip(addresses) {
             let id = LinkId(number);
             let dialed = transport.dial_eagerly(id, address, RoutingId::new(incarnation, number));
             let problem = dialed.map_or_else(|it| it.to_string(), |()| "no response".to_owned());
             let (address, asked) = (address.clone(), 0);
             let (is_ready, is_refused, was_ready) = (false, false, false);
-            links.insert(id, Link { address, is_ready, is_refused, was_ready, asked, problem });
+            links.insert(
+                id,
+                MemberLink { address, is_ready, is_refused, was_ready, asked, problem },
+            );
         }
         let exchange = self.exchange(&mut transport, &mut links, incarnation, timeout);
         let decided = tokio::time::timeout(timeout, exchange).await;
@@ -105,7 +108,7 @@ impl Applicant<'_> {
     async fn exchange(
         &self,
         transport: &mut NativeTransport,
-        links: &mut Links,
+        links: &mut MemberLinks,
         from: Incarnation,
         timeout: Duration,
     ) -> Option<Result<Admission, ApplyError>> {
@@ -150,7 +153,7 @@ impl Applicant<'_> {
         None
     }
 
-    fn request(&self, to: &Link, from: Incarnation, timeout: Duration) -> Option<Bytes> {
+    fn request(&self, to: &MemberLink, from: Incarnation, timeout: Duration) -> Option<Bytes> {
         let application = Application {
             key: self.keys.public(),
             proof: Proof::new(self.keys, &to.address.key()?, &self.token.applicant().public()),
@@ -174,8 +177,9 @@ impl Applicant<'_> {
     }
 
     /// Explains why no member has decided.
-    fn undecided(&self, links: &Links) -> ApplyError {
-        let describe = |it: &Link| format!("{}: {}", it.address.clone().with_key(None), it.problem);
+    fn undecided(&self, links: &MemberLinks) -> ApplyError {
+        let describe =
+            |it: &MemberLink| format!("{}: {}", it.address.clone().with_key(None), it.problem);
         let problems = links.values().map(describe).collect::<Vec<_>>().join("; ");
         if links.values().any(|link| link.was_ready) || !links.values().any(|it| it.is_refused) {
             return ApplyError::Unanswered(problems);
@@ -193,7 +197,7 @@ impl Applicant<'_> {
 }
 
 /// Records an event, and returns the decision that it brings, if any.
-fn handle(links: &mut Links, event: Event) -> Option<Result<Admission, ApplyError>> {
+fn handle(links: &mut MemberLinks, event: Event) -> Option<Result<Admission, ApplyError>> {
     match event {
         Event::Closed { link, reason } => {
             let link = links.get_mut(&link)?;

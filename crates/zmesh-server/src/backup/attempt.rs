@@ -5,11 +5,11 @@
 use std::io::{self, BufReader, Read, Write};
 
 use super::manifest::Backup;
-use super::name::{Kind, Name};
+use super::name::{BackupFile, BackupName};
 use super::retention;
-use super::storage::Upload;
-use super::target::Target;
-use super::worker::Progress;
+use super::storage::DraftUpload;
+use super::target::BackupTarget;
+use super::worker::JobProgress;
 use crate::dump::{Export, Reader};
 
 /// The size of a part in bytes. S3 accepts 10,000 parts, so those of a very large dump are larger.
@@ -33,11 +33,11 @@ impl Digest {
 
 /// Writes and verifies a backup. After an error, it deletes what it has written, if it can.
 pub(super) fn take(
-    target: &Target,
-    name: Name,
+    target: &BackupTarget,
+    name: BackupName,
     member: String,
     export: &Export,
-    progress: &Progress,
+    progress: &JobProgress,
 ) -> io::Result<Backup> {
     let dump = |out: &mut dyn Write| -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
@@ -54,20 +54,20 @@ pub(super) fn take(
 
 /// Deletes the backups that exceed the retention, and unfinished ones, once `verified` is complete.
 pub(super) fn retire(
-    target: &Target,
-    verified: Name,
+    target: &BackupTarget,
+    verified: BackupName,
     keep: usize,
-    progress: &Progress,
+    progress: &JobProgress,
 ) -> io::Result<()> {
     delete(target, retention::after(&target.catalog()?, verified, keep), progress)
 }
 
 fn store(
-    target: &Target,
-    name: Name,
+    target: &BackupTarget,
+    name: BackupName,
     member: String,
     dump: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    progress: &Progress,
+    progress: &JobProgress,
 ) -> io::Result<Backup> {
     target.storage.prepare()?;
     delete(target, retention::before(&target.catalog()?, name), progress)?;
@@ -79,16 +79,16 @@ fn store(
     });
     if stored.is_err() {
         // Whatever remains is deleted with a later backup.
-        drop(Kind::ALL.into_iter().try_for_each(|kind| target.storage.delete(name, kind)));
+        drop(BackupFile::ALL.into_iter().try_for_each(|kind| target.storage.delete(name, kind)));
     }
     stored
 }
 
 fn upload(
-    target: &Target,
-    name: Name,
+    target: &BackupTarget,
+    name: BackupName,
     dump: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    progress: &Progress,
+    progress: &JobProgress,
 ) -> io::Result<Digest> {
     let upload = target.storage.upload(name)?;
     let mut parts = Parts { upload, part: Vec::new(), digest: Digest::default(), progress };
@@ -102,11 +102,11 @@ fn upload(
 
 /// Reads the dump back, and checks that it is what was written and that a restore accepts it.
 fn verify(
-    target: &Target,
-    name: Name,
+    target: &BackupTarget,
+    name: BackupName,
     member: String,
     written: Digest,
-    progress: &Progress,
+    progress: &JobProgress,
 ) -> io::Result<Backup> {
     let input = target.read_dump(name, written.bytes);
     let mut input = Digested { input, digest: Digest::default(), progress };
@@ -131,7 +131,11 @@ fn verify(
 }
 
 /// Deletes files. One that cannot be deleted is logged, and stops neither the others nor a backup.
-fn delete(target: &Target, files: Vec<(Name, Kind)>, progress: &Progress) -> io::Result<()> {
+fn delete(
+    target: &BackupTarget,
+    files: Vec<(BackupName, BackupFile)>,
+    progress: &JobProgress,
+) -> io::Result<()> {
     for (name, kind) in files {
         progress.advance()?;
         if let Err(error) = target.storage.delete(name, kind) {
@@ -143,10 +147,10 @@ fn delete(target: &Target, files: Vec<(Name, Kind)>, progress: &Progress) -> io:
 
 /// Cuts a stream into the parts of an upload.
 struct Parts<'a> {
-    upload: Box<dyn Upload + 'a>,
+    upload: Box<dyn DraftUpload + 'a>,
     part: Vec<u8>,
     digest: Digest,
-    progress: &'a Progress,
+    progress: &'a JobProgress,
 }
 
 impl Parts<'_> {
@@ -181,7 +185,7 @@ impl Write for Parts<'_> {
 struct Digested<'a, R> {
     input: R,
     digest: Digest,
-    progress: &'a Progress,
+    progress: &'a JobProgress,
 }
 
 impl<R: Read> Read for Digested<'_, R> {
@@ -203,17 +207,18 @@ mod tests {
 
     use super::*;
     use crate::backup::Location;
-    use crate::backup::worker::Worker;
+    use crate::backup::worker::BackupThread;
     use crate::dump::{Header, Item, Writer};
 
-    const NAME: Name = Name { started_ms: 1_000, cluster: Uuid::from_u128(1), random: 0 };
+    const NAME: BackupName =
+        BackupName { started_ms: 1_000, cluster: Uuid::from_u128(1), random: 0 };
 
     /// Stores a dump of two parts. `interfere` gets the draft's path once it has the first part.
     /// Returns the result and the number of files in the target.
     async fn stored(interfere: fn(&Path) -> io::Result<()>) -> (io::Result<Backup>, usize) {
         let (dir, timeout) = (tempfile::tempdir().unwrap(), Duration::from_secs(60));
-        let target = Target::open(Location::Directory(dir.path().into()), timeout).unwrap();
-        let draft = dir.path().join(NAME.file(Kind::Draft));
+        let target = BackupTarget::open(Location::Directory(dir.path().into()), timeout).unwrap();
+        let draft = dir.path().join(NAME.file(BackupFile::Draft));
         let dump = move |out: &mut dyn Write| {
             let header = Header { version: 1, cluster: "zmesh".to_owned(), revision: 7 };
             let mut writer = Writer::new(out, &header)?;
@@ -223,8 +228,9 @@ mod tests {
             interfere(&draft)?;
             writer.end().map(drop)
         };
-        let job = move |progress: &Progress| store(&target, NAME, "n1".to_owned(), dump, progress);
-        let result = Worker::new(timeout).run(job).await;
+        let job =
+            move |progress: &JobProgress| store(&target, NAME, "n1".to_owned(), dump, progress);
+        let result = BackupThread::new(timeout).run(job).await;
         (result, std::fs::read_dir(dir.path()).unwrap().count())
     }
 

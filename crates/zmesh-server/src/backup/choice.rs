@@ -13,7 +13,7 @@ use super::manifest::Backup;
 
 /// The result of [`choose`].
 #[derive(Debug, Eq, PartialEq)]
-pub enum Choice<'a> {
+pub enum RestoreChoice<'a> {
     /// The newest backup of each of several clusters. Only the operator knows which has the data.
     Ambiguous(Vec<&'a Backup>),
     /// The newest backup of the only cluster in question.
@@ -24,7 +24,7 @@ pub enum Choice<'a> {
 
 /// Chooses among `backups`. A cluster whose backups have no keys and only its own audit records, and
 /// the cluster `unwanted`, are considered only if there is no other.
-pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> Choice<'_> {
+pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> RestoreChoice<'_> {
     let mut clusters = BTreeMap::<Uuid, Vec<&Backup>>::new();
     for backup in backups {
         clusters.entry(backup.name.cluster).or_default().push(backup);
@@ -43,9 +43,9 @@ pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> Choice<'_> {
         newest.filter_map(|all| all.max_by_key(|it| (it.revision, it.name))).collect();
     newest.sort_by_key(|it| it.name);
     match newest[..] {
-        [] => Choice::Nothing,
-        [only] => Choice::Newest(only),
-        _ => Choice::Ambiguous(newest),
+        [] => RestoreChoice::Nothing,
+        [only] => RestoreChoice::Newest(only),
+        _ => RestoreChoice::Ambiguous(newest),
     }
 }
 
@@ -72,10 +72,14 @@ mod tests {
     fn replacement_cluster_does_not_shadow_the_lost_one() {
         let (lost, new) = (backup(1, 20, 9, 5), Some(Uuid::from_u128(2)));
         let with = |other| [backup(1, 10, 8, 5), lost.clone(), other];
-        assert_eq!(choose(&with(backup(2, 30, 0, 0)), None), Choice::Newest(&lost), "it is empty");
+        assert_eq!(
+            choose(&with(backup(2, 30, 0, 0)), None),
+            RestoreChoice::Newest(&lost),
+            "it is empty"
+        );
         let started = with(backup(2, 30, 1, 1));
-        assert_eq!(choose(&started, new), Choice::Newest(&lost), "it is the destination");
-        assert_eq!(choose(&started, None), Choice::Ambiguous(vec![&lost, &started[2]]));
+        assert_eq!(choose(&started, new), RestoreChoice::Newest(&lost), "it is the destination");
+        assert_eq!(choose(&started, None), RestoreChoice::Ambiguous(vec![&lost, &started[2]]));
     }
 
     #[test]
@@ -84,20 +88,20 @@ mod tests {
             let new = Backup { topics: 1, records, audit_records: 3, ..backup(2, 30, 0, 0) };
             [backup(1, 20, 9, 5), new]
         };
-        assert_eq!(choose(&with(3), None), Choice::Newest(&backup(1, 20, 9, 5)));
-        assert!(matches!(choose(&with(4), None), Choice::Ambiguous(_)));
+        assert_eq!(choose(&with(3), None), RestoreChoice::Newest(&backup(1, 20, 9, 5)));
+        assert!(matches!(choose(&with(4), None), RestoreChoice::Ambiguous(_)));
     }
 
     #[test]
     fn only_cluster_is_chosen_even_if_it_is_empty_or_the_destination() {
         let all = [backup(1, 10, 0, 0)];
-        assert_eq!(choose(&all, Some(Uuid::from_u128(1))), Choice::Newest(&all[0]));
-        assert_eq!(choose(&[], None), Choice::Nothing);
+        assert_eq!(choose(&all, Some(Uuid::from_u128(1))), RestoreChoice::Newest(&all[0]));
+        assert_eq!(choose(&[], None), RestoreChoice::Nothing);
     }
 
     #[test]
     fn backup_with_a_wrong_time_does_not_stay_the_newest() {
         let all = [backup(1, 10, 9, 5), backup(1, 9_999, 8, 5)];
-        assert_eq!(choose(&all, None), Choice::Newest(&all[0]));
+        assert_eq!(choose(&all, None), RestoreChoice::Newest(&all[0]));
     }
 }

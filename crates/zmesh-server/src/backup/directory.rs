@@ -12,33 +12,33 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::name::{Kind, Name, PREFIX};
-use super::storage::{Storage, Upload, if_found};
+use super::name::{BackupFile, BackupName, PREFIX};
+use super::storage::{DraftUpload, Storage, if_found};
 
 /// A directory with backups.
-pub(super) struct Directory(pub(super) PathBuf);
+pub(super) struct BackupDirectory(pub(super) PathBuf);
 
 /// An open draft, and what it becomes.
-struct Draft<'a> {
-    directory: &'a Directory,
+struct DraftFile<'a> {
+    directory: &'a BackupDirectory,
     file: File,
-    name: Name,
-    kind: Kind,
+    name: BackupName,
+    kind: BackupFile,
 }
 
-impl Directory {
-    fn path(&self, name: Name, kind: Kind) -> PathBuf {
+impl BackupDirectory {
+    fn path(&self, name: BackupName, kind: BackupFile) -> PathBuf {
         self.0.join(name.file(kind))
     }
 
-    fn draft(&self, name: Name, kind: Kind) -> io::Result<Box<dyn Upload + '_>> {
-        let path = self.path(name, Kind::Draft);
+    fn draft(&self, name: BackupName, kind: BackupFile) -> io::Result<Box<dyn DraftUpload + '_>> {
+        let path = self.path(name, BackupFile::Draft);
         let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-        Ok(Box::new(Draft { directory: self, file, name, kind }))
+        Ok(Box::new(DraftFile { directory: self, file, name, kind }))
     }
 }
 
-impl Storage for Directory {
+impl Storage for BackupDirectory {
     fn prepare(&self) -> io::Result<()> {
         match DirBuilder::new().recursive(true).mode(0o700).create(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -61,29 +61,29 @@ impl Storage for Directory {
         Ok(files)
     }
 
-    fn read(&self, name: Name, kind: Kind, range: Range<u64>) -> io::Result<Bytes> {
+    fn read(&self, name: BackupName, kind: BackupFile, range: Range<u64>) -> io::Result<Bytes> {
         let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
         let mut bytes = vec![0; length];
         File::open(self.path(name, kind))?.read_exact_at(&mut bytes, range.start)?;
         Ok(bytes.into())
     }
 
-    fn upload(&self, name: Name) -> io::Result<Box<dyn Upload + '_>> {
-        self.draft(name, Kind::Dump)
+    fn upload(&self, name: BackupName) -> io::Result<Box<dyn DraftUpload + '_>> {
+        self.draft(name, BackupFile::Dump)
     }
 
-    fn write_manifest(&self, name: Name, manifest: Bytes) -> io::Result<()> {
-        let mut draft = self.draft(name, Kind::Manifest)?;
+    fn write_manifest(&self, name: BackupName, manifest: Bytes) -> io::Result<()> {
+        let mut draft = self.draft(name, BackupFile::Manifest)?;
         draft.append(manifest)?;
         draft.finish()
     }
 
-    fn delete(&self, name: Name, kind: Kind) -> io::Result<()> {
+    fn delete(&self, name: BackupName, kind: BackupFile) -> io::Result<()> {
         if_found(fs::remove_file(self.path(name, kind))).map(drop)
     }
 }
 
-impl Upload for Draft<'_> {
+impl DraftUpload for DraftFile<'_> {
     /// Syncs each part, because one large sync at the end would stall a WAL on the same disk.
     fn append(&mut self, part: Bytes) -> io::Result<()> {
         self.file.write_all(&part)?;
@@ -92,7 +92,7 @@ impl Upload for Draft<'_> {
 
     fn finish(self: Box<Self>) -> io::Result<()> {
         let Self { directory, name, kind, .. } = *self;
-        fs::rename(directory.path(name, Kind::Draft), directory.path(name, kind))?;
+        fs::rename(directory.path(name, BackupFile::Draft), directory.path(name, kind))?;
         File::open(&directory.0)?.sync_all()
     }
 }

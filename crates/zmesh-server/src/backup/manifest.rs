@@ -4,13 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::name::Name;
+use super::name::BackupName;
 
 /// A verified backup. Fields may be added, and unknown ones are ignored.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Backup {
     /// Its name.
-    pub name: Name,
+    pub name: BackupName,
     /// The member that took it.
     pub member: String,
     /// The revision of the store.

@@ -19,7 +19,7 @@ pub(super) const PREFIX: &str = "zmesh-";
 /// The name of a backup, such as `zmesh-20300131T120000.000Z-CLUSTER-1f2e`. Names sort by time.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Name {
+pub struct BackupName {
     /// When the backup started, in milliseconds since the Unix epoch.
     pub started_ms: u64,
     /// The id of the cluster's store.
@@ -27,7 +27,7 @@ pub struct Name {
     pub(super) random: u16,
 }
 
-impl Name {
+impl BackupName {
     /// When the backup started.
     pub fn started(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.started_ms)
@@ -35,10 +35,10 @@ impl Name {
 
     /// The name of the file with the dump.
     pub fn dump_file(&self) -> String {
-        self.file(Kind::Dump)
+        self.file(BackupFile::Dump)
     }
 
-    pub(super) fn file(&self, kind: Kind) -> String {
+    pub(super) fn file(&self, kind: BackupFile) -> String {
         format!("{self}.{}", kind.extension())
     }
 
@@ -57,7 +57,7 @@ impl Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = humantime::format_rfc3339_millis(self.started()).to_string();
         let time = time.replace(['-', ':'], "");
@@ -66,7 +66,7 @@ impl fmt::Display for Name {
 }
 
 /// Also accepts the name of the dump's file.
-impl FromStr for Name {
+impl FromStr for BackupName {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -75,13 +75,13 @@ impl FromStr for Name {
     }
 }
 
-impl From<Name> for String {
-    fn from(name: Name) -> Self {
+impl From<BackupName> for String {
+    fn from(name: BackupName) -> Self {
         name.to_string()
     }
 }
 
-impl TryFrom<String> for Name {
+impl TryFrom<String> for BackupName {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -91,13 +91,13 @@ impl TryFrom<String> for Name {
 
 /// One of the files of a backup.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Kind {
+pub(super) enum BackupFile {
     Draft,
     Dump,
     Manifest,
 }
 
-impl Kind {
+impl BackupFile {
     /// In the order of deletion: a backup stops counting before its dump disappears.
     pub(super) const ALL: [Self; 3] = [Self::Manifest, Self::Dump, Self::Draft];
 
@@ -111,17 +111,17 @@ impl Kind {
 }
 
 /// The files of one backup, with their sizes in bytes.
-pub(super) type Files = BTreeMap<Kind, u64>;
+pub(super) type BackupFiles = BTreeMap<BackupFile, u64>;
 /// The backups and unfinished attempts in a target, oldest first.
-pub(super) type Catalog = BTreeMap<Name, Files>;
+pub(super) type Catalog = BTreeMap<BackupName, BackupFiles>;
 
 /// Groups files by backup, and ignores those that zmesh has not named.
 pub(super) fn catalog(files: impl IntoIterator<Item = (String, u64)>) -> Catalog {
     let mut catalog = Catalog::new();
     for (file, bytes) in files {
         let Some((name, extension)) = file.rsplit_once('.') else { continue };
-        let kind = Kind::ALL.into_iter().find(|kind| kind.extension() == extension);
-        if let Some((name, kind)) = Name::parse(name).zip(kind) {
+        let kind = BackupFile::ALL.into_iter().find(|kind| kind.extension() == extension);
+        if let Some((name, kind)) = BackupName::parse(name).zip(kind) {
             catalog.entry(name).or_default().insert(kind, bytes);
         }
     }
@@ -129,8 +129,8 @@ pub(super) fn catalog(files: impl IntoIterator<Item = (String, u64)>) -> Catalog
 }
 
 /// Whether the files are those of a verified backup.
-pub(super) fn is_complete(files: &Files) -> bool {
-    files.contains_key(&Kind::Dump) && files.contains_key(&Kind::Manifest)
+pub(super) fn is_complete(files: &BackupFiles) -> bool {
+    files.contains_key(&BackupFile::Dump) && files.contains_key(&BackupFile::Manifest)
 }
 
 #[cfg(test)]
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn name_has_the_time_and_the_cluster() {
         let name =
-            Name { started_ms: 1_896_091_205_250, cluster: Uuid::from_u128(171), random: 31 };
+            BackupName { started_ms: 1_896_091_205_250, cluster: Uuid::from_u128(171), random: 31 };
         assert_eq!(name.to_string(), NAME);
         assert_eq!((NAME.parse(), name.dump_file().parse()), (Ok(name), Ok(name)));
     }

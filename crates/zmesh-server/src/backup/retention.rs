@@ -7,7 +7,7 @@
 //! Pure.
 //! Invariant: of another cluster, only old drafts are ever deleted.
 
-use super::name::{Catalog, Files, Kind, Name, is_complete};
+use super::name::{BackupFile, BackupFiles, BackupName, Catalog, is_complete};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The age at which the newest unfinished attempt of the same cluster counts as abandoned.
@@ -18,15 +18,20 @@ const FOREIGN_DRAFT_MS_MAX: u64 = 7 * DAY_MS;
 /// The files to delete before the attempt `next`, so that repeated interruptions cannot fill the
 /// target. The newest unfinished attempt is spared, because a member that is out of reach may still
 /// work on it.
-pub(super) fn before(catalog: &Catalog, next: Name) -> Vec<(Name, Kind)> {
-    let mut unfinished: Vec<_> =
-        older(catalog, next).filter(|(_, files)| !files.contains_key(&Kind::Manifest)).collect();
+pub(super) fn before(catalog: &Catalog, next: BackupName) -> Vec<(BackupName, BackupFile)> {
+    let mut unfinished: Vec<_> = older(catalog, next)
+        .filter(|(_, files)| !files.contains_key(&BackupFile::Manifest))
+        .collect();
     unfinished.pop_if(|(name, _)| next.started_ms - name.started_ms < UNFINISHED_MS_MAX);
     unfinished.into_iter().flat_map(|(name, files)| all_files(*name, files)).collect()
 }
 
 /// The files to delete once `verified` is complete, so that `keep` backups of its cluster remain.
-pub(super) fn after(catalog: &Catalog, verified: Name, keep: usize) -> Vec<(Name, Kind)> {
+pub(super) fn after(
+    catalog: &Catalog,
+    verified: BackupName,
+    keep: usize,
+) -> Vec<(BackupName, BackupFile)> {
     if !catalog.get(&verified).is_some_and(is_complete) {
         return Vec::new();
     }
@@ -41,41 +46,51 @@ pub(super) fn after(catalog: &Catalog, verified: Name, keep: usize) -> Vec<(Name
     let abandoned = catalog.iter().filter(|(name, files)| {
         let age_ms = verified.started_ms.saturating_sub(name.started_ms);
         name.cluster != verified.cluster
-            && files.contains_key(&Kind::Draft)
+            && files.contains_key(&BackupFile::Draft)
             && age_ms > FOREIGN_DRAFT_MS_MAX
     });
-    doomed.extend(abandoned.map(|(name, _)| (*name, Kind::Draft)));
+    doomed.extend(abandoned.map(|(name, _)| (*name, BackupFile::Draft)));
     doomed
 }
 
 /// The attempts of the same cluster that precede `own`, oldest first.
-fn older(catalog: &Catalog, own: Name) -> impl DoubleEndedIterator<Item = (&Name, &Files)> {
+fn older(
+    catalog: &Catalog,
+    own: BackupName,
+) -> impl DoubleEndedIterator<Item = (&BackupName, &BackupFiles)> {
     catalog.range(..own).filter(move |(name, _)| name.cluster == own.cluster)
 }
 
-fn all_files(name: Name, files: &Files) -> impl Iterator<Item = (Name, Kind)> {
-    Kind::ALL.into_iter().filter(|kind| files.contains_key(kind)).map(move |kind| (name, kind))
+fn all_files(
+    name: BackupName,
+    files: &BackupFiles,
+) -> impl Iterator<Item = (BackupName, BackupFile)> {
+    BackupFile::ALL
+        .into_iter()
+        .filter(|kind| files.contains_key(kind))
+        .map(move |kind| (name, kind))
 }
 
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
 
-    use super::Kind::{Draft, Dump, Manifest};
+    use super::BackupFile::{Draft, Dump, Manifest};
     use super::*;
 
-    const WHOLE: &[Kind] = &[Dump, Manifest];
+    const WHOLE: &[BackupFile] = &[Dump, Manifest];
 
-    fn own(started_ms: u64) -> Name {
-        Name { started_ms, cluster: Uuid::from_u128(1), random: 0 }
+    fn own(started_ms: u64) -> BackupName {
+        BackupName { started_ms, cluster: Uuid::from_u128(1), random: 0 }
     }
 
-    fn other(started_ms: u64) -> Name {
-        Name { cluster: Uuid::from_u128(2), ..own(started_ms) }
+    fn other(started_ms: u64) -> BackupName {
+        BackupName { cluster: Uuid::from_u128(2), ..own(started_ms) }
     }
 
-    fn catalog(all: &[(Name, &[Kind])]) -> Catalog {
-        let files = |kinds: &[Kind]| kinds.iter().map(|kind| (*kind, 1)).collect::<Files>();
+    fn catalog(all: &[(BackupName, &[BackupFile])]) -> Catalog {
+        let files =
+            |kinds: &[BackupFile]| kinds.iter().map(|kind| (*kind, 1)).collect::<BackupFiles>();
         all.iter().map(|(name, kinds)| (*name, files(kinds))).collect()
     }
 
@@ -97,7 +112,7 @@ mod tests {
     fn another_cluster_loses_only_its_abandoned_drafts() {
         let now = own(30 * DAY_MS);
         let recent = other(29 * DAY_MS);
-        let theirs: [(Name, &[Kind]); 4] =
+        let theirs: [(BackupName, &[BackupFile]); 4] =
             [(other(1), WHOLE), (other(2), &[Dump]), (other(3), &[Draft]), (recent, &[Draft])];
         let mut all = catalog(&theirs);
         assert_eq!(before(&all, now), []);

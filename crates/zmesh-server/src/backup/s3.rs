@@ -18,8 +18,8 @@ use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
 
-use super::name::{Kind, Name, PREFIX};
-use super::storage::{Storage, Upload, if_found};
+use super::name::{BackupFile, BackupName, PREFIX};
+use super::storage::{DraftUpload, Storage, if_found};
 
 /// A folder in a bucket.
 pub(super) struct S3 {
@@ -30,7 +30,7 @@ pub(super) struct S3 {
 /// A multipart upload in progress.
 struct Multipart<'a> {
     s3: &'a S3,
-    name: Name,
+    name: BackupName,
     id: String,
     parts: Vec<PartId>,
 }
@@ -45,19 +45,20 @@ impl S3 {
         Ok(Self { store, prefix: prefix.to_owned() })
     }
 
-    fn path(&self, name: Name, kind: Kind) -> io::Result<Path> {
+    fn path(&self, name: BackupName, kind: BackupFile) -> io::Result<Path> {
         Path::parse(format!("{}{}", self.prefix, name.file(kind))).map_err(io::Error::other)
     }
 
-    fn put(&self, name: Name, kind: Kind, content: Bytes) -> io::Result<()> {
+    fn put(&self, name: BackupName, kind: BackupFile, content: Bytes) -> io::Result<()> {
         wait(self.store.put(&self.path(name, kind)?, content.into())).map(drop)
     }
 
-    fn abort(&self, name: Name, id: &String) -> io::Result<()> {
-        if_found(wait(self.store.abort_multipart(&self.path(name, Kind::Dump)?, id))).map(drop)
+    fn abort(&self, name: BackupName, id: &String) -> io::Result<()> {
+        if_found(wait(self.store.abort_multipart(&self.path(name, BackupFile::Dump)?, id)))
+            .map(drop)
     }
 
-    fn delete_object(&self, name: Name, kind: Kind) -> io::Result<()> {
+    fn delete_object(&self, name: BackupName, kind: BackupFile) -> io::Result<()> {
         if_found(wait(self.store.delete(&self.path(name, kind)?))).map(drop)
     }
 }
@@ -84,26 +85,26 @@ impl Storage for S3 {
         }
     }
 
-    fn read(&self, name: Name, kind: Kind, range: Range<u64>) -> io::Result<Bytes> {
+    fn read(&self, name: BackupName, kind: BackupFile, range: Range<u64>) -> io::Result<Bytes> {
         let length = range.end - range.start;
         let bytes = wait(self.store.get_range(&self.path(name, kind)?, range))?;
         let is_whole = bytes.len() as u64 == length;
         is_whole.then_some(bytes).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    fn upload(&self, name: Name) -> io::Result<Box<dyn Upload + '_>> {
-        let id = wait(self.store.create_multipart(&self.path(name, Kind::Dump)?))?;
-        self.put(name, Kind::Draft, id.clone().into())
+    fn upload(&self, name: BackupName) -> io::Result<Box<dyn DraftUpload + '_>> {
+        let id = wait(self.store.create_multipart(&self.path(name, BackupFile::Dump)?))?;
+        self.put(name, BackupFile::Draft, id.clone().into())
             .inspect_err(|_| drop(self.abort(name, &id)))?;
         Ok(Box::new(Multipart { s3: self, name, id, parts: Vec::new() }))
     }
 
-    fn write_manifest(&self, name: Name, manifest: Bytes) -> io::Result<()> {
-        self.put(name, Kind::Manifest, manifest)
+    fn write_manifest(&self, name: BackupName, manifest: Bytes) -> io::Result<()> {
+        self.put(name, BackupFile::Manifest, manifest)
     }
 
-    fn delete(&self, name: Name, kind: Kind) -> io::Result<()> {
-        if kind == Kind::Draft {
+    fn delete(&self, name: BackupName, kind: BackupFile) -> io::Result<()> {
+        if kind == BackupFile::Draft {
             let path = self.path(name, kind)?;
             let id = if_found(wait(async { self.store.get(&path).await?.bytes().await }))?;
             let Some(id) = id else { return Ok(()) };
@@ -116,9 +117,9 @@ impl Storage for S3 {
     }
 }
 
-impl Upload for Multipart<'_> {
+impl DraftUpload for Multipart<'_> {
     fn append(&mut self, part: Bytes) -> io::Result<()> {
-        let (path, part) = (self.s3.path(self.name, Kind::Dump)?, PutPayload::from(part));
+        let (path, part) = (self.s3.path(self.name, BackupFile::Dump)?, PutPayload::from(part));
         let id = wait(self.s3.store.put_part(&path, &self.id, self.parts.len(), part))?;
         self.parts.push(id);
         Ok(())
@@ -126,9 +127,9 @@ impl Upload for Multipart<'_> {
 
     fn finish(self: Box<Self>) -> io::Result<()> {
         let Self { s3, name, id, parts } = *self;
-        wait(s3.store.complete_multipart(&s3.path(name, Kind::Dump)?, &id, parts))?;
+        wait(s3.store.complete_multipart(&s3.path(name, BackupFile::Dump)?, &id, parts))?;
         // Credentials that may not delete must still be able to write backups.
-        if let Err(error) = s3.delete_object(name, Kind::Draft) {
+        if let Err(error) = s3.delete_object(name, BackupFile::Draft) {
             tracing::warn!(%name, %error, "failed to delete the draft of a backup");
         }
         Ok(())

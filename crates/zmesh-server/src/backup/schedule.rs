@@ -28,22 +28,22 @@ pub(super) type Others = [(NodeId, State)];
 
 /// One member's part in the schedule.
 #[derive(Debug)]
-pub(super) struct Schedule {
+pub(super) struct BackupSchedule {
     member: NodeId,
     interval: Duration,
     /// The start of the newest backup that this member has found.
     found_ms: Option<u64>,
     /// When the target is read next, and the newest backup that others had found the last time.
     survey: Option<(Time, Option<u64>)>,
-    survey_failure: Option<Failure>,
-    attempt_failure: Option<Failure>,
+    survey_failure: Option<BackupFailure>,
+    attempt_failure: Option<BackupFailure>,
     /// Since when a backup is due without anybody taking it.
     due_since: Option<Time>,
 }
 
 /// The latest of consecutive failures.
 #[derive(Debug)]
-struct Failure {
+struct BackupFailure {
     error: String,
     retries: u32,
     retry_at: Time,
@@ -51,7 +51,7 @@ struct Failure {
     newest_ms: Option<u64>,
 }
 
-impl Schedule {
+impl BackupSchedule {
     pub(super) fn new(member: NodeId, interval: Duration) -> Self {
         Self {
             member,
@@ -132,11 +132,11 @@ impl Schedule {
         now: Time,
         others: &Others,
         error: String,
-        before: Option<Failure>,
-    ) -> Failure {
+        before: Option<BackupFailure>,
+    ) -> BackupFailure {
         let retries = before.map_or(0, |it| it.retries.saturating_add(1));
         let retry_at = now + BACKOFF.without_jitter(retries).min(self.interval);
-        Failure { error, retries, retry_at, newest_ms: self.newest_ms(others) }
+        BackupFailure { error, retries, retry_at, newest_ms: self.newest_ms(others) }
     }
 
     fn error(&self) -> Option<&str> {
@@ -171,13 +171,14 @@ mod tests {
         Time::from_start(Duration::from_secs(seconds))
     }
 
-    fn member(name: &str, found_ms: Option<u64>) -> Schedule {
-        let mut schedule = Schedule::new(name.parse().unwrap(), Duration::from_millis(HOUR_MS));
+    fn member(name: &str, found_ms: Option<u64>) -> BackupSchedule {
+        let mut schedule =
+            BackupSchedule::new(name.parse().unwrap(), Duration::from_millis(HOUR_MS));
         schedule.surveyed(at(0), &[], Ok(found_ms));
         schedule
     }
 
-    fn seen(other: &Schedule) -> [(NodeId, State); 1] {
+    fn seen(other: &BackupSchedule) -> [(NodeId, State); 1] {
         [(other.member.clone(), other.state(&[]))]
     }
 

@@ -13,10 +13,10 @@ use zmesh_node::backup::{Phase, REQUESTS_MAX, State, serve};
 
 use super::attempt;
 use super::manifest::Backup;
-use super::name::Name;
-use super::schedule::{Others, Schedule, is_anybody_running};
-use super::target::Target;
-use super::worker::Worker;
+use super::name::BackupName;
+use super::schedule::{BackupSchedule, Others, is_anybody_running};
+use super::target::BackupTarget;
+use super::worker::BackupThread;
 use crate::dump::Export;
 use crate::error::ErrorCode;
 use crate::host::Host;
@@ -34,11 +34,11 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// Receives the outcome of a requested backup.
-type Requester = oneshot::Sender<Result<Bytes, HandlerError>>;
+type BackupRequester = oneshot::Sender<Result<Bytes, HandlerError>>;
 
 /// The schedule and the retention.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct BackupOptions {
     /// The name of the mesh, for the header of the dumps.
     pub mesh: String,
     /// The time between two backups.
@@ -54,12 +54,12 @@ pub struct Options {
 pub struct Backups {
     node: Node,
     host: Host,
-    target: Arc<Target>,
-    options: Options,
-    schedule: Schedule,
-    worker: Worker,
-    requests: mpsc::Receiver<Requester>,
-    waiting: Vec<Requester>,
+    target: Arc<BackupTarget>,
+    options: BackupOptions,
+    schedule: BackupSchedule,
+    worker: BackupThread,
+    requests: mpsc::Receiver<BackupRequester>,
+    waiting: Vec<BackupRequester>,
 }
 
 impl Backups {
@@ -71,18 +71,18 @@ impl Backups {
     pub fn new(
         node: &Node,
         host: &Host,
-        target: Target,
-        options: Options,
+        target: BackupTarget,
+        options: BackupOptions,
     ) -> Result<Self, RegisterError> {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         serve(node, move || forward(sender.clone()))?;
-        let schedule = Schedule::new(node.id().clone(), options.interval);
+        let schedule = BackupSchedule::new(node.id().clone(), options.interval);
         schedule.state(&[]).announce(node);
         Ok(Self {
             node: node.clone(),
             host: host.clone(),
             target: Arc::new(target),
-            worker: Worker::new(options.timeout),
+            worker: BackupThread::new(options.timeout),
             options,
             schedule,
             requests,
@@ -171,7 +171,7 @@ impl Backups {
     async fn write(&mut self, cluster: Uuid) -> io::Result<Backup> {
         let [low, high, ..] = self.node.unique_id().to_le_bytes();
         let random = u16::from_le_bytes([low, high]);
-        let name = Name { started_ms: self.node.wall().unix_ms(), cluster, random };
+        let name = BackupName { started_ms: self.node.wall().unix_ms(), cluster, random };
         // A member that is cut off must leave the target to the others.
         let kv = Kv::local(&self.node, self.host.store()).with_timeout(QUORUM_TIMEOUT);
         kv.state()
@@ -200,7 +200,7 @@ impl Backups {
 }
 
 /// Passes a request to the running [`Backups`], and waits for the outcome.
-async fn forward(requests: mpsc::Sender<Requester>) -> Result<Bytes, HandlerError> {
+async fn forward(requests: mpsc::Sender<BackupRequester>) -> Result<Bytes, HandlerError> {
     let (requester, outcome) = oneshot::channel();
     // If the receiver is gone, the requester is dropped.
     drop(requests.send(requester).await);

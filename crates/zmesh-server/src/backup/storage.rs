@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::name::{Kind, Name};
+use super::name::{BackupFile, BackupName};
 
 /// A flat folder of files, each of which appears completely or not at all.
 pub(super) trait Storage: Send + Sync {
@@ -18,20 +18,20 @@ pub(super) trait Storage: Send + Sync {
     fn list(&self) -> io::Result<Vec<(String, u64)>>;
 
     /// Reads a range of a file, which must have all of it.
-    fn read(&self, name: Name, kind: Kind, range: Range<u64>) -> io::Result<Bytes>;
+    fn read(&self, name: BackupName, kind: BackupFile, range: Range<u64>) -> io::Result<Bytes>;
 
     /// Starts a draft of the dump.
-    fn upload(&self, name: Name) -> io::Result<Box<dyn Upload + '_>>;
+    fn upload(&self, name: BackupName) -> io::Result<Box<dyn DraftUpload + '_>>;
 
     /// Durably writes the manifest.
-    fn write_manifest(&self, name: Name, manifest: Bytes) -> io::Result<()>;
+    fn write_manifest(&self, name: BackupName, manifest: Bytes) -> io::Result<()>;
 
     /// Deletes a file, if it exists. Deleting a draft frees all that was uploaded for it.
-    fn delete(&self, name: Name, kind: Kind) -> io::Result<()>;
+    fn delete(&self, name: BackupName, kind: BackupFile) -> io::Result<()>;
 }
 
 /// A draft that is being written. Dropping it leaves the draft behind.
-pub(super) trait Upload {
+pub(super) trait DraftUpload {
     /// Appends a part. Each but the last must have at least 5 MiB.
     fn append(&mut self, part: Bytes) -> io::Result<()>;
 

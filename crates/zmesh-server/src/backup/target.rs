@@ -1,4 +1,4 @@
-//! Shell: Lists and reads the backups in a target. Every method but [`Target::open`] blocks.
+//! Shell: Lists and reads the backups in a target. Every method but [`BackupTarget::open`] blocks.
 
 use std::fmt;
 use std::io::{self, BufRead, Read};
@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use uuid::Uuid;
 
-use super::directory::Directory;
+use super::directory::BackupDirectory;
 use super::location::Location;
 use super::manifest::Backup;
-use super::name::{self, Catalog, Files, Kind, Name};
+use super::name::{self, BackupFile, BackupFiles, BackupName, Catalog};
 use super::storage::{Storage, if_found};
 
 /// How many bytes of a dump are read with one request.
@@ -19,12 +19,12 @@ const RANGE_BYTES: u64 = 4 << 20;
 const MANIFEST_BYTES_MAX: u64 = 64 << 10;
 
 /// A directory, or a folder in S3, that holds backups.
-pub struct Target {
+pub struct BackupTarget {
     location: Location,
     pub(super) storage: Box<dyn Storage>,
 }
 
-impl Target {
+impl BackupTarget {
     /// Prepares access to `location`, without contacting it. A request to S3 fails after `timeout`.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl Target {
     #[cfg_attr(not(feature = "s3"), expect(unused_variables))]
     pub fn open(location: Location, timeout: Duration) -> io::Result<Self> {
         let storage: Box<dyn Storage> = match &location {
-            Location::Directory(path) => Box::new(Directory(path.clone())),
+            Location::Directory(path) => Box::new(BackupDirectory(path.clone())),
             #[cfg(feature = "s3")]
             Location::S3 { bucket, prefix } => {
                 Box::new(super::s3::S3::new(bucket, prefix, timeout)?)
@@ -69,7 +69,7 @@ impl Target {
         self.read_dump(backup.name, backup.bytes)
     }
 
-    pub(super) fn read_dump(&self, name: Name, bytes: u64) -> impl BufRead + use<'_> {
+    pub(super) fn read_dump(&self, name: BackupName, bytes: u64) -> impl BufRead + use<'_> {
         Download { storage: &*self.storage, name, offset: 0, end: bytes, buffer: Bytes::new() }
     }
 
@@ -89,14 +89,15 @@ impl Target {
     }
 
     /// Reads a manifest. `None` if the files are no backup.
-    fn describe(&self, name: Name, files: &Files) -> io::Result<Option<Backup>> {
-        let (Some(&dump), Some(&manifest)) = (files.get(&Kind::Dump), files.get(&Kind::Manifest))
+    fn describe(&self, name: BackupName, files: &BackupFiles) -> io::Result<Option<Backup>> {
+        let (Some(&dump), Some(&manifest)) =
+            (files.get(&BackupFile::Dump), files.get(&BackupFile::Manifest))
         else {
             return Ok(None);
         };
         let text = match manifest {
             1..=MANIFEST_BYTES_MAX => {
-                if_found(self.storage.read(name, Kind::Manifest, 0..manifest))?
+                if_found(self.storage.read(name, BackupFile::Manifest, 0..manifest))?
             }
             _ => Some(Bytes::new()),
         };
@@ -111,7 +112,7 @@ impl Target {
     }
 }
 
-impl fmt::Debug for Target {
+impl fmt::Debug for BackupTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Target").field(&self.location).finish()
     }
@@ -120,7 +121,7 @@ impl fmt::Debug for Target {
 /// A dump that is read one range at a time.
 struct Download<'a> {
     storage: &'a dyn Storage,
-    name: Name,
+    name: BackupName,
     /// The position after `buffer`.
     offset: u64,
     end: u64,
@@ -131,7 +132,7 @@ impl BufRead for Download<'_> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.buffer.is_empty() && self.offset < self.end {
             let end = self.end.min(self.offset + RANGE_BYTES);
-            self.buffer = self.storage.read(self.name, Kind::Dump, self.offset..end)?;
+            self.buffer = self.storage.read(self.name, BackupFile::Dump, self.offset..end)?;
             self.offset = end;
         }
         Ok(&self.buffer)

@@ -17,7 +17,7 @@ const CHECKS: u32 = 8;
 
 /// Runs one job at a time.
 #[derive(Debug)]
-pub(super) struct Worker {
+pub(super) struct BackupThread {
     timeout: Duration,
     /// Alive as long as the latest job runs.
     job: Weak<()>,
@@ -25,9 +25,9 @@ pub(super) struct Worker {
 
 /// A job's link to its worker.
 #[derive(Debug)]
-pub(super) struct Progress(Weak<AtomicBool>);
+pub(super) struct JobProgress(Weak<AtomicBool>);
 
-impl Worker {
+impl BackupThread {
     pub(super) fn new(timeout: Duration) -> Self {
         Self { timeout, job: Weak::new() }
     }
@@ -35,7 +35,7 @@ impl Worker {
     /// Runs `job`. After a timeout, or if the future is dropped, its next report of progress fails.
     pub(super) async fn run<T: Send + 'static>(
         &mut self,
-        job: impl FnOnce(&Progress) -> io::Result<T> + Send + 'static,
+        job: impl FnOnce(&JobProgress) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let timeout = humantime::format_duration(self.timeout);
         let stalled = || io::Error::other(format!("no progress for {timeout} (backup.timeout)"));
@@ -44,7 +44,7 @@ impl Worker {
         }
         let (running, has_advanced) = (Arc::new(()), Arc::new(AtomicBool::new(false)));
         let (progress, (sender, mut result)) =
-            (Progress(Arc::downgrade(&has_advanced)), oneshot::channel());
+            (JobProgress(Arc::downgrade(&has_advanced)), oneshot::channel());
         self.job = Arc::downgrade(&running);
         std::thread::Builder::new().name("zmesh-backup".to_owned()).spawn(move || {
             let result = job(&progress);
@@ -63,7 +63,7 @@ impl Worker {
     }
 }
 
-impl Progress {
+impl JobProgress {
     /// Reports progress. Fails if the job should stop.
     pub(super) fn advance(&self) -> io::Result<()> {
         let has_advanced = self.0.upgrade().ok_or_else(|| io::Error::other("cancelled"))?;
@@ -80,9 +80,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hung_job_times_out_is_cancelled_and_gets_no_second_thread() {
-        let mut worker = Worker::new(Duration::from_secs(60));
+        let mut worker = BackupThread::new(Duration::from_secs(60));
         let ((release, hung), (report, cancelled)) = (mpsc::channel::<()>(), mpsc::channel());
-        let job = move |progress: &Progress| {
+        let job = move |progress: &JobProgress| {
             hung.recv().unwrap();
             report.send(progress.advance().is_err()).unwrap();
             Ok(())

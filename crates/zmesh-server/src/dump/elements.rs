@@ -34,7 +34,7 @@ const SIGN: u64 = 1 << 63;
 
 /// Builds a collection from its lines.
 #[derive(Debug)]
-pub(super) struct Builder {
+pub(super) struct CollectionBuilder {
     key: Bytes,
     expires_at: Option<u64>,
     shape: Shape,
@@ -46,7 +46,7 @@ pub(super) struct Builder {
     added: u64,
 }
 
-impl Builder {
+impl CollectionBuilder {
     pub(super) fn new(key: Bytes, kind: Kind, expires_at: Option<u64>) -> Self {
         let shape = Shape { kind, length: 0, head: LIST_HEAD };
         let (seen, last, max_deleted) = Default::default();

@@ -17,7 +17,7 @@ use std::time::Duration;
 use zmesh_base::feature::Feature;
 use zmesh_node::access::Access;
 
-use super::elements::{Builder, line_of};
+use super::elements::{CollectionBuilder, line_of};
 use super::leased::Leased;
 use super::line::Line;
 use super::piece::Piece;
@@ -33,7 +33,7 @@ use crate::protocol::headers::Headers;
 use crate::service::Service;
 use cut::Cut;
 use groups::Numbering;
-use outbox::Outbox;
+use outbox::OutboxExport;
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
@@ -218,7 +218,7 @@ impl Export {
         progress: Progress<'_>,
     ) -> Result<Report, ExportError> {
         let outbox = match cut {
-            Some(cut) => Outbox::read(&view, cut).await?,
+            Some(cut) => OutboxExport::read(&view, cut).await?,
             None => None,
         };
         let has_groups = cut.is_some_and(|cut| !cut.groups.is_empty());
@@ -339,7 +339,7 @@ async fn write_rows<W: Write>(
         }
         Value::Collection { header, .. } => header,
     };
-    let mut builder = Builder::new(name, header.kind, expires_at);
+    let mut builder = CollectionBuilder::new(name, header.kind, expires_at);
     let mut elements = view.elements(key);
     while let Some(element) = elements.next().await? {
         let Some(line) = line_of(header, &element) else { continue };

@@ -13,14 +13,14 @@ use crate::log::{self, Log, is_name, request};
 
 /// A consumer group with what its transactions have processed.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Group {
+pub(super) struct DumpedGroup {
     pub(super) topic: String,
     pub(super) position: GroupPosition,
     /// As of the keys, and so possibly ahead of the position.
     pub(super) processed: Vec<Range<u64>>,
 }
 
-impl Group {
+impl DumpedGroup {
     pub(super) fn of_line(line: GroupLine) -> Result<Self, String> {
         let options = GroupOptions {
             ack_timeout: Duration::from_millis(line.ack_timeout_ms),

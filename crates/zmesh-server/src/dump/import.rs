@@ -7,7 +7,7 @@
 use std::io::BufRead;
 use std::time::Duration;
 
-use super::outbox::Part;
+use super::outbox::OutboxPart;
 use super::piece::Piece;
 use super::rows::WholeKeys;
 use super::{Counts, DumpError, Progress, Reader, VERSION};
@@ -27,8 +27,8 @@ mod policy;
 mod topic;
 mod unchanged;
 
-use check::Ahead;
-use documents::Documents;
+use check::DumpPreview;
+use documents::OpenDocuments;
 pub use error::ImportError;
 use topic::Restored;
 use unchanged::Present;
@@ -71,7 +71,7 @@ pub struct Import {
     has_restored_policy: Option<bool>,
     kept_groups: Vec<(String, String)>,
     /// Empty unless the dump was checked.
-    ahead: Ahead,
+    ahead: DumpPreview,
 }
 
 impl Import {
@@ -89,7 +89,7 @@ impl Import {
             removed_records: 0,
             has_restored_policy: None,
             kept_groups: Vec::new(),
-            ahead: Ahead::default(),
+            ahead: DumpPreview::default(),
         }
     }
 
@@ -239,7 +239,7 @@ impl Import {
     ) -> Result<(), ImportError> {
         let (mut told, total) = (0, counts.keys + counts.records);
         let (mut staged, mut topic) = (None, None::<Restored>);
-        let mut documents = Documents::default();
+        let mut documents = OpenDocuments::default();
         while let Some(piece) = pieces.next()? {
             match piece {
                 Piece::Collection { key, shape, expires_at } => {
@@ -303,8 +303,8 @@ impl Import {
         Ok(())
     }
 
-    async fn restore_part(&mut self, part: Part) -> Result<(), ImportError> {
-        if let Part::Group(group) = &part {
+    async fn restore_part(&mut self, part: OutboxPart) -> Result<(), ImportError> {
+        if let OutboxPart::Group(group) = &part {
             // An interrupted run may have held the topic, even if this one was not checked.
             self.ahead.consumed.insert(group.topic.clone());
         }

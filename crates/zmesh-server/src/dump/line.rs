@@ -319,13 +319,13 @@ fn escaped_bytes(text: &[u8]) -> usize {
 
 /// Counts the lines of a dump.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct LineTally {
     pub(super) counts: Counts,
     /// The `key` lines that are only a part of another key.
     inner_rows: u64,
 }
 
-impl Tally {
+impl LineTally {
     /// Counts a `key` line. A collection that is written as rows counts through its header.
     pub(super) fn add_key(&mut self, key: &[u8], value: &[u8]) {
         let is_key = match Row::of(key) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::group::Group;
+use super::group::DumpedGroup;
 use super::line::{Blob, FeedLine, PendingLine, RecordLine};
 use crate::codec::Wire;
 use crate::kv::command::outbox::{Feed, Lane};
@@ -14,21 +14,21 @@ use crate::log::{Log, Record, is_name};
 
 /// A part of the outbox, as it is restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Part {
+pub(super) enum OutboxPart {
     Feed(Feed),
-    Group(Box<Group>),
-    Pending(Parcel, Origin),
+    Group(Box<DumpedGroup>),
+    Pending(Parcel, EntryOrigin),
 }
 
 /// The entry that pending records were dumped from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Origin {
+pub(super) struct EntryOrigin {
     store: u64,
     sequence: u128,
     topic_id: Option<u64>,
 }
 
-impl Part {
+impl OutboxPart {
     pub(super) fn of_feed(line: FeedLine) -> Result<Self, String> {
         let mut feed =
             Feed::new(line.name, line.topic, line.prefix.bytes()?, line.record_bytes_max);
@@ -42,7 +42,7 @@ impl Part {
         }
         let store = u64::from_str_radix(&line.store, 16).map_err(|_| "the store id is invalid")?;
         let sequence = sequence(line.revision, line.ordinal);
-        let origin = Origin { store, sequence, topic_id: line.topic_id };
+        let origin = EntryOrigin { store, sequence, topic_id: line.topic_id };
         let record = |RecordLine { key, value, headers }| -> Result<_, String> {
             let key = key.map(Blob::bytes).transpose()?;
             Ok(Record { key, value: value.bytes()? }.with_headers(headers))
@@ -84,7 +84,7 @@ impl Part {
                 if origin.is_present(kv, log, &parcel.topic).await? {
                     return Ok(parcel.count.into());
                 }
-                let Origin { store: origin, sequence, .. } = origin;
+                let EntryOrigin { store: origin, sequence, .. } = origin;
                 let (count, command) =
                     (parcel.count, RestoreParcel { source, origin, sequence, parcel });
                 (count, OutboxCommand::RestoreParcel(command))
@@ -95,7 +95,7 @@ impl Part {
     }
 }
 
-impl Origin {
+impl EntryOrigin {
     /// Whether the cluster is the one that was dumped, and has the entry in its outbox or its topic.
     async fn is_present(self, kv: &Kv, log: &Log, topic: &Bytes) -> Result<bool, kv::Error> {
         if source_of(kv).await? != Some(self.store) {

@@ -27,7 +27,7 @@ pub(super) enum Piece {
         expires_at: u64,
     },
     /// Follows the topics.
-    Outbox(outbox::Part),
+    Outbox(outbox::OutboxPart),
     Record(Record),
     /// A pending scheduled record, as an item of the log's commands.
     Scheduled(Batch),

@@ -9,9 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_node::access::{AUDIT_TOPIC, Definition};
 
-use super::elements::{Builder, kind_named};
-use super::group::Group;
-use super::line::{Blob, CollectionLine, End, Line, Pair, RecordLine, Tally, TopicLine, checksum};
+use super::elements::{CollectionBuilder, kind_named};
+use super::group::DumpedGroup;
+use super::line::{
+    Blob, CollectionLine, End, Line, LineTally, Pair, RecordLine, TopicLine, checksum,
+};
 use super::outbox;
 use super::piece::Piece;
 use super::{Counts, DumpError, Header, Item, VERSION_MAX};
@@ -50,11 +52,11 @@ pub struct Reader<R> {
     policy: Option<Definition>,
     line: u64,
     bytes: u64,
-    tally: Tally,
+    tally: LineTally,
     checksum: u32,
     headers: Headers,
     /// The collection whose elements are being read.
-    collection: Option<Builder>,
+    collection: Option<CollectionBuilder>,
     /// What was read but not returned yet.
     pieces: VecDeque<Piece>,
     items: VecDeque<Item>,
@@ -83,7 +85,7 @@ impl<R: BufRead> Reader<R> {
             policy: None,
             line: 0,
             bytes: 0,
-            tally: Tally::default(),
+            tally: LineTally::default(),
             checksum: 0,
             headers: Headers::new(),
             collection: None,
@@ -217,7 +219,8 @@ impl<R: BufRead> Reader<R> {
                 let key = self.typed_key(key.bytes()?)?;
                 self.tally.counts.keys += 1;
                 self.close_collection();
-                self.collection = Some(Builder::new(key, kind_named(&r#type)?, expires_at));
+                self.collection =
+                    Some(CollectionBuilder::new(key, kind_named(&r#type)?, expires_at));
                 return Ok(());
             }
             Line::Consumer { .. }
@@ -243,12 +246,12 @@ impl<R: BufRead> Reader<R> {
             }
             Line::ConsumerGroup(mut group) => {
                 self.rename(&mut group.topic);
-                Piece::Outbox(outbox::Part::Group(Group::of_line(*group)?.into()))
+                Piece::Outbox(outbox::OutboxPart::Group(DumpedGroup::of_line(*group)?.into()))
             }
-            Line::Feed(feed) => Piece::Outbox(outbox::Part::of_feed(feed)?),
+            Line::Feed(feed) => Piece::Outbox(outbox::OutboxPart::of_feed(feed)?),
             Line::Outbox(pending) => {
                 self.tally.counts.records += pending.records.len() as u64;
-                Piece::Outbox(outbox::Part::of_pending(pending)?)
+                Piece::Outbox(outbox::OutboxPart::of_pending(pending)?)
             }
             Line::Key(Pair { key, value, expires_at }) => {
                 let (key, value) = (key.bytes()?, value.bytes()?);
@@ -326,7 +329,7 @@ impl<R: BufRead> Reader<R> {
     }
 
     fn close_collection(&mut self) {
-        self.pieces.extend(self.collection.take().into_iter().flat_map(Builder::finish));
+        self.pieces.extend(self.collection.take().into_iter().flat_map(CollectionBuilder::finish));
     }
 
     /// Checks the name of a collection or of a key that expires.

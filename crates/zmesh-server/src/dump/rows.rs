@@ -11,7 +11,7 @@ use std::io::BufRead;
 
 use bytes::Bytes;
 
-use super::elements::{Builder, line_of};
+use super::elements::{CollectionBuilder, line_of};
 use super::piece::Piece;
 use super::{DumpError, Reader};
 use crate::kv::KEY_BYTES_MAX;
@@ -85,7 +85,7 @@ impl<R: BufRead> WholeKeys<R> {
                 .ready
                 .extend(header.expiry.map(|at| Piece::Expiry { key, expires_at: at }));
         }
-        let mut builder = Builder::new(key, header.kind, header.expiry);
+        let mut builder = CollectionBuilder::new(key, header.kind, header.expiry);
         let elements = self.elements.get(&header.id).into_iter().flatten();
         let elements = elements.filter(|element| !self.trims.hide(header, element));
         for line in elements.filter_map(|element| line_of(header, element)) {

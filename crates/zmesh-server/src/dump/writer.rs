@@ -5,7 +5,8 @@
 use std::io::{self, Write};
 
 use super::line::{
-    Blob, CollectionLine, CompactionLine, End, Line, Pair, RecordLine, Tally, TopicLine, checksum,
+    Blob, CollectionLine, CompactionLine, End, Line, LineTally, Pair, RecordLine, TopicLine,
+    checksum,
 };
 use super::piece::Piece;
 use super::{Counts, Header, Item};
@@ -18,7 +19,7 @@ use crate::protocol::headers::Headers;
 #[derive(Debug)]
 pub struct Writer<W> {
     out: W,
-    pub(super) tally: Tally,
+    pub(super) tally: LineTally,
     checksum: u32,
 }
 
@@ -29,7 +30,7 @@ impl<W: Write> Writer<W> {
     ///
     /// Returns any error from `out`.
     pub fn new(out: W, header: &Header) -> io::Result<Self> {
-        let mut writer = Self { out, tally: Tally::default(), checksum: 0 };
+        let mut writer = Self { out, tally: LineTally::default(), checksum: 0 };
         writer.line(&Line::Zmesh(header.clone()))?;
         Ok(writer)
     }

@@ -25,7 +25,7 @@ use crate::log::placement::service;
 use crate::node::{Node, RegisterError};
 use crate::replica::{Replica, ReplicaError, ReplicaSettings, WeakReplica};
 use crate::wal::{Disk, RealDisk};
-use cleaner::{Cleaner, RoundError, Step};
+use cleaner::{Cleaner, CleanerStep, RoundError};
 
 /// Maximum consecutive relocation commands, so that other maintenance can run.
 const ROUNDS_MAX: usize = 1_000;
@@ -167,9 +167,9 @@ async fn clean(
 ) -> Result<Result<(), RoundError>, ReplicaError> {
     loop {
         let (index, answer) = match cleaner.step() {
-            Step::Over => return Ok(Ok(())),
-            Step::Query(query) => (0, query_replica(replica, &query).await?),
-            Step::Propose(command) => {
+            CleanerStep::Over => return Ok(Ok(())),
+            CleanerStep::Query(query) => (0, query_replica(replica, &query).await?),
+            CleanerStep::Propose(command) => {
                 let command = command.encode().expect("names from the state machine are valid");
                 let applied = upgrade(replica)?.propose(command, TIMEOUT).await?;
                 (applied.index, Answer::decode(&applied.response).ok())

@@ -137,7 +137,7 @@ pub(super) async fn describe(
 
 /// Counts a topic's records. They are read only if their offsets have gaps.
 async fn count(topic: &Topic, view: &TopicView) -> Result<u64, Error> {
-    let (mut pages, mut records) = (target::Pages::new(topic, view.first..view.next), 0);
+    let (mut pages, mut records) = (target::RecordPages::new(topic, view.first..view.next), 0);
     while let Some(page) = pages.next().await? {
         if !page.gaps {
             return Ok(page.end.saturating_sub(page.first));

@@ -31,7 +31,7 @@ const FORMER_INTERVAL_MS: u64 = 5_000;
 
 /// The stored progress of a mirror.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Checkpoint {
+pub(super) struct MirrorCheckpoint {
     /// The source position up to which data was copied, as text. `None` until the initial copy of
     /// keys is complete.
     pub(super) position: Option<String>,
@@ -55,13 +55,13 @@ pub(super) struct Checkpoint {
     #[serde(default = "former_interval_ms")]
     pub(super) interval_ms: u64,
     #[serde(default, skip_serializing_if = "Outbox::is_empty")]
-    pub(super) outbox: Outbox,
+    pub(super) outbox: OutboxCheckpoint,
 }
 
 /// What a mirror [notes](super::outbox) about the source's outbox.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
-pub(super) struct Outbox {
+pub(super) struct OutboxCheckpoint {
     /// The number of records that waited in it: for the topic, or in a mirror of keys for any.
     pub(super) waiting: u64,
     /// In a mirror of keys, the jobs that were processed as of its position, and whether there are
@@ -99,16 +99,16 @@ pub(super) struct Promoted {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_undo: bool,
     #[serde(default, skip_serializing_if = "Outbox::is_empty")]
-    pub(super) outbox: Outbox,
+    pub(super) outbox: OutboxCheckpoint,
 }
 
-impl Outbox {
+impl OutboxCheckpoint {
     fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-impl Checkpoint {
+impl MirrorCheckpoint {
     pub(super) fn to_bytes(&self) -> Bytes {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
@@ -123,7 +123,7 @@ impl Checkpoint {
     }
 }
 
-impl Default for Checkpoint {
+impl Default for MirrorCheckpoint {
     fn default() -> Self {
         let interval_ms = REPORT_INTERVAL.as_secs() * 1_000;
         Self {
@@ -135,7 +135,7 @@ impl Default for Checkpoint {
             is_rewound: false,
             lacks_scheduled: false,
             interval_ms,
-            outbox: Outbox::default(),
+            outbox: OutboxCheckpoint::default(),
         }
     }
 }
@@ -151,8 +151,8 @@ impl Promoted {
     }
 
     /// The outcome of promoting a mirror at this checkpoint.
-    pub(super) fn at(what: &What, checkpoint: Checkpoint) -> Self {
-        let Checkpoint {
+    pub(super) fn at(what: &What, checkpoint: MirrorCheckpoint) -> Self {
+        let MirrorCheckpoint {
             position,
             end,
             told,

@@ -5,33 +5,34 @@ use crate::kv::whole::{Key, Keys, Value, View};
 use crate::kv::{Error, KeyRange};
 
 /// Iterates over the names that either cluster has, in order.
-pub(super) struct Comparison {
-    source: Side,
-    target: Side,
+pub(super) struct KeyComparison {
+    source: ComparedSide,
+    target: ComparedSide,
 }
 
 /// What the two clusters have under one name.
 #[expect(clippy::large_enum_variant, reason = "only one pair exists at a time")]
-pub(super) enum Pair {
+pub(super) enum KeyMatch {
     /// Both have the same content and expiry. This is the source's key.
     Same(Key),
     /// At least one of the two is present.
     Different { source: Option<Key>, target: Option<Key> },
 }
 
-struct Side {
+struct ComparedSide {
     view: View,
     keys: Keys,
     next: Option<Key>,
 }
 
-impl Comparison {
+impl KeyComparison {
     pub(super) fn new(source: &View, target: &View, range: &KeyRange) -> Self {
-        let side = |view: &View| Side { view: view.clone(), keys: view.keys(range), next: None };
+        let side =
+            |view: &View| ComparedSide { view: view.clone(), keys: view.keys(range), next: None };
         Self { source: side(source), target: side(target) }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Pair>, Error> {
+    pub(super) async fn next(&mut self) -> Result<Option<KeyMatch>, Error> {
         self.source.fill().await?;
         self.target.fill().await?;
         let names = self.source.next.iter().chain(&self.target.next).map(|key| &key.name);
@@ -41,12 +42,12 @@ impl Comparison {
         Ok(Some(match (source, target) {
             (Some(source), Some(target)) => {
                 if self.is_same(&source, &target).await? {
-                    Pair::Same(source)
+                    KeyMatch::Same(source)
                 } else {
-                    Pair::Different { source: Some(source), target: Some(target) }
+                    KeyMatch::Different { source: Some(source), target: Some(target) }
                 }
             }
-            (source, target) => Pair::Different { source, target },
+            (source, target) => KeyMatch::Different { source, target },
         }))
     }
 
@@ -74,7 +75,7 @@ impl Comparison {
     }
 }
 
-impl Side {
+impl ComparedSide {
     async fn fill(&mut self) -> Result<(), Error> {
         if self.next.is_none() {
             self.next = next_mirrored(&mut self.keys).await?;

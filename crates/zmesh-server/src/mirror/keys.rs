@@ -13,12 +13,12 @@ use std::pin::pin;
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::checkpoint::{self, Checkpoint};
+use super::checkpoint::{self, MirrorCheckpoint};
 use super::checks::{Clusters, check_start, first_contact};
-use super::compare::{Comparison, Pair, next_mirrored};
+use super::compare::{KeyComparison, KeyMatch, next_mirrored};
 use super::replaced::Replacement;
-use super::revisions::{self, Leases};
-use super::steps::{Tracker, Window};
+use super::revisions::{self, LeaseTtls};
+use super::steps::{ChangeWindow, KeyTracker};
 use super::{
     Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, RETRY_DELAY, is_compacted,
     is_source_replaced, outbox, status,
@@ -37,11 +37,11 @@ const UNPINNED_LENGTH_MAX: usize = 10_000;
 const AHEAD_KEYS_MAX: usize = 256;
 
 /// The state of a running key mirror.
-struct Keys<'a> {
+struct KeyMirror<'a> {
     mirror: &'a Mirror,
     /// Pinned to one cluster.
     source: Kv,
-    leases: Leases,
+    leases: LeaseTtls,
     /// Whether the source mirrors some of the keys from yet another cluster.
     is_chained: bool,
     /// Whether the source's transactions have processed jobs.
@@ -51,7 +51,7 @@ struct Keys<'a> {
     range: KeyRange,
     /// Writes the checkpoint, as its mark, with every edit.
     writer: Writer,
-    checkpoint: Checkpoint,
+    checkpoint: MirrorCheckpoint,
 }
 
 /// Copies until an error occurs.
@@ -69,16 +69,16 @@ pub(super) async fn copy(
     let found = target.get(key.clone()).await?;
     let is_new = found.is_none();
     let (revision, value) = found.map(|entry| (entry.revision, entry.value)).unwrap_or_default();
-    let mut keys = Keys {
+    let mut keys = KeyMirror {
         mirror,
-        leases: Leases::new(&source),
+        leases: LeaseTtls::new(&source),
         is_chained: false,
         has_jobs: false,
         source,
         target,
         prefix,
         range: KeyRange::prefix(prefix.to_owned()),
-        checkpoint: Checkpoint::of(&value),
+        checkpoint: MirrorCheckpoint::of(&value),
         writer: Writer::new(target, Some(Mark { key, revision, value })),
     };
     let Err(error) = keys.run(&clusters, is_new).await;
@@ -117,7 +117,7 @@ pub(super) async fn undo(target: &Kv, prefix: &str) -> Result<u64, MirrorError> 
     Ok(replacement.undo(target, &KeyRange::prefix(prefix.to_owned())).await?)
 }
 
-impl Keys<'_> {
+impl KeyMirror<'_> {
     async fn run(&mut self, clusters: &Clusters, is_new: bool) -> Result<Infallible, MirrorError> {
         let other = self.position().filter(|it| it.cluster != clusters.source);
         if let Some(position) = other.filter(|_| !self.mirror.may_replace()) {
@@ -183,10 +183,10 @@ impl Keys<'_> {
     async fn record_source(&self) -> Result<(), kv::Error> {
         let Some(Mark { key, revision, .. }) = &self.writer.mark else { return Ok(()) };
         let Some(entry) = self.target.get(key.clone()).await? else { return Ok(()) };
-        let stored = Checkpoint::of(&entry.value);
+        let stored = MirrorCheckpoint::of(&entry.value);
         let end = stored.end.max(self.checkpoint.end);
         let is_rewound = stored.is_rewound || self.checkpoint.is_rewound;
-        let latest = Checkpoint { end, is_rewound, ..stored.clone() };
+        let latest = MirrorCheckpoint { end, is_rewound, ..stored.clone() };
         if latest != stored {
             self.target.set(key.clone(), latest.to_bytes()).if_revision(*revision).await?;
         }
@@ -218,12 +218,13 @@ impl Keys<'_> {
             if !self.has_keys(&source).await? {
                 return Err(MirrorError::SourceEmpty(what));
             }
-            let start = Replacement::plan(self.target, self.prefix, [&source, &target]).await?;
+            let start = Replacement::plan(self.target, self.prefix, &source, &target).await?;
             self.writer.push(vec![start]).await?;
         }
         // A store has few pins, and the copy needs new ones.
         tokio::join!(source_pin.release(), target_pin.release());
-        self.checkpoint = Checkpoint { told: self.mirror.now(), ..Checkpoint::default() };
+        self.checkpoint =
+            MirrorCheckpoint { told: self.mirror.now(), ..MirrorCheckpoint::default() };
         Ok(self.commit().await?)
     }
 
@@ -250,11 +251,10 @@ impl Keys<'_> {
         self.commit().await?;
         self.leases.read_all_notes(&source, self.prefix).await?;
         if let Some(replacement) = Replacement::load(self.target, self.prefix).await? {
-            let views = [&source, &target];
-            replacement.keep(self.target, &mut self.writer, &self.range, views).await?;
+            replacement.keep(self.target, &mut self.writer, &self.range, &source, &target).await?;
         }
         let (known, before) = (self.position().map_or(0, |it| it.number), self.writer.written());
-        let mut comparison = Comparison::new(&source, &target, &self.range);
+        let mut comparison = KeyComparison::new(&source, &target, &self.range);
         while let Some(pair) = comparison.next().await? {
             if self.is_report_due() {
                 self.checkpoint.told = self.mirror.now();
@@ -262,15 +262,17 @@ impl Keys<'_> {
             }
             match pair {
                 // A string is rewritten if its note may be missing or outdated.
-                Pair::Same(key) => {
+                KeyMatch::Same(key) => {
                     let is_noted =
                         key.revision <= known && self.leases.ttl_of(&key).await?.is_none();
                     if !is_noted && matches!(key.value, Value::String(_)) {
                         self.put(&source, &key, None).await?;
                     }
                 }
-                Pair::Different { source: Some(key), .. } => self.put(&source, &key, None).await?,
-                Pair::Different { source: None, target } => {
+                KeyMatch::Different { source: Some(key), .. } => {
+                    self.put(&source, &key, None).await?
+                }
+                KeyMatch::Different { source: None, target } => {
                     let steps = target.map(|key| revisions::clear(&key.name));
                     self.writer.push(steps.unwrap_or_default()).await?;
                 }
@@ -294,7 +296,7 @@ impl Keys<'_> {
     async fn follow(&mut self, from: Revision) -> Result<Infallible, MirrorError> {
         // Expired keys are copied like any other: the target decides that they have expired.
         let mut time = LogTime { now: 0, ..self.source.usage().await?.time };
-        let mut tracker = Tracker::new(self.range.clone());
+        let mut tracker = KeyTracker::new(self.range.clone());
         let mut headers = View::of_history(&self.source, from, time).headers(&self.range);
         while let Some(row) = headers.next().await? {
             tracker.add_header(&row);
@@ -377,7 +379,7 @@ impl Keys<'_> {
     }
 
     /// Brings the keys of a window to the state that they have in `view`.
-    async fn apply(&mut self, mut window: Window, view: &View) -> Result<(), kv::Error> {
+    async fn apply(&mut self, mut window: ChangeWindow, view: &View) -> Result<(), kv::Error> {
         match self.write(&window, view).await {
             // The target has expired a collection that the source has kept.
             Err(kv::Error::Failed(Failure::NoCollection { .. })) => {
@@ -389,7 +391,7 @@ impl Keys<'_> {
         }
     }
 
-    async fn write(&mut self, window: &Window, view: &View) -> Result<(), kv::Error> {
+    async fn write(&mut self, window: &ChangeWindow, view: &View) -> Result<(), kv::Error> {
         // A window may need several edits. Replaying all of it after a crash is harmless, but
         // replaying only its first revisions would patch collections that are ahead of them.
         self.checkpoint.is_whole = !window.is_merged;

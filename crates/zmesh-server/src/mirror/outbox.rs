@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use zmesh_base::feature::Feature;
 
-use super::checkpoint::{self, Checkpoint, Jobs, Outbox, Promoted};
+use super::checkpoint::{self, Jobs, MirrorCheckpoint, OutboxCheckpoint, Promoted};
 use super::{MirrorError, REPORT_INTERVAL, What, status, target};
 use crate::kv::command::outbox::{GroupId, Lane};
 use crate::kv::outbox::{PROCESSED, SOURCE, entry_of, entry_rows};
@@ -22,7 +22,7 @@ use crate::log::relayed::{Run, revision_of};
 const JOB_ROWS_MAX: usize = 4_096;
 
 /// Finds out up to which revision of the source the copy of a topic has the outbox's records.
-pub(super) struct Relayed {
+pub(super) struct RelayedRevision {
     source: Kv,
     topic: String,
     /// What the last [`read`](Self::read) found, if the store answered.
@@ -32,13 +32,13 @@ pub(super) struct Relayed {
 }
 
 /// A mirror of keys and one of a topic with the same source.
-struct Pair {
+struct MirrorPair {
     keys: Promoted,
     name: String,
     topic: Promoted,
 }
 
-impl Relayed {
+impl RelayedRevision {
     pub(super) fn new(source: Kv, topic: &str) -> Self {
         Self { source, topic: topic.to_owned(), found: None, awaited: None }
     }
@@ -50,7 +50,7 @@ impl Relayed {
     }
 
     /// Updates the notes. `end` is the source's end after the last read, and `copied` the copy's.
-    pub(super) fn note(&mut self, notes: &mut Outbox, end: u64, copied: u64) {
+    pub(super) fn note(&mut self, notes: &mut OutboxCheckpoint, end: u64, copied: u64) {
         if let Some((revision, waiting)) = self.found.take() {
             notes.waiting = waiting;
             notes.through.get_or_insert_with(|| Revision { number: 0, ..revision }.to_string());
@@ -91,7 +91,7 @@ pub(super) async fn has_jobs(store: &Kv) -> Result<bool, kv::Error> {
 }
 
 /// Notes the jobs that the keys of a view have the effects of.
-pub(super) async fn note_jobs(notes: &mut Outbox, view: &View) -> Result<(), kv::Error> {
+pub(super) async fn note_jobs(notes: &mut OutboxCheckpoint, view: &View) -> Result<(), kv::Error> {
     let (processed, has_more) = view.processed(JOB_ROWS_MAX).await?;
     let jobs = |(GroupId { topic, name, id }, runs): (GroupId, Vec<Run>)| Jobs {
         topic: String::from_utf8_lossy(&topic).into_owned(),
@@ -106,7 +106,7 @@ pub(super) async fn note_jobs(notes: &mut Outbox, view: &View) -> Result<(), kv:
 /// Tells the store which copied jobs the copied keys have the effects of, as far as that involves
 /// the mirror `what`. Repeating it changes nothing.
 pub(super) async fn adopt_jobs(store: &Kv, what: &What, own: &Promoted) -> Result<(), MirrorError> {
-    for Pair { keys, name, topic: record } in pairs(store, what, own).await? {
+    for MirrorPair { keys, name, topic: record } in pairs(store, what, own).await? {
         let topic = target::topic(store.client().node(), &name);
         if target::view(&topic).await?.is_none_or(|view| view.id != record.outbox.copy_id) {
             continue;
@@ -136,7 +136,7 @@ pub(super) async fn unmatched(
     own: &Promoted,
 ) -> Result<BTreeMap<String, Range<u64>>, kv::Error> {
     let mut all = BTreeMap::<String, Range<u64>>::new();
-    for Pair { keys, name, topic } in pairs(store, what, own).await? {
+    for MirrorPair { keys, name, topic } in pairs(store, what, own).await? {
         let start = checkpoint::number_of(topic.outbox.through.as_deref()).saturating_add(1);
         let end = checkpoint::number_of(keys.position.as_deref()).saturating_add(1);
         let revisions = all.entry(name).or_insert(start..end);
@@ -147,7 +147,7 @@ pub(super) async fn unmatched(
 }
 
 /// Pairs a mirror with the present and promoted ones of the other kind that have the same source.
-async fn pairs(store: &Kv, what: &What, own: &Promoted) -> Result<Vec<Pair>, kv::Error> {
+async fn pairs(store: &Kv, what: &What, own: &Promoted) -> Result<Vec<MirrorPair>, kv::Error> {
     let mut others = BTreeMap::new();
     for entry in status::entries_of(store, checkpoint::LOCKS).await? {
         let other = checkpoint::what_was_promoted(&entry.key);
@@ -155,17 +155,19 @@ async fn pairs(store: &Kv, what: &What, own: &Promoted) -> Result<Vec<Pair>, kv:
     }
     for entry in status::checkpoints(store).await? {
         if let Some(other) = checkpoint::what_of(&entry.key) {
-            others.insert(other.clone(), Promoted::at(&other, Checkpoint::of(&entry.value)));
+            others.insert(other.clone(), Promoted::at(&other, MirrorCheckpoint::of(&entry.value)));
         }
     }
     let pair = |(other, record): (What, Promoted)| match (what, other) {
-        (What::Keys(_), What::Topic(name)) => Some(Pair { keys: own.clone(), name, topic: record }),
+        (What::Keys(_), What::Topic(name)) => {
+            Some(MirrorPair { keys: own.clone(), name, topic: record })
+        }
         (What::Topic(name), What::Keys(_)) => {
-            Some(Pair { keys: record, name: name.clone(), topic: own.clone() })
+            Some(MirrorPair { keys: record, name: name.clone(), topic: own.clone() })
         }
         (What::Keys(_), What::Keys(_)) | (What::Topic(_), What::Topic(_)) => None,
     };
-    let is_related = |Pair { keys, topic, .. }: &Pair| {
+    let is_related = |MirrorPair { keys, topic, .. }: &MirrorPair| {
         let [one, other] = [&keys.position, &topic.outbox.through]
             .map(|revision| revision.as_deref().and_then(checkpoint::cluster_of));
         one.is_some() && one == other && !keys.is_undo && !topic.is_undo
@@ -174,7 +176,9 @@ async fn pairs(store: &Kv, what: &What, own: &Promoted) -> Result<Vec<Pair>, kv:
 }
 
 async fn has_rows(store: &Kv, prefix: &'static [u8]) -> Result<bool, kv::Error> {
-    if (1..Feature::Outbox.level()).contains(&store.client().agreed_level()) {
+    // Zero means that the level is not known yet.
+    let level = store.client().agreed_level();
+    if level > 0 && !Feature::Outbox.is_enabled_at(level) {
         return Ok(false);
     }
     Ok(!store.rows().list(KeyRange::prefix(prefix)).limit(1).await?.entries.is_empty())

@@ -28,13 +28,13 @@ pub(super) struct Positions {
 
 /// Sends positions to the target when they change.
 #[derive(Default)]
-pub(super) struct Sender {
+pub(super) struct PositionSender {
     /// The last command for the cursors, under the empty name, and for each consumer group.
-    sent: BTreeMap<String, Sent>,
+    sent: BTreeMap<String, SentPositions>,
     rounds: u32,
 }
 
-struct Sent {
+struct SentPositions {
     action: Action,
     left_out: u64,
 }
@@ -92,19 +92,21 @@ impl Positions {
     }
 }
 
-impl Sender {
+impl PositionSender {
     /// Sets the positions in the copy, which has this id and ends at `end`.
     pub(super) async fn send(
         &mut self,
         positions: &Positions,
-        (topic, id): (&Topic, u64),
+        topic: &Topic,
+        id: u64,
         end: u64,
     ) -> Result<(), MirrorError> {
         self.rounds = (self.rounds + 1) % ROUNDS_PER_REFRESH;
         self.sent.retain(|name, _| name.is_empty() || positions.groups.contains_key(name));
         for (name, action) in positions.actions(end) {
             let before = self.sent.get(&name);
-            let is_refreshed = |sent: &Sent| self.rounds == 0 && sent.action.has_positions();
+            let is_refreshed =
+                |sent: &SentPositions| self.rounds == 0 && sent.action.has_positions();
             if before.is_some_and(|sent| sent.action == action && !is_refreshed(sent)) {
                 continue;
             }
@@ -118,7 +120,7 @@ impl Sender {
                 };
                 tracing::warn!(%what, "not copying {which}: in use in the target, or over a limit");
             }
-            self.sent.insert(name, Sent { action, left_out });
+            self.sent.insert(name, SentPositions { action, left_out });
         }
         Ok(())
     }

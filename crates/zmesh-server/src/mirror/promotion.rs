@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
-use super::checkpoint::{self, Checkpoint, Promoted};
+use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact, has_data};
 use super::replaced::Replacement;
 use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, outbox, target, topic};
@@ -255,7 +255,7 @@ async fn make_writable(
         && (topic.is_none() || marked.is_some() || record.position.is_none())
     {
         let is_undo = record.is_undo;
-        *record = Promoted { is_undo, ..Promoted::at(what, Checkpoint::of(&last.value)) };
+        *record = Promoted { is_undo, ..Promoted::at(what, MirrorCheckpoint::of(&last.value)) };
     }
     if let Some((topic, view)) = marked {
         record.position = at(record.position.as_deref(), view.next);

@@ -19,8 +19,8 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use zmesh_base::feature::Feature;
 
-use super::compare::{Comparison, Pair, next_mirrored};
-use super::revisions::{Leases, clear_range};
+use super::compare::{KeyComparison, KeyMatch, next_mirrored};
+use super::revisions::{LeaseTtls, clear_range};
 use super::{MirrorError, What};
 use crate::kv::command::edit::{Expiry, Step};
 use crate::kv::whole::{Value, View, Writer, collection_cost, string_cost, string_steps};
@@ -57,13 +57,14 @@ impl Replacement {
     pub(super) async fn plan(
         target: &Kv,
         prefix: &str,
-        [source_view, target_view]: [&View; 2],
+        source_view: &View,
+        target_view: &View,
     ) -> Result<Step, MirrorError> {
         let (what, range) = (What::Keys(prefix.to_owned()), KeyRange::prefix(prefix.to_owned()));
-        let mut comparison = Comparison::new(source_view, target_view, &range);
+        let mut comparison = KeyComparison::new(source_view, target_view, &range);
         let (mut changed, mut deleted, mut bytes, mut names) = (0_u64, 0_u64, 0, Vec::new());
         while let Some(pair) = comparison.next().await? {
-            let Pair::Different { source, target: Some(key) } = pair else { continue };
+            let KeyMatch::Different { source, target: Some(key) } = pair else { continue };
             *(if source.is_some() { &mut changed } else { &mut deleted }) += 1;
             bytes += target_view.cost(&key).await? + collection_cost(2 * NAME_BYTES);
             bytes += string_cost(NAME_BYTES, size_of::<u64>() + key.name.len(), true);
@@ -126,17 +127,18 @@ impl Replacement {
         target: &Kv,
         writer: &mut Writer,
         range: &KeyRange,
-        [source_view, target_view]: [&View; 2],
+        source_view: &View,
+        target_view: &View,
     ) -> Result<(), Error> {
         if self.keys.is_some() {
             return Ok(());
         }
         clear_range(target, &self.kept()).await?;
-        let mut comparison = Comparison::new(source_view, target_view, range);
-        let (mut leases, mut count) = (Leases::new(target), 0_u64);
+        let mut comparison = KeyComparison::new(source_view, target_view, range);
+        let (mut leases, mut count) = (LeaseTtls::new(target), 0_u64);
         let now = target_view.time.to_wall(target_view.time.now);
         while let Some(pair) = comparison.next().await? {
-            let Pair::Different { target: Some(key), .. } = pair else { continue };
+            let KeyMatch::Different { target: Some(key), .. } = pair else { continue };
             // The lease will be gone, so the key is kept as one that expires when the lease would.
             let ttl = leases.ttl(key.lease).await?;
             let lease_end = ttl.map(|ttl| now.saturating_add(Expiry::millis(ttl)));

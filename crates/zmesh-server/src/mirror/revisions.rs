@@ -30,14 +30,14 @@ const LEASES_KEPT_MAX: usize = 1 << 17;
 
 /// The TTLs of a cluster's leases, which never change.
 #[derive(Debug)]
-pub(super) struct Leases {
+pub(super) struct LeaseTtls {
     kv: Kv,
     ttls: BTreeMap<u64, Duration>,
     /// The revision and TTL of the cluster's own notes, by name: it may be a mirror itself.
     noted: BTreeMap<Bytes, (u64, Duration)>,
 }
 
-impl Leases {
+impl LeaseTtls {
     pub(super) fn new(kv: &Kv) -> Self {
         Self { kv: kv.clone(), ttls: BTreeMap::new(), noted: BTreeMap::new() }
     }

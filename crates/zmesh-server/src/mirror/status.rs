@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::What;
-use super::checkpoint::{self, Checkpoint, Promoted};
+use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use crate::kv::{self, Entry, KeyRange, Kv};
 use crate::node::Node;
 use crate::replica::Replica;
@@ -76,7 +76,7 @@ impl fmt::Display for State {
 }
 
 impl Report {
-    fn of_mirror(what: What, checkpoint: Checkpoint, now: u64) -> Self {
+    fn of_mirror(what: What, checkpoint: MirrorCheckpoint, now: u64) -> Self {
         let silent_max = checkpoint.interval().saturating_mul(INTERVALS_MISSED_MAX);
         let is_copying = checkpoint.is_catching_up || checkpoint.position.is_none();
         let is_waiting = matches!(what, What::Topic(_)) && checkpoint.outbox.waiting > 0;
@@ -188,7 +188,7 @@ fn judge(entries: &[Entry], now: u64) -> Vec<Report> {
     let mut reports = Vec::<Report>::new();
     for Entry { key, value, .. } in entries {
         if let Some(what) = checkpoint::what_of(key) {
-            reports.push(Report::of_mirror(what, Checkpoint::of(value), now));
+            reports.push(Report::of_mirror(what, MirrorCheckpoint::of(value), now));
         } else if let Some(what) = checkpoint::what_was_promoted(key)
             // A promotion is complete only when it has deleted the checkpoint.
             && reports.iter().all(|report| report.status.what != what)
@@ -205,7 +205,7 @@ mod tests {
 
     const NOW: u64 = 1_767_225_600_000;
 
-    fn judged(checkpoint: Checkpoint) -> (State, u64) {
+    fn judged(checkpoint: MirrorCheckpoint) -> (State, u64) {
         let report = Report::of_mirror(What::Topic("orders".to_owned()), checkpoint, NOW);
         (report.state, report.status.lag)
     }
@@ -213,16 +213,30 @@ mod tests {
     #[test]
     fn lag_is_zero_only_with_contact_and_a_complete_copy() {
         let position = Some("42@7.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c".to_owned());
-        let good =
-            || Checkpoint { position: position.clone(), end: 42, told: NOW, ..<_>::default() };
+        let good = || MirrorCheckpoint {
+            position: position.clone(),
+            end: 42,
+            told: NOW,
+            ..<_>::default()
+        };
         assert_eq!(judged(good()), (State::Following, 0));
-        assert_eq!(judged(Checkpoint { end: 45, ..good() }), (State::Following, 3));
-        assert_eq!(judged(Checkpoint { is_catching_up: true, ..good() }), (State::Copying, 1));
-        assert_eq!(judged(Checkpoint { position: None, end: 0, ..good() }), (State::Copying, 1));
+        assert_eq!(judged(MirrorCheckpoint { end: 45, ..good() }), (State::Following, 3));
+        assert_eq!(
+            judged(MirrorCheckpoint { is_catching_up: true, ..good() }),
+            (State::Copying, 1)
+        );
+        assert_eq!(
+            judged(MirrorCheckpoint { position: None, end: 0, ..good() }),
+            (State::Copying, 1)
+        );
         for told in [0, NOW - 7_000, NOW + 3_600_000] {
-            assert_eq!(judged(Checkpoint { told, ..good() }), (State::NoContact, 1), "{told}");
+            assert_eq!(
+                judged(MirrorCheckpoint { told, ..good() }),
+                (State::NoContact, 1),
+                "{told}"
+            );
         }
-        assert_eq!(judged(Checkpoint::of(b"written by hand")), (State::NoContact, 1));
+        assert_eq!(judged(MirrorCheckpoint::of(b"written by hand")), (State::NoContact, 1));
     }
 
     #[test]
@@ -236,7 +250,7 @@ mod tests {
         ] {
             let stored = format!(r#"{{{fields}, "end": 0, "told": 0}}"#);
             let what = What::Keys(prefix.to_owned());
-            let record = Promoted::at(&what, Checkpoint::of(stored.as_bytes())).to_bytes();
+            let record = Promoted::at(&what, MirrorCheckpoint::of(stored.as_bytes())).to_bytes();
             let report = Report::of_promoted(what, Promoted::of(&record), NOW);
             assert_eq!(report.is_incomplete, is_incomplete, "{stored}");
             assert_eq!(report.status.lag, u64::from(is_incomplete), "{stored}");
@@ -247,6 +261,6 @@ mod tests {
     #[test]
     fn checkpoint_of_the_earlier_release_has_longer_to_report() {
         let stored = format!(r#"{{"position": "4@c", "end": 4, "told": {}}}"#, NOW - 10_000);
-        assert_eq!(judged(Checkpoint::of(stored.as_bytes())), (State::Following, 0));
+        assert_eq!(judged(MirrorCheckpoint::of(stored.as_bytes())), (State::Following, 0));
     }
 }

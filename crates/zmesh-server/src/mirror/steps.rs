@@ -31,7 +31,7 @@ const ROW_BYTES: usize = 64;
 
 /// What must be known about the source's keys to interpret their changes.
 #[derive(Debug)]
-pub(super) struct Tracker {
+pub(super) struct KeyTracker {
     range: KeyRange,
     /// The header row of each stream, by its id.
     streams: BTreeMap<u64, Entry>,
@@ -41,19 +41,19 @@ pub(super) struct Tracker {
 
 /// The changes of consecutive revisions.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(super) struct ChangeWindow {
     /// All changes up to this revision are in this window or an earlier one.
     pub(super) up_to: u64,
     /// Whether the window has several revisions.
     pub(super) is_merged: bool,
-    pub(super) changes: BTreeMap<Bytes, Change>,
+    pub(super) changes: BTreeMap<Bytes, MirroredChange>,
     bytes: usize,
     has_trims: bool,
 }
 
 /// How one key has changed.
 #[derive(Debug, Default)]
-pub(super) struct Change {
+pub(super) struct MirroredChange {
     pub(super) rows: KeyRows,
     /// `None` unless the key was the same collection throughout.
     pub(super) patch: Option<Patch>,
@@ -66,7 +66,7 @@ pub(super) struct Patch {
     trims: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-impl Tracker {
+impl KeyTracker {
     pub(super) fn new(range: KeyRange) -> Self {
         Self { range, streams: BTreeMap::new(), has_headers: false }
     }
@@ -84,8 +84,8 @@ impl Tracker {
     }
 
     /// Splits events into windows. The events must be whole revisions, with previous entries.
-    pub(super) fn windows(&mut self, events: &[Event]) -> Vec<Window> {
-        let mut windows: Vec<Window> = Vec::new();
+    pub(super) fn windows(&mut self, events: &[Event]) -> Vec<ChangeWindow> {
+        let mut windows: Vec<ChangeWindow> = Vec::new();
         for together in events.chunk_by(|one, next| one.revision == next.revision) {
             let next = self.revision(together);
             match windows.last_mut() {
@@ -98,8 +98,8 @@ impl Tracker {
     }
 
     /// Returns the window of one revision.
-    fn revision(&mut self, events: &[Event]) -> Window {
-        let mut window = Window { up_to: events[0].revision, ..Window::default() };
+    fn revision(&mut self, events: &[Event]) -> ChangeWindow {
+        let mut window = ChangeWindow { up_to: events[0].revision, ..ChangeWindow::default() };
         let owners = self.headers(events, &mut window);
         for event in events {
             let (id, part, is_trim) = match Row::of(&event.key) {
@@ -134,7 +134,7 @@ impl Tracker {
     }
 
     /// Adds the header changes of one revision, and returns the name of each changed collection.
-    fn headers(&mut self, events: &[Event], window: &mut Window) -> BTreeMap<u64, Bytes> {
+    fn headers(&mut self, events: &[Event], window: &mut ChangeWindow) -> BTreeMap<u64, Bytes> {
         let is_header = |event: &&Event| matches!(Row::of(&event.key), Row::Header { .. });
         let headers = events.iter().filter(is_header);
         let headers: Vec<_> = headers.filter_map(|it| Some((self.key_of(&it.key)?, it))).collect();
@@ -162,9 +162,9 @@ impl Tracker {
     }
 }
 
-impl Window {
+impl ChangeWindow {
     /// Returns the change of the key that an event belongs to.
-    fn change(&mut self, key: Bytes, event: &Event) -> &mut Change {
+    fn change(&mut self, key: Bytes, event: &Event) -> &mut MirroredChange {
         let value_bytes = event.entry.as_ref().map_or(0, |entry| entry.value.len());
         self.bytes += ROW_BYTES + 2 * event.key.len() + value_bytes;
         self.changes.entry(key).or_default()
@@ -181,7 +181,7 @@ impl Window {
         (self.up_to, self.is_merged, self.has_trims) = (next.up_to, true, next.has_trims);
         self.bytes += next.bytes;
         for (key, mut change) in next.changes {
-            if let Some(Change { rows, patch }) = self.changes.remove(&key) {
+            if let Some(MirroredChange { rows, patch }) = self.changes.remove(&key) {
                 change.rows.string = change.rows.string.or(rows.string);
                 change.rows.header = change.rows.header.or(rows.header);
                 change.patch = patch.zip(change.patch).map(|(mut first, second)| {
@@ -246,14 +246,15 @@ mod tests {
     }
 
     /// Each changed key, with the parts in its patch.
-    fn described(tracker: &mut Tracker, events: &[Event]) -> Vec<String> {
-        let change = |(key, change): (&Bytes, &Change)| {
+    fn described(tracker: &mut KeyTracker, events: &[Event]) -> Vec<String> {
+        let change = |(key, change): (&Bytes, &MirroredChange)| {
             let parts = change.patch.as_ref().map(|it| it.elements.keys().chain(it.trims.keys()));
             let parts = parts.map(|parts| parts.map(|it| it.to_vec()).collect::<Vec<_>>().concat());
             let parts = String::from_utf8(parts.unwrap_or_else(|| b"whole".into())).unwrap();
             format!("{}:{parts}", key.escape_ascii())
         };
-        let window = |it: &Window| it.changes.iter().map(change).collect::<Vec<_>>().join(" ");
+        let window =
+            |it: &ChangeWindow| it.changes.iter().map(change).collect::<Vec<_>>().join(" ");
         tracker.windows(events).iter().map(window).collect()
     }
 
@@ -272,7 +273,7 @@ mod tests {
             }).collect();
             let (mut source, mut target) = (BTreeMap::new(), BTreeMap::new());
             let mut seen = events.iter().peekable();
-            for window in Tracker::new(KeyRange::all()).windows(&events) {
+            for window in KeyTracker::new(KeyRange::all()).windows(&events) {
                 prop_assert!(!window.is_merged || window.changes.len() <= KEYS_MAX);
                 while let Some(event) = seen.next_if(|it| it.revision <= window.up_to) {
                     source.insert(event.key.clone(), Some(event.entry.clone()));
@@ -294,7 +295,7 @@ mod tests {
             [header(5, "back", 9, 0), header(5, "other", 0, 9)],
             [header(6, "back", 0, 9), header(6, "other", 9, 0)],
         ];
-        let mut tracker = Tracker::new(KeyRange::between("a", "o"));
+        let mut tracker = KeyTracker::new(KeyRange::between("a", "o"));
         assert_eq!(described(&mut tracker, &events.concat()), ["back:whole kept:x1x2 new:whole"]);
     }
 
@@ -305,12 +306,12 @@ mod tests {
         let reclaimed = event(2, trim_row(7, b"x0"), None);
         let events =
             [header(1, "s", 7, 7), trim, reclaimed, element(3, 7, "x1"), header(3, "s", 7, 7)];
-        assert_eq!(described(&mut Tracker::new(KeyRange::all()), &events), ["s:x0", "s:x1"]);
+        assert_eq!(described(&mut KeyTracker::new(KeyRange::all()), &events), ["s:x0", "s:x1"]);
     }
 
     #[test]
     fn consumer_groups_follow_their_stream_without_a_header() {
-        let mut tracker = Tracker::new(KeyRange::all());
+        let mut tracker = KeyTracker::new(KeyRange::all());
         tracker.windows(&[header(1, "z", 0, 7), header(2, "a", 0, 7), header(2, "z", 7, 0)]);
         let events = [element(3, 7, "p1"), element(3, 7, "x1"), element(3, 8, "p2")];
         assert_eq!(described(&mut tracker, &events), ["a:p1"]);

@@ -24,12 +24,12 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 const AGREEMENT_POLL: Duration = Duration::from_millis(20);
 
 /// Reads the records that a topic retains in a range of offsets.
-pub(super) struct Pages<'a> {
+pub(super) struct RecordPages<'a> {
     topic: &'a Topic,
     left: Range<u64>,
 }
 
-impl<'a> Pages<'a> {
+impl<'a> RecordPages<'a> {
     pub(super) fn new(topic: &'a Topic, offsets: Range<u64>) -> Self {
         Self { topic, left: offsets }
     }

@@ -29,7 +29,8 @@ pub(super) struct Tombstones {
 impl Tombstones {
     /// Compares the keys of a copy that ends at `next` with those of its source.
     pub(super) async fn find(
-        (source, view): (&Topic, &TopicView),
+        source: &Topic,
+        view: &TopicView,
         copy: &Topic,
         next: u64,
     ) -> Result<Self, Error> {
@@ -40,7 +41,7 @@ impl Tombstones {
         let what = What::Topic(copy.name().to_owned());
         // Records below the source's first offset were removed by retention, not by a tombstone.
         let mut alive = HashMap::new();
-        let (mut pages, mut is_partial) = (target::Pages::new(copy, view.first..next), false);
+        let (mut pages, mut is_partial) = (target::RecordPages::new(copy, view.first..next), false);
         while let Some(page) = pages.next().await? {
             for (offset, key, is_tombstone) in keyed(&page.records) {
                 if is_tombstone {
@@ -52,7 +53,7 @@ impl Tombstones {
                 }
             }
         }
-        let (mut pages, mut first) = (target::Pages::new(source, view.first..view.next), 0);
+        let (mut pages, mut first) = (target::RecordPages::new(source, view.first..view.next), 0);
         while let Some(page) = pages.next().await? {
             first = page.first;
             for (offset, key, is_tombstone) in keyed(&page.records) {
@@ -63,7 +64,7 @@ impl Tombstones {
             }
         }
         // A record that superseded the value and was appended during the scan may have made it go.
-        let mut later = target::Pages::new(source, view.next..u64::MAX);
+        let mut later = target::RecordPages::new(source, view.next..u64::MAX);
         while let Some(page) = later.next().await?.filter(|_| !alive.is_empty()) {
             keyed(&page.records).for_each(|(_, key, _)| _ = alive.remove(key));
             later.end_at(page.end);

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use zmesh_base::watch;
 
-use super::checkpoint::{self, Checkpoint};
-use super::outbox::Relayed;
-use super::positions::{Positions, Sender};
+use super::checkpoint::{self, MirrorCheckpoint};
+use super::outbox::RelayedRevision;
+use super::positions::{PositionSender, Positions};
 use super::tombstones::Tombstones;
 use super::{Mirror, MirrorError, REPORT_INTERVAL, target};
 use crate::kv::{self, Kv};
@@ -23,7 +23,7 @@ use crate::protocol::headers::Headers;
 mod scheduled;
 mod start;
 
-use scheduled::{Follower, Version};
+use scheduled::{ScheduleFollower, ScheduleVersion};
 pub(super) use start::check_can_begin;
 
 /// The maximum number of records, and below of bytes, per step. A single record may be larger.
@@ -32,10 +32,10 @@ const BYTES_MAX: usize = 256 << 10;
 /// How often the source's end and the positions of its readers are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-type Step = Vec<(Stored, Headers)>;
+type RecordsToCopy = Vec<(Stored, Headers)>;
 
 /// The state of a running topic mirror.
-struct Records<'a> {
+struct TopicMirror<'a> {
     mirror: &'a Mirror,
     store: &'a Kv,
     source: Topic,
@@ -49,8 +49,8 @@ struct Records<'a> {
     /// The last known end offset of the source.
     end: AtomicU64,
     /// The last known version of the source's schedule, and below the one that the copy has.
-    schedule: watch::Sender<Version>,
-    copied_schedule: watch::Sender<Version>,
+    schedule: watch::Sender<ScheduleVersion>,
+    copied_schedule: watch::Sender<ScheduleVersion>,
 }
 
 /// Copies until an error occurs.
@@ -60,12 +60,12 @@ pub(super) async fn copy(
     name: &str,
 ) -> Result<Infallible, MirrorError> {
     let [source, target] = [&mirror.source, &mirror.target].map(|node| target::topic(node, name));
-    let started = start::start(mirror, store, [&source, &target]).await?;
+    let started = start::start(mirror, store, &source, &target).await?;
     mirror.stop_replacing();
     let (origin, source_id, id) = (started.origin, started.source.id, started.copy.id);
     let (next, end) = (started.copy.next.into(), started.source.next.into());
     let (schedule, copied_schedule) = Default::default();
-    let records = Records {
+    let records = TopicMirror {
         mirror,
         store,
         source,
@@ -101,12 +101,12 @@ pub(super) async fn copy(
     Err(if is_overtaken { MirrorError::Overtaken } else { error })
 }
 
-impl Records<'_> {
+impl TopicMirror<'_> {
     /// Copies the records and the scheduled records.
     async fn follow(&self) -> Result<Infallible, MirrorError> {
         let mut tombstones = Tombstones::default();
         let mut tail = self.source.tail_at(&self.origin.at(self.next()));
-        let (mut follower, mut schedule) = (Follower::new(), self.schedule.subscribe());
+        let (mut follower, mut schedule) = (ScheduleFollower::new(), self.schedule.subscribe());
         let mut is_busy = false;
         loop {
             let wait = if is_busy { Duration::ZERO } else { POLL_INTERVAL };
@@ -141,7 +141,7 @@ impl Records<'_> {
     }
 
     /// Copies a part of the changes to the scheduled records. Returns whether more are ready.
-    async fn follow_schedule(&self, follower: &mut Follower) -> Result<bool, Error> {
+    async fn follow_schedule(&self, follower: &mut ScheduleFollower) -> Result<bool, Error> {
         let version = *self.schedule.borrow();
         if !follower.is_behind(version) || !target::has_controls(&self.target).await? {
             return Ok(false);
@@ -156,19 +156,19 @@ impl Records<'_> {
     /// checked for them, checks instead, and returns the offset from which to read again.
     async fn write_with_gaps(
         &self,
-        step: Step,
+        step: RecordsToCopy,
         tombstones: &mut Tombstones,
     ) -> Result<Option<u64>, MirrorError> {
         // A copy that is empty, or that cannot skip, does not end where its tail started.
         let start = step.first().map_or(0, |(first, _)| first.offset);
         let mut next = if self.next() == 0 { start } else { self.next() };
-        let (mut ready, mut bytes) = (Step::new(), 0);
+        let (mut ready, mut bytes) = (RecordsToCopy::new(), 0);
         for record in step {
             let (mut gap, timestamp) = (next..record.0.offset, record.0.timestamp);
             if !gap.is_empty() && gap.end > tombstones.until {
                 self.write(&ready).await?;
                 let view = self.source_view().await?;
-                *tombstones = Tombstones::find((&self.source, &view), &self.target, next).await?;
+                *tombstones = Tombstones::find(&self.source, &view, &self.target, next).await?;
                 return Ok(Some(next.max(view.first.min(gap.end))));
             }
             while let Some(tombstone) = tombstones.fill(&mut gap, timestamp) {
@@ -235,10 +235,11 @@ impl Records<'_> {
 
     /// Copies the positions of the source's readers, and stores the progress.
     async fn report(&self) -> Result<Infallible, MirrorError> {
-        let (mut positions, mut sender) = (Positions::default(), Sender::default());
-        let (initial_end, mut stored) = (self.end.load(Ordering::Relaxed), Checkpoint::default());
+        let (mut positions, mut sender) = (Positions::default(), PositionSender::default());
+        let (initial_end, mut stored) =
+            (self.end.load(Ordering::Relaxed), MirrorCheckpoint::default());
         let mut had_controls = None;
-        let mut relayed = Relayed::new(Kv::new(&self.mirror.source), self.source.name());
+        let mut relayed = RelayedRevision::new(Kv::new(&self.mirror.source), self.source.name());
         loop {
             let has_controls = target::has_controls(&self.target).await?;
             match (had_controls.replace(has_controls), has_controls) {
@@ -252,7 +253,7 @@ impl Records<'_> {
             }
             positions.update(&self.source).await?;
             relayed.read().await;
-            let (schedule, copied) = (Version::of(&self.source).await?, self.next());
+            let (schedule, copied) = (ScheduleVersion::of(&self.source).await?, self.next());
             // Read last, which proves that the positions belong to the same topic.
             let (view, told) = (self.source_view().await?, self.mirror.now());
             if view.next < copied {
@@ -264,12 +265,17 @@ impl Records<'_> {
             self.schedule.send_replace(schedule);
             let next = self.next();
             if has_controls {
-                sender.send(&positions, (&self.target, self.id), next).await?;
+                sender.send(&positions, &self.target, self.id, next).await?;
             }
             let position = Some(self.origin.at(next).to_string());
             let (end, is_catching_up) = (view.next, next < initial_end);
-            let mut latest =
-                Checkpoint { position, end, is_catching_up, lacks_scheduled, ..stored.clone() };
+            let mut latest = MirrorCheckpoint {
+                position,
+                end,
+                is_catching_up,
+                lacks_scheduled,
+                ..stored.clone()
+            };
             relayed.note(&mut latest.outbox, end, next);
             if latest.outbox.through.is_some() {
                 (latest.outbox.copy_id, latest.outbox.groups) =
@@ -277,14 +283,14 @@ impl Records<'_> {
             }
             let is_due = Duration::from_millis(told.abs_diff(stored.told)) >= REPORT_INTERVAL;
             if is_due || latest != stored {
-                stored = Checkpoint { told, ..latest };
+                stored = MirrorCheckpoint { told, ..latest };
                 self.store(&stored).await?;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn store(&self, checkpoint: &Checkpoint) -> Result<(), MirrorError> {
+    async fn store(&self, checkpoint: &MirrorCheckpoint) -> Result<(), MirrorError> {
         let set = self.store.set(checkpoint::key(&self.mirror.what), checkpoint.to_bytes());
         match set.if_exists().await {
             Ok(_) => Ok(()),
@@ -313,7 +319,7 @@ fn size(record: &Stored, headers: &Headers) -> usize {
 }
 
 /// Collects the records that are already available, up to the limits of one step.
-async fn gather(tail: &mut Tail, first: Stored) -> Step {
+async fn gather(tail: &mut Tail, first: Stored) -> RecordsToCopy {
     let mut bytes = size(&first, tail.headers());
     let mut records = vec![(first, tail.headers().clone())];
     while records.len() < RECORDS_MAX && bytes < BYTES_MAX {

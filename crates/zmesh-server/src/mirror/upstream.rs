@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::checkpoint::{self, Checkpoint};
+use super::checkpoint::{self, MirrorCheckpoint};
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, status};
 use crate::kv::{Condition, Kv, Operation};
 
@@ -32,7 +32,7 @@ pub(super) async fn trace(
     for entry in status::checkpoints(&source).await? {
         let Some(other) = checkpoint::what_of(&entry.key) else { continue };
         let Some(both) = other.shared(&mirror.what) else { continue };
-        let position = Checkpoint::of(&entry.value).position;
+        let position = MirrorCheckpoint::of(&entry.value).position;
         let direct = position.as_deref().and_then(checkpoint::cluster_of);
         all.extend(direct.map(|cluster| upstream(cluster, both)));
         let stored = source.get(checkpoint::upstream_key(&other)).await?;

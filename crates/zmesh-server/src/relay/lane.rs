@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::Feature;
 use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_base::feature::Feature;
 
 use super::{Ends, TIMEOUT};
 use crate::codec::Row;
@@ -21,11 +22,11 @@ use crate::replica::{Client, ReplicaError};
 /// The delay before a failed step is repeated.
 const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(20, 1_000);
 
-type Settled = Vec<(GroupId, Vec<Run>)>;
+type SettledGroups = Vec<(GroupId, Vec<Run>)>;
 
 /// Why a step failed.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum LaneFailure {
     #[error(transparent)]
     Log(#[from] log::Error),
     #[error("the cluster has no log")]
@@ -36,7 +37,7 @@ enum Failure {
     Store(#[from] ReplicaError),
 }
 
-struct Sender {
+struct LaneRelay {
     ends: Ends,
     lane: Lane,
     /// Whether the log refused the last append. The next is then checked first, so that refused
@@ -48,7 +49,7 @@ struct Sender {
 
 /// Relays a lane until it is empty, however long that takes, and returns it.
 pub(super) async fn drain(ends: Ends, lane: Lane) -> Lane {
-    let mut sender = Sender { ends, lane, was_refused: false, reason: String::new() };
+    let mut sender = LaneRelay { ends, lane, was_refused: false, reason: String::new() };
     let mut retries = 0_u32;
     loop {
         match sender.step().await {
@@ -66,9 +67,9 @@ pub(super) async fn drain(ends: Ends, lane: Lane) -> Lane {
     }
 }
 
-impl Sender {
+impl LaneRelay {
     /// Relays the first entries. Returns false if there is nothing to do.
-    async fn step(&mut self) -> Result<bool, Failure> {
+    async fn step(&mut self) -> Result<bool, LaneFailure> {
         let query = ReadLane { lane: self.lane.clone(), after: 0 }
             .request()
             .expect("the query has no limits");
@@ -99,7 +100,7 @@ impl Sender {
         Ok(true)
     }
 
-    async fn confirm(&self, through: u128, settled: Settled) -> Result<(), Failure> {
+    async fn confirm(&self, through: u128, settled: SettledGroups) -> Result<(), LaneFailure> {
         self.propose(&ConfirmEntries { lane: self.lane.clone(), through, settled }).await
     }
 
@@ -108,7 +109,7 @@ impl Sender {
         &mut self,
         source: u64,
         mut entries: &[(u128, LaneEntry)],
-    ) -> Result<u128, Failure> {
+    ) -> Result<u128, LaneFailure> {
         let client = self.client()?;
         if self.was_refused {
             let topic = self.lane.topic.clone().try_into().map_err(log::Error::InvalidCommand)?;
@@ -126,7 +127,7 @@ impl Sender {
     }
 
     /// Acknowledges the jobs, and returns what their consumer groups have settled.
-    async fn acknowledge(&self, entries: Vec<(u128, LaneEntry)>) -> Result<Settled, Failure> {
+    async fn acknowledge(&self, entries: Vec<(u128, LaneEntry)>) -> Result<SettledGroups, LaneFailure> {
         let (client, mut settled) = (self.client()?, Vec::new());
         let mut groups = BTreeMap::<GroupId, Vec<(u64, u64)>>::new();
         for (_, entry) in entries {
@@ -144,16 +145,16 @@ impl Sender {
     }
 
     /// Stores the reason why the lane is blocked, where every member can report it.
-    async fn report(&self, failure: &Failure) {
+    async fn report(&self, failure: &LaneFailure) {
         let mut reason = match failure {
-            Failure::Store(_) => return,
+            LaneFailure::Store(_) => return,
             // The text of these varies with every attempt.
-            Failure::Log(log::Error::Client(error))
+            LaneFailure::Log(log::Error::Client(error))
                 if error.is_retryable() || error.effect() == Effect::Unknown =>
             {
                 "the topic's Raft group is unavailable".to_owned()
             }
-            Failure::Log(_) | Failure::NoLog | Failure::Outdated => failure.to_string(),
+            LaneFailure::Log(_) | LaneFailure::NoLog | LaneFailure::Outdated => failure.to_string(),
         };
         while reason.len() > REASON_BYTES_MAX {
             reason.pop();
@@ -167,18 +168,18 @@ impl Sender {
     }
 
     /// The client of the topic's Raft group, once that is ready for the relay's commands.
-    fn client(&self) -> Result<Client, Failure> {
-        let client = self.ends.log_of(&self.lane.topic).ok_or(Failure::NoLog)?;
+    fn client(&self) -> Result<Client, LaneFailure> {
+        let client = self.ends.log_of(&self.lane.topic).ok_or(LaneFailure::NoLog)?;
         // Asking for the level binds a remote client to its cluster.
         let is_ready =
             Feature::Outbox.is_enabled_at(client.agreed_level()) && client.cluster().is_some();
-        is_ready.then(|| client.clone()).ok_or(Failure::Outdated)
+        is_ready.then(|| client.clone()).ok_or(LaneFailure::Outdated)
     }
 
     async fn propose(
         &self,
         command: &(impl Row<Error = InvalidCommand> + Sync),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), LaneFailure> {
         let command = command.request().expect("names from the state machine are valid");
         Ok(self.ends.store.propose(command, TIMEOUT).await.map(drop)?)
     }

@@ -25,7 +25,7 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct Connector(Agent);
 
-type Answer = Result<HttpResponse, HttpError>;
+type HttpResult = Result<HttpResponse, HttpError>;
 
 impl Connector {
     /// Creates a client that trusts the certificates in the file `authorities`, or else the public
@@ -41,7 +41,7 @@ impl Connector {
         Ok(Self(config.http_status_as_error(false).max_redirects(0).build().into()))
     }
 
-    async fn send(&self, request: HttpRequest) -> Answer {
+    async fn send(&self, request: HttpRequest) -> HttpResult {
         let (head, mut body) = request.into_parts();
         let mut chunks = Vec::new();
         while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
@@ -73,7 +73,7 @@ impl HttpService for Connector {
     fn call<'a, 'b>(
         &'a self,
         request: HttpRequest,
-    ) -> Pin<Box<dyn Future<Output = Answer> + Send + 'b>>
+    ) -> Pin<Box<dyn Future<Output = HttpResult> + Send + 'b>>
     where
         'a: 'b,
         Self: 'b,

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use super::ExportError;
-use super::groups::Groups;
+use super::groups::DumpedGroups;
 use crate::dump::outbox::source_of;
 use crate::kv::whole::{Pin, View, concurrently};
 use crate::kv::{self, Kv};
@@ -29,14 +29,14 @@ pub(super) struct Cut {
     pub(super) source: Option<u64>,
     /// Each topic with its mark.
     pub(super) topics: BTreeMap<String, (TopicView, u128)>,
-    pub(super) groups: Groups,
+    pub(super) groups: DumpedGroups,
 }
 
 impl Cut {
     /// Returns a cut with the pinned store.
     pub(super) async fn take(kv: &Kv, log: &Log) -> Result<(Self, View, Pin), ExportError> {
         for _ in 0..=RETRIES_MAX {
-            let groups = Groups::read(kv, log, list(log).await?).await.map_err(flatten)?;
+            let groups = DumpedGroups::read(kv, log, list(log).await?).await.map_err(flatten)?;
             let (view, pin) = View::pinned(kv).await?;
             match Self::at(kv, log, &view, groups).await {
                 Ok(Some(cut)) => return Ok((cut, view, pin)),
@@ -54,7 +54,7 @@ impl Cut {
         kv: &Kv,
         log: &Log,
         view: &View,
-        mut groups: Groups,
+        mut groups: DumpedGroups,
     ) -> Result<Option<Self>, kv::Error> {
         // If the store has no id even after the listing, the topics have nothing from it.
         let (listed, source) = (list(log).await?, source_of(kv).await?);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use zmesh_base::feature::Feature;
 
-use crate::dump::group::Group;
+use crate::dump::group::DumpedGroup;
 use crate::kv::whole::{View, concurrently};
 use crate::kv::{self, Kv};
 use crate::log::position::client::positions;
@@ -16,19 +16,19 @@ use crate::log::{self, Log, Refusal, TopicView};
 
 /// The consumer groups by topic name and id.
 #[derive(Debug, Default)]
-pub(super) struct Groups(BTreeMap<String, (u64, Vec<(Lineage, Group)>)>);
+pub(super) struct DumpedGroups(BTreeMap<String, (u64, Vec<(Lineage, DumpedGroup)>)>);
 
 /// Counts the dumped records of a topic before each offset that its consumer groups refer to.
 #[derive(Debug)]
 pub(super) struct Numbering<'a> {
-    groups: &'a [(Lineage, Group)],
+    groups: &'a [(Lineage, DumpedGroup)],
     /// Sorted. `numbers` has the counts of those that the dump has passed.
     offsets: Vec<u64>,
     numbers: Vec<u64>,
     records: u64,
 }
 
-impl Groups {
+impl DumpedGroups {
     /// Reads the positions, unless the cluster's own release could not restore them.
     pub(super) async fn read(
         kv: &Kv,
@@ -47,7 +47,7 @@ impl Groups {
                     found => found?,
                 };
                 let group = |(lineage, position)| {
-                    (lineage, Group { topic: name.clone(), position, processed: Vec::new() })
+                    (lineage, DumpedGroup { topic: name.clone(), position, processed: Vec::new() })
                 };
                 let groups = Vec::from_iter(found.into_iter().flatten().map(group));
                 Ok::<_, kv::Error>((name, (view.id, groups)))
@@ -110,16 +110,22 @@ impl Numbering<'_> {
     }
 
     /// The consumer groups, with the offsets that a restore gives to the records.
-    pub(super) fn finish(self) -> Vec<Group> {
+    pub(super) fn finish(self) -> Vec<DumpedGroup> {
         let number = |offset: u64| {
             let passed = self.numbers.get(self.offsets.partition_point(|it| *it < offset));
             passed.copied().unwrap_or(self.records)
         };
-        let renumbered = |(_, Group { topic, position, processed }): &(Lineage, Group)| {
-            let processed = processed.iter().map(|range| number(range.start)..number(range.end));
-            let processed = processed.filter(|range| !range.is_empty()).collect();
-            Group { topic: topic.clone(), position: position.renumbered(number), processed }
-        };
+        let renumbered =
+            |(_, DumpedGroup { topic, position, processed }): &(Lineage, DumpedGroup)| {
+                let processed =
+                    processed.iter().map(|range| number(range.start)..number(range.end));
+                let processed = processed.filter(|range| !range.is_empty()).collect();
+                DumpedGroup {
+                    topic: topic.clone(),
+                    position: position.renumbered(number),
+                    processed,
+                }
+            };
         self.groups.iter().map(renumbered).collect()
     }
 }

@@ -20,7 +20,7 @@ use crate::log::relayed::{revision_of, sequence};
 
 /// The outbox at the revision of the dumped keys.
 #[derive(Debug)]
-pub(super) struct Outbox<'a> {
+pub(super) struct OutboxExport<'a> {
     view: View,
     cut: &'a Cut,
     source: u64,
@@ -29,7 +29,7 @@ pub(super) struct Outbox<'a> {
     lanes: BTreeSet<Lane>,
 }
 
-impl<'a> Outbox<'a> {
+impl<'a> OutboxExport<'a> {
     /// Returns `None` if there are neither feeds nor waiting records.
     pub(super) async fn read(view: &View, cut: &'a Cut) -> Result<Option<Self>, ExportError> {
         let Some(source) = cut.source else { return Ok(None) };

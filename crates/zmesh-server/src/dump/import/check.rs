@@ -8,7 +8,7 @@ use zmesh_base::feature::Feature;
 
 use super::error::ImportError;
 use super::topic::Restored;
-use crate::dump::outbox::Part;
+use crate::dump::outbox::OutboxPart;
 use crate::dump::piece::Piece;
 use crate::dump::rows::WholeKeys;
 use crate::dump::{DumpError, Reader};
@@ -33,12 +33,12 @@ struct Needs {
     element_bytes: u64,
     /// Whether the dump needs feature level 4.
     level: bool,
-    ahead: Ahead,
+    ahead: DumpPreview,
 }
 
 /// What a restore must know before it reaches that part of the dump.
 #[derive(Debug, Default)]
-pub(super) struct Ahead {
+pub(super) struct DumpPreview {
     /// The expiry times that follow their strings.
     pub(super) expiries: BTreeMap<Bytes, u64>,
     /// The topics that have consumer groups.
@@ -59,7 +59,7 @@ pub(super) async fn check<R: BufRead>(
     log: &Log,
     is_merge: bool,
     mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
-) -> Result<Ahead, ImportError> {
+) -> Result<DumpPreview, ImportError> {
     let usage = kv.usage().await?;
     let (state, mirrored) = (usage.state, mirrored_prefixes(kv).await?);
     let (mut pieces, mut needs, mut topic) = (WholeKeys::new(open()?), Needs::default(), None);
@@ -115,7 +115,7 @@ impl Needs {
                 (collection_cost(key.len()), Some(*expires_at))
             }
             Piece::Outbox(part) => {
-                if let Part::Group(group) = part {
+                if let OutboxPart::Group(group) = part {
                     self.ahead.consumed.insert(group.topic.clone());
                 }
                 return self.bytes += part.cost();

@@ -20,9 +20,9 @@ const HEADS: &[u8] = b"_document/";
 
 /// The key of the last change of each document whose head is still to come, by name.
 #[derive(Debug, Default)]
-pub(super) struct Documents(BTreeMap<Bytes, Bytes>);
+pub(super) struct OpenDocuments(BTreeMap<Bytes, Bytes>);
 
-impl Documents {
+impl OpenDocuments {
     /// Notes a key of the dump. For the head of a document whose changes were in the dump, returns
     /// the step that deletes its later changes.
     pub(super) fn step_with(&mut self, key: &Bytes) -> Option<Step> {

@@ -35,12 +35,12 @@ fn any_record() -> TopicOptions {
 
 /// The records written in one operation.
 #[derive(Debug, Default)]
-struct Batch {
+struct ImportBatch {
     items: Vec<WithHeaders>,
     bytes: usize,
 }
 
-impl Batch {
+impl ImportBatch {
     /// Returns whether `bytes` more fit. An empty batch accepts any item.
     fn has_room(&self, bytes: usize) -> bool {
         let fits = self.bytes + bytes <= BATCH_BYTES_MAX && self.items.len() < BATCH_RECORDS_MAX;
@@ -74,7 +74,7 @@ pub(super) struct Restored {
     found: VecDeque<(Stored, Headers)>,
     found_to: u64,
     /// The records waiting to be appended.
-    batch: Batch,
+    batch: ImportBatch,
     /// The scheduled records waiting to be written, and below their size.
     scheduled: Vec<log::Batch>,
     scheduled_bytes: usize,
@@ -130,7 +130,7 @@ impl Restored {
             end: view.next,
             found: VecDeque::new(),
             found_to: view.first,
-            batch: Batch::default(),
+            batch: ImportBatch::default(),
             scheduled: Vec::new(),
             scheduled_bytes: 0,
             appended: BTreeSet::new(),

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 
-use crate::dump::elements::{Builder, line_of};
+use crate::dump::elements::{CollectionBuilder, line_of};
 use crate::dump::piece::Piece;
 use crate::kv::command::edit::Shape;
 use crate::kv::whole::{Key, Keys, Part, Pin, Value, View};
@@ -65,7 +65,7 @@ impl Present {
             return Ok(false);
         }
         // A restore renumbers a list, so the elements are compared as it would write them.
-        let mut builder = Builder::new(name.clone(), header.kind, None);
+        let mut builder = CollectionBuilder::new(name.clone(), header.kind, None);
         let (mut elements, mut sum) = (view.elements(key), 0);
         while let Some(element) = elements.next().await? {
             let pieces = line_of(header, &element).and_then(|line| builder.add(line).ok());

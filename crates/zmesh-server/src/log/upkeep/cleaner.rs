@@ -27,7 +27,7 @@ const READ_BYTES: u32 = 256 * 1024;
 
 /// The cleaner's next action.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum CleanerStep {
     Query(Query),
     Propose(Command),
     /// The round is finished.
@@ -47,13 +47,13 @@ pub(crate) enum RoundError {
 pub(crate) struct Cleaner<S> {
     dirty: Dirty,
     latest: Latest<S>,
-    state: State,
+    state: RoundPhase,
     /// The total size of the batches processed so far, before and after compaction.
     pub(crate) bytes: (u64, u64),
 }
 
 /// The phase of the round.
-enum State {
+enum RoundPhase {
     /// Query the remaining points of an unfinished sweep. `is_before` is set before the round
     /// starts, when the sweep may be left over from a previous leader.
     Rest {
@@ -88,20 +88,23 @@ enum State {
 impl<S: BuildHasher> Cleaner<S> {
     /// Prepares the round that the state machine reported as due.
     pub(crate) fn new(dirty: Dirty, latest: Latest<S>) -> Self {
-        Self { dirty, latest, state: State::Rest { is_before: true }, bytes: (0, 0) }
+        Self { dirty, latest, state: RoundPhase::Rest { is_before: true }, bytes: (0, 0) }
     }
 
-    pub(crate) fn step(&self) -> Step {
+    pub(crate) fn step(&self) -> CleanerStep {
         let Dirty { topic, id, .. } = &self.dirty;
-        let sweep = |until| Step::Query(Query::Sweep { topic: topic.clone(), id: *id, until });
+        let sweep =
+            |until| CleanerStep::Query(Query::Sweep { topic: topic.clone(), id: *id, until });
         match &self.state {
-            State::Rest { .. } => sweep(0),
-            State::Carry { parts, .. } => Step::Propose(Command::Carry(parts.clone())),
-            State::Scan { from } => Step::Query(Query::Read(self.read(*from))),
-            State::Begin { until } => Step::Propose(self.compact(0, *until, vec![], Bytes::new())),
-            State::Sweep { until, .. } => sweep(*until),
-            State::Replace { command, .. } => Step::Propose(command.clone()),
-            State::Over => Step::Over,
+            RoundPhase::Rest { .. } => sweep(0),
+            RoundPhase::Carry { parts, .. } => CleanerStep::Propose(Command::Carry(parts.clone())),
+            RoundPhase::Scan { from } => CleanerStep::Query(Query::Read(self.read(*from))),
+            RoundPhase::Begin { until } => {
+                CleanerStep::Propose(self.compact(0, *until, vec![], Bytes::new()))
+            }
+            RoundPhase::Sweep { until, .. } => sweep(*until),
+            RoundPhase::Replace { command, .. } => CleanerStep::Propose(command.clone()),
+            RoundPhase::Over => CleanerStep::Over,
         }
     }
 
@@ -110,28 +113,36 @@ impl<S: BuildHasher> Cleaner<S> {
         if let Answer::Refused(refusal) = answer {
             return Err(refusal.into());
         }
-        let state = std::mem::replace(&mut self.state, State::Over);
+        let state = std::mem::replace(&mut self.state, RoundPhase::Over);
         self.state = match (state, answer) {
-            (State::Rest { is_before }, Answer::Spare(parts)) => {
+            (RoundPhase::Rest { is_before }, Answer::Spare(parts)) => {
                 match (parts.is_empty(), is_before) {
-                    (false, is_before) => State::Carry { is_before, parts },
-                    (true, true) => State::Scan { from: self.dirty.from },
-                    (true, false) => State::Over,
+                    (false, is_before) => RoundPhase::Carry { is_before, parts },
+                    (true, true) => RoundPhase::Scan { from: self.dirty.from },
+                    (true, false) => RoundPhase::Over,
                 }
             }
-            (State::Carry { is_before, .. }, Answer::Done) => State::Rest { is_before },
-            (State::Scan { from }, Answer::Records(page)) => self.scan(from, &page)?,
-            (State::Begin { .. }, Answer::Offset(until)) => State::Sweep { round: index, until },
-            (State::Sweep { .. }, Answer::Spare(parts)) if parts.is_empty() => {
-                State::Rest { is_before: false }
+            (RoundPhase::Carry { is_before, .. }, Answer::Done) => RoundPhase::Rest { is_before },
+            (RoundPhase::Scan { from }, Answer::Records(page)) => self.scan(from, &page)?,
+            (RoundPhase::Begin { .. }, Answer::Offset(until)) => {
+                RoundPhase::Sweep { round: index, until }
             }
-            (State::Sweep { round, until }, Answer::Spare(parts)) => {
+            (RoundPhase::Sweep { .. }, Answer::Spare(parts)) if parts.is_empty() => {
+                RoundPhase::Rest { is_before: false }
+            }
+            (RoundPhase::Sweep { round, until }, Answer::Spare(parts)) => {
                 let (sources, left) = self.survivors_of(&parts)?;
                 self.bytes.0 += parts.len() as u64;
                 self.bytes.1 += left.len() as u64;
-                State::Replace { round, until, command: self.compact(round, until, sources, left) }
+                RoundPhase::Replace {
+                    round,
+                    until,
+                    command: self.compact(round, until, sources, left),
+                }
             }
-            (State::Replace { round, until, .. }, Answer::Done) => State::Sweep { round, until },
+            (RoundPhase::Replace { round, until, .. }, Answer::Done) => {
+                RoundPhase::Sweep { round, until }
+            }
             _ => return Err(RoundError::UnexpectedAnswer),
         };
         Ok(())
@@ -144,18 +155,18 @@ impl<S: BuildHasher> Cleaner<S> {
     }
 
     /// Records the keys of a page. If the key limit is reached, the round ends at that batch.
-    fn scan(&mut self, mut from: u64, page: &Page) -> Result<State, RoundError> {
+    fn scan(&mut self, mut from: u64, page: &Page) -> Result<RoundPhase, RoundError> {
         if page.batches.is_empty() {
             return Err(RoundError::UnexpectedAnswer);
         }
         for batch in &page.batches {
             if !self.latest.record_keys(batch).map_err(|_| RoundError::UnexpectedAnswer)? {
-                return Ok(State::Begin { until: batch.base });
+                return Ok(RoundPhase::Begin { until: batch.base });
             }
             from = batch.end().unwrap_or(u64::MAX);
         }
         let until = self.dirty.until;
-        Ok(if from < until { State::Scan { from } } else { State::Begin { until } })
+        Ok(if from < until { RoundPhase::Scan { from } } else { RoundPhase::Begin { until } })
     }
 
     /// Returns the index and checksum of each point, and their surviving records.

@@ -15,7 +15,7 @@ use crate::log::{Error, Refusal, Topic};
 
 /// A state of a topic's schedule. It changes whenever a record is scheduled or cancelled.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Version {
+pub(super) struct ScheduleVersion {
     next_id: u64,
     cancelled: u64,
 }
@@ -25,19 +25,19 @@ pub(super) type Identified<'a> = (&'a Topic, u64);
 
 /// Brings the pending records of a copy up to date, in bounded steps.
 #[derive(Debug, Default)]
-pub(super) struct Follower {
+pub(super) struct ScheduleFollower {
     /// The state of the source that the copy has reached.
-    pub(super) reached: Version,
+    pub(super) reached: ScheduleVersion,
     /// The highest id that was copied, once it is known.
     copied: Option<u64>,
-    comparison: Option<Comparison>,
+    comparison: Option<ScheduleComparison>,
     /// Whether a comparison is needed even if nothing was cancelled.
     has_gap: bool,
 }
 
 /// A pass over the ids of the source and of the copy.
 #[derive(Debug)]
-struct Comparison {
+struct ScheduleComparison {
     /// The source's count of cancellations when the pass began.
     cancelled: u64,
     /// The id up to which the pass has come.
@@ -46,7 +46,7 @@ struct Comparison {
     absent: VecDeque<(u64, Vec<u64>)>,
 }
 
-impl Version {
+impl ScheduleVersion {
     /// Reads the version of a topic.
     pub(super) async fn of(topic: &Topic) -> Result<Self, Error> {
         let Listing { next_id, cancelled, .. } = topic.list_schedule(0, 0, false).await?;
@@ -59,7 +59,7 @@ impl Version {
     }
 }
 
-impl Follower {
+impl ScheduleFollower {
     /// Creates a follower for a copy that may have missed anything.
     pub(super) fn new() -> Self {
         Self { has_gap: true, ..Self::default() }
@@ -71,7 +71,7 @@ impl Follower {
     }
 
     /// Whether there is work to do for a source at this version.
-    pub(super) fn is_behind(&self, source: Version) -> bool {
+    pub(super) fn is_behind(&self, source: ScheduleVersion) -> bool {
         let was_used = source.next_id > 0;
         was_used && (!self.reached.includes(source) || self.has_gap || self.comparison.is_some())
     }
@@ -107,7 +107,8 @@ impl Follower {
             self.reached.next_id = next_id;
         }
         if self.comparison.is_none() && (self.has_gap || cancelled != self.reached.cancelled) {
-            self.comparison = Some(Comparison { cancelled, through: 0, absent: VecDeque::new() });
+            self.comparison =
+                Some(ScheduleComparison { cancelled, through: 0, absent: VecDeque::new() });
             self.has_gap = false;
         }
         let Some(comparison) = &mut self.comparison else { return Ok(more) };
@@ -121,7 +122,7 @@ impl Follower {
     }
 }
 
-impl Comparison {
+impl ScheduleComparison {
     /// Compares a page, and cancels what the copied records up to `end` do not account for.
     async fn step(
         &mut self,

@@ -3,12 +3,12 @@
 use crate::kv::{Condition, Kv, Operation};
 use crate::log::control::{Action, GUARDED};
 use crate::log::{Bookmark, Error, Log, Refusal, Topic, TopicOptions, TopicView};
-use crate::mirror::checkpoint::{self, Checkpoint};
+use crate::mirror::checkpoint::{self, MirrorCheckpoint};
 use crate::mirror::checks::{Clusters, check_start, first_contact};
 use crate::mirror::{Mirror, MirrorError, OPERATION_TIMEOUT, aside, target};
 
 /// A copy that is ready for records.
-pub(super) struct Started {
+pub(super) struct StartedCopy {
     /// The identity of the source topic, and below its state.
     pub(super) origin: Bookmark,
     pub(super) source: TopicView,
@@ -19,8 +19,9 @@ pub(super) struct Started {
 pub(super) async fn start(
     mirror: &Mirror,
     store: &Kv,
-    [source, topic]: [&Topic; 2],
-) -> Result<Started, MirrorError> {
+    source: &Topic,
+    topic: &Topic,
+) -> Result<StartedCopy, MirrorError> {
     let what = || mirror.what.clone();
     let clusters = first_contact(mirror, Clusters::of_mirror(mirror)).await?;
     clusters.check_distinct(mirror)?;
@@ -43,8 +44,8 @@ pub(super) async fn start(
             record_rewound(mirror, store).await?;
         }
         let stored = store.get(checkpoint::key(&mirror.what)).await?;
-        if stored.is_none_or(|entry| !Checkpoint::of(&entry.value).is_rewound) {
-            return Ok(Started { origin, source: view, copy });
+        if stored.is_none_or(|entry| !MirrorCheckpoint::of(&entry.value).is_rewound) {
+            return Ok(StartedCopy { origin, source: view, copy });
         }
         if !mirror.may_replace() {
             return Err(mirror.rewound());
@@ -67,13 +68,13 @@ pub(super) async fn start(
     let position = Some(origin.at(view.first).to_string());
     let (end, told, is_catching_up) = (view.next, mirror.now(), view.first < view.next);
     let lacks_scheduled = source.scheduled_count().await? > 0;
-    let checkpoint = Checkpoint {
+    let checkpoint = MirrorCheckpoint {
         position,
         end,
         told,
         is_catching_up,
         lacks_scheduled,
-        ..Checkpoint::default()
+        ..MirrorCheckpoint::default()
     };
     let write = Operation::set(checkpoint::key(&mirror.what), checkpoint.to_bytes());
     let is_wanted = Condition::absent(checkpoint::promoted_key(&mirror.what));
@@ -81,7 +82,7 @@ pub(super) async fn start(
         target::mark(topic).clear().await?;
         return Err(MirrorError::Ended(what()));
     }
-    Ok(Started { origin, source: view, copy })
+    Ok(StartedCopy { origin, source: view, copy })
 }
 
 /// Records that the source is behind the copy, so that the mirror does not resume when the source
@@ -89,7 +90,7 @@ pub(super) async fn start(
 pub(super) async fn record_rewound(mirror: &Mirror, store: &Kv) -> Result<(), MirrorError> {
     let key = checkpoint::key(&mirror.what);
     let Some(stored) = store.get(key.clone()).await? else { return Ok(()) };
-    let checkpoint = Checkpoint { is_rewound: true, ..Checkpoint::of(&stored.value) };
+    let checkpoint = MirrorCheckpoint { is_rewound: true, ..MirrorCheckpoint::of(&stored.value) };
     let is_same = Condition::revision(key.clone(), stored.revision);
     match store.txn().when(is_same).then(Operation::set(key, checkpoint.to_bytes())).await?.unmet {
         Some(_) => Err(MirrorError::Overtaken),
@@ -140,7 +141,7 @@ async fn copied_from(
     topic: &Topic,
 ) -> Result<Option<Bookmark>, MirrorError> {
     let stored = store.get(checkpoint::key(&mirror.what)).await?;
-    let position = stored.and_then(|entry| Checkpoint::of(&entry.value).position);
+    let position = stored.and_then(|entry| MirrorCheckpoint::of(&entry.value).position);
     let origin = position.and_then(|position| position.parse::<Bookmark>().ok());
     Ok(target::mark(topic).load().await?.and(origin).map(|origin| origin.at(0)))
 }

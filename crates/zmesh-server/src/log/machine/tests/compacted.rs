@@ -9,7 +9,7 @@ use crate::log::Compaction;
 use crate::log::compaction::Compact;
 use crate::log::index::key_offsets::Latest;
 use crate::log::machine::part::RelocationPart;
-use crate::log::upkeep::cleaner::{Cleaner, RoundError, Step};
+use crate::log::upkeep::cleaner::{Cleaner, CleanerStep, RoundError};
 
 type Hash = BuildHasherDefault<DefaultHasher>;
 
@@ -51,9 +51,9 @@ pub(super) fn cleaner(world: &World, after: &str, keys_max: usize) -> Option<Cle
 /// Runs one step. Returns false if the round is over.
 pub(super) fn step(world: &mut World, cleaner: &mut Cleaner<Hash>) -> Result<bool, RoundError> {
     let (index, answer) = match cleaner.step() {
-        Step::Over => return Ok(false),
-        Step::Query(query) => (0, world.ask(&query)),
-        Step::Propose(command) => (world.log.next, world.apply(&command)),
+        CleanerStep::Over => return Ok(false),
+        CleanerStep::Query(query) => (0, world.ask(&query)),
+        CleanerStep::Propose(command) => (world.log.next, world.apply(&command)),
     };
     cleaner.take(index, answer)?;
     Ok(true)
@@ -189,7 +189,7 @@ fn forged_steps_are_refused() {
     (0..20).for_each(|at| set(&mut world, "t", at % 4, &value));
     let mut cleaner = cleaner(&world, "", 99).unwrap();
     let good = loop {
-        if let Step::Propose(Command::Compact(step)) = cleaner.step()
+        if let CleanerStep::Propose(Command::Compact(step)) = cleaner.step()
             && let Ok(compact) = Compact::from_bytes(step)
             && compact.round > 0
         {
