@@ -264,6 +264,11 @@ impl Node {
         Self { handle, headers: self.headers.clone(), behalf: self.behalf.clone() }
     }
 
+    /// A [weak](Self::weak) handle without headers that acts for nobody, for the node's own work.
+    pub(crate) fn bare(&self) -> Self {
+        Self { headers: Headers::new(), behalf: None, ..self.weak() }
+    }
+
     // ---- requests --------------------------------------------------------------------------
 
     /// Declares that messages are waiting for a local operation, such as a disk sync, that ends
@@ -535,23 +540,6 @@ impl Node {
     /// Whether the node has been stopped.
     pub fn is_stopped(&self) -> bool {
         self.handle.shared.read(|core| core.is_stopped())
-    }
-}
-
-/// A reference that keeps neither its node running nor its state in memory. For the state that is
-/// [attached](Node::attach) to a node, in which a [weak handle](Node::weak) would form a cycle.
-#[derive(Clone)]
-pub(crate) struct WeakNode(std::sync::Weak<Handle>);
-
-impl Node {
-    pub(crate) fn downgrade(&self) -> WeakNode {
-        WeakNode(Arc::downgrade(&self.handle))
-    }
-}
-
-impl WeakNode {
-    pub(crate) fn upgrade(&self) -> Option<Node> {
-        self.0.upgrade().map(|handle| Node { handle, headers: Headers::new(), behalf: None })
     }
 }
 

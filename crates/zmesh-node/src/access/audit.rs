@@ -66,7 +66,7 @@ impl fmt::Display for AuditEvent {
 pub(super) fn start(node: &Node, follower: Arc<PolicyFollower>) -> Result<(), RegisterError> {
     let on = node.on_system(SUBJECT, Role::Client).ordered();
     on.request_raw(|call| std::future::ready(receive(&call)))?;
-    node.spawn(node.internal(report(node.weak(), follower)));
+    node.spawn_task(report(node.weak(), follower));
     Ok(())
 }
 

@@ -74,7 +74,7 @@ impl PolicyFollower {
             let none = || HandlerError::new(ErrorCode::NotFound, "this node has no policy");
             std::future::ready(copy.map(|copy| copy.encode()).ok_or_else(none))
         })?;
-        node.spawn(node.internal(Arc::clone(&follower).follow(node.weak(), node.events())));
+        node.spawn_task(Arc::clone(&follower).follow(node.weak(), node.events()));
         Ok(follower)
     }
 
@@ -106,7 +106,7 @@ impl PolicyFollower {
         if is_unsaved {
             copies.mark_changed();
         }
-        node.spawn(node.internal(copy::save(path, node.incarnation(), copies)));
+        node.spawn_task(copy::save(path, node.incarnation(), copies));
         self.wake.notify_one();
     }
 

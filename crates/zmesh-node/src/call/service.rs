@@ -61,6 +61,15 @@ pub(super) enum Found {
     Server(Chosen),
 }
 
+/// Wakes the waiters when the task ends, so that they notice that the node has stopped.
+struct WakeOnDrop(Arc<Service>);
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        self.0.changed.notify_waiters();
+    }
+}
+
 /// Attaches the call service to a new node and registers its handlers.
 pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
     node.attach(Arc::new(Service::new(node)));
@@ -189,7 +198,7 @@ impl Service {
         let response =
             node.system_request(&to, WATCH, watch).timeout(EXCHANGE_TIMEOUT).into_future();
         let (service, clock) = (Arc::clone(self), node.clock());
-        node.spawn(async move {
+        node.spawn_task(async move {
             let update = response.await.map(wire::decode_update);
             let directory = &mut service.state.lock().directory;
             let is_ok = match update {
@@ -244,7 +253,7 @@ impl Service {
         let response =
             node.system_request(&to, UPDATE, update).timeout(EXCHANGE_TIMEOUT).into_future();
         let (service, clock) = (Arc::clone(self), node.clock());
-        node.spawn(async move {
+        node.spawn_task(async move {
             let has = response.await.ok().and_then(|mut reply| reply.u64().ok());
             // A watcher that makes no progress must not be updated in a tight loop.
             let has = has.filter(|has| *has != known);
@@ -270,13 +279,18 @@ impl Service {
     /// Wakes the task, or starts it.
     fn wake(self: &Arc<Self>, node: &Node, state: &mut State) {
         if std::mem::replace(&mut state.has_task, true) {
-            self.work.notify_one()
+            self.work.notify_one();
         } else {
-            node.spawn(Arc::clone(self).run(node.weak().itself(), node.events()));
+            let task = WakeOnDrop(Arc::clone(self));
+            let (own, events) = (node.weak().itself(), node.events());
+            node.spawn_task(async move {
+                task.0.run(own, events).await;
+                drop(task);
+            });
         }
     }
 
-    async fn run(self: Arc<Self>, node: Node, mut events: Events) {
+    async fn run(self: &Arc<Self>, node: Node, mut events: Events) {
         let mut rights = node.rights_changes();
         while !node.is_stopped() {
             let until = self.step(&node);
@@ -301,7 +315,6 @@ impl Service {
                 () = sleep => {}
             }
         }
-        self.changed.notify_waiters();
     }
 
     fn joined(&self, node: Option<&NodeId>) {

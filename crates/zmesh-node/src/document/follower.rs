@@ -81,7 +81,7 @@ impl DocumentFollower {
             denial: OnceLock::new(),
         });
         shared.load().await?;
-        let task = node.spawn(node.internal(Arc::clone(&shared).follow())).abort_handle();
+        let task = node.spawn_task(Arc::clone(&shared).follow()).abort_handle();
         Ok(Self { shared, task, _permit: permit })
     }
 

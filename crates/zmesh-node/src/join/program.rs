@@ -23,20 +23,15 @@ const SPREAD: Duration = Duration::from_millis(200);
 
 /// Presents `token` for the keys of `node` whenever necessary, until the node stops.
 pub(crate) fn stay_admitted(node: &Node, token: Token, is_temporary: bool) {
-    let (weak, stopped) = (node.weak(), node.stopped());
-    node.spawn(async move {
+    let weak = node.weak();
+    node.spawn_task(async move {
         let release = async {
             if !is_temporary {
                 sleep(HOLD_MAX).await;
                 weak.dial_now();
             }
         };
-        let run = async { tokio::join!(release, apply_when_unlinked(&weak, &token, is_temporary)) };
-        tokio::select! {
-            biased;
-            () = stopped => {}
-            _ = run => {}
-        }
+        tokio::join!(release, apply_when_unlinked(&weak, &token, is_temporary));
     });
 }
 

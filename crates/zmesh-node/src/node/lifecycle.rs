@@ -7,6 +7,7 @@
 //!
 //! Invariant: the phase only advances, and it reaches `Stopped` even if the runtime ends first.
 
+use std::any::Any;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
@@ -149,6 +150,12 @@ impl Lifecycle {
     }
 }
 
+/// The text of a panic that a task or a handler has caught.
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let formatted = || panic.downcast_ref::<String>().map(String::as_str);
+    panic.downcast_ref::<&str>().copied().or_else(formatted).unwrap_or("no message")
+}
+
 /// A write that a drain waits for.
 #[derive(Debug, Default)]
 pub(crate) struct PendingWrite {
@@ -156,6 +163,19 @@ pub(crate) struct PendingWrite {
 }
 
 impl Node {
+    /// Starts a background task of the node or of one of its handles, as [internal](Self::internal)
+    /// work. It is cancelled when the node stops, and then returns `None`.
+    ///
+    /// A task that holds a [weak](Self::weak) handle does not keep the node running. Its subtasks
+    /// belong in a `JoinSet`, so that they end with it.
+    pub(crate) fn spawn_task<F>(&self, future: F) -> JoinHandle<Option<F::Output>>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send + 'static,
+    {
+        self.spawn(self.internal(future))
+    }
+
     /// Runs `future` on the runtime that started the node, whichever thread or runtime calls this.
     /// A stop does not end the task: select on [`stopped`](Self::stopped) for that.
     #[doc(hidden)]

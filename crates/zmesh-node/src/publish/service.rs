@@ -24,7 +24,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::node::reach::{Distance, Reach};
 use crate::node::{
     Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL, Sender,
-    TickError, WeakNode,
+    TickError,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
@@ -46,7 +46,6 @@ const POLICY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pub/sub service of one node.
 pub(super) struct Service {
-    node: WeakNode,
     own: NodeId,
     incarnation: Incarnation,
     clock: Clock,
@@ -86,7 +85,6 @@ struct Links {
 impl Service {
     pub(super) fn new(node: &Node) -> Self {
         Self {
-            node: node.downgrade(),
             own: node.id().clone(),
             incarnation: node.incarnation(),
             clock: node.clock(),

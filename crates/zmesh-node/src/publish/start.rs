@@ -14,7 +14,7 @@ use super::wire::{BURST, Content, Envelope, INTEREST, Interest, MESSAGE, RELAY};
 use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::keys::Role;
-use crate::node::{HandlerError, Node, Peer, RegisterError, WeakNode};
+use crate::node::{HandlerError, Node, Peer, RegisterError};
 
 /// Maximum number of messages that a node relays concurrently.
 const RELAYED_MAX: usize = 1_024;
@@ -29,11 +29,11 @@ pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
 
 fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     // The interest, message and burst handlers never wait, so they run in arrival order.
-    let (weak, receiver) = (node.downgrade(), Arc::clone(service));
+    let receiver = Arc::clone(service);
     let interest = node.on_system(INTEREST, Role::Client).concurrent(usize::MAX);
     interest.request_raw(move |call| {
         let interest = Interest::decode(call.payload).map_err(malformed);
-        let answer = interest.and_then(|it| receiver.apply(&upgrade(&weak)?, call.peer.id(), it));
+        let answer = interest.and_then(|it| receiver.apply(&call.peer.node(), call.peer.id(), it));
         std::future::ready(answer.map(|answer| answer.encode()))
     })?;
     let (receiver, guard) = (Arc::clone(service), Arc::clone(node.guard()));
@@ -52,28 +52,19 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     node.on_system(BURST, Role::Client)
         .concurrent(usize::MAX)
         .tick_raw(move |call| receive_burst(&call.peer, Envelope::decode_burst(call.payload)))?;
-    let weak = node.downgrade();
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
-    relay.request_raw(move |call| {
-        let node = upgrade(&weak);
-        async move {
-            let (node, content) = (node?, Content::decode(call.payload).map_err(malformed)?);
-            let content = Content { headers: call.peer.headers().clone(), ..content };
-            let refused = |error: PublishError| HandlerError::new(error.code(), error.to_string());
-            // Subscribers see only this node, so it needs the right, and checks the publisher's.
-            node.guard().admit(call.peer.rights(), Verb::Publish, content.subject.as_bytes())?;
-            let allowed = node.admit_publication(content.subject.as_str(), &content.payload);
-            allowed.map_err(|error| refused(error.into()))?;
-            let sent = publish(&node, call.peer.id(), &content).await.map_err(refused)?;
-            Ok(Bytes::copy_from_slice(&(sent as u64).to_le_bytes()))
-        }
+    relay.request_raw(|call| async move {
+        let (node, content) = (call.peer.node(), Content::decode(call.payload).map_err(malformed)?);
+        let content = Content { headers: call.peer.headers().clone(), ..content };
+        let refused = |error: PublishError| HandlerError::new(error.code(), error.to_string());
+        // Subscribers see only this node, so it needs the right, and checks the publisher's.
+        node.guard().admit(call.peer.rights(), Verb::Publish, content.subject.as_bytes())?;
+        let allowed = node.admit_publication(content.subject.as_str(), &content.payload);
+        allowed.map_err(|error| refused(error.into()))?;
+        let sent = publish(&node, call.peer.id(), &content).await.map_err(refused)?;
+        Ok(Bytes::copy_from_slice(&(sent as u64).to_le_bytes()))
     })?;
     Ok(())
-}
-
-fn upgrade(node: &WeakNode) -> Result<Node, HandlerError> {
-    let stopping = || HandlerError::new(ErrorCode::ShuttingDown, "the node is stopping");
-    node.upgrade().ok_or_else(stopping)
 }
 
 fn malformed(_: Malformed) -> HandlerError {

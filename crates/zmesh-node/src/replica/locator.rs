@@ -25,7 +25,7 @@ use super::{ack, submission};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::node::mark::{Kind, Mark};
-use crate::node::{Node, RequestError, RequiredLabel, Response, WeakNode};
+use crate::node::{Node, RequestError, RequiredLabel, Response};
 use crate::protocol::system::Labels;
 use crate::time::Time;
 use selector::{PROBE_TIMEOUT, Probed, ReplicaSelector, STEP};
@@ -177,12 +177,12 @@ impl Locator {
         if !self.is_watching.load(Ordering::SeqCst)
             && !self.is_watching.swap(true, Ordering::SeqCst)
         {
-            node.spawn(Arc::clone(self).watch(node.downgrade()));
+            node.spawn_task(Arc::clone(self).watch(node.bare()));
         }
     }
 
     /// Steps the selector until the locator is idle or the node stops.
-    async fn watch(self: Arc<Self>, weak: WeakNode) {
+    async fn watch(self: Arc<Self>, node: Node) {
         let (mut probes, mut used) = (Probes::new(), None);
         loop {
             let probed = tokio::select! {
@@ -191,7 +191,6 @@ impl Locator {
                 () = self.wake.notified() => None,
                 () = tokio::time::sleep(STEP) => None,
             };
-            let Some(node) = weak.upgrade().filter(|node| !node.is_stopped()) else { return };
             let now = node.clock().now();
             if self.step(&node, probed, &mut probes) {
                 used = Some(now);

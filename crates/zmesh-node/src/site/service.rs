@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +26,7 @@ use crate::keys::Role;
 use crate::node::route::Candidate;
 use crate::node::{
     Call, Events, HandlerError, Node, RegisterError, RequestError, SiteSettings, UPLINK_LABEL,
-    VISITOR_LABEL, WeakNode, for_other_sites,
+    VISITOR_LABEL, for_other_sites,
 };
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::{Clock, Time};
@@ -61,7 +61,6 @@ pub(super) struct Service {
     changed: Notify,
     /// Wakes the main task.
     work: Notify,
-    has_stopped: AtomicBool,
     /// How often the uplink was lost.
     pub(super) outages: AtomicU64,
 }
@@ -120,7 +119,6 @@ impl Service {
             }),
             changed: Notify::new(),
             work: Notify::new(),
-            has_stopped: AtomicBool::new(false),
             outages: AtomicU64::new(0),
         }
     }
@@ -131,7 +129,7 @@ impl Service {
         if self.settings.joined_max == 0 && node.labels().len() < LABELS_MAX {
             node.set_system_label(NO_HUB_LABEL, Some("1".to_owned()));
         }
-        node.spawn(Arc::clone(self).run(node.downgrade(), node.events()));
+        node.spawn_task(Arc::clone(self).run(node.bare(), node.events()));
         Ok(())
     }
 
@@ -146,10 +144,9 @@ impl Service {
 
     // ---- the task --------------------------------------------------------------------------
 
-    async fn run(self: Arc<Self>, node: WeakNode, mut events: Events) {
-        while let Some(running) = node.upgrade().filter(|node| !node.is_stopped()) {
-            let until = self.step(&running);
-            drop(running);
+    async fn run(self: Arc<Self>, node: Node, mut events: Events) {
+        while !node.is_stopped() {
+            let until = self.step(&node);
             let sleep = async {
                 match until {
                     Some(until) => tokio::time::sleep_until(self.clock.instant(until)).await,
@@ -171,8 +168,6 @@ impl Service {
                 () = sleep => {}
             }
         }
-        self.has_stopped.store(true, Ordering::Release);
-        self.changed.notify_waiters();
     }
 
     /// Does all work that is due, and returns the next wake-up time.
@@ -212,7 +207,7 @@ impl Service {
         }
         for (neighbour, incarnation) in state.take_unpolled() {
             let service = Arc::clone(self);
-            node.spawn(service.follow(node.downgrade(), neighbour, incarnation));
+            node.spawn_task(service.follow(node.bare(), neighbour, incarnation));
         }
     }
 
@@ -249,47 +244,43 @@ impl Service {
     fn join(self: &Arc<Self>, node: &Node, hub: NodeId) {
         let address = self.address.clone().filter(|_| self.settings.joined_max > 0);
         let request = node.system_request(&hub, JOIN, Join { address }.encode()).into_future();
-        let (service, weak) = (Arc::clone(self), node.downgrade());
-        node.spawn(async move {
+        let (service, own) = (Arc::clone(self), node.bare());
+        node.spawn_task(async move {
             let answer = match request.await {
                 Ok(bytes) => Joined::decode(bytes).ok(),
                 Err(error) => refusal(&error),
             };
-            let Some(node) = weak.upgrade() else { return };
             let mut state = service.state.lock();
             let now = service.clock.now();
             let State { uplinks, table, linked, .. } = &mut *state;
             let view = NodeView { table, linked };
             let actions = uplinks.as_mut().map(|it| it.answered(now, &hub, answer, &view));
             drop(state);
-            service.perform(&node, actions.unwrap_or_default());
-            service.step(&node);
+            service.perform(&own, actions.unwrap_or_default());
+            service.step(&own);
             service.work.notify_one();
         });
     }
 
     /// Long-polls a neighbour for its routes until it disconnects.
-    async fn follow(self: Arc<Self>, node: WeakNode, neighbour: NodeId, incarnation: Incarnation) {
+    async fn follow(self: Arc<Self>, node: Node, neighbour: NodeId, incarnation: Incarnation) {
         loop {
             let seen = self.state.lock().table.seen(&neighbour, incarnation);
-            let (Some(seen), Some(running)) = (seen, node.upgrade()) else { break };
-            let request = running.system_request(&neighbour, NODES, seen.encode());
-            let request = request.timeout(POLL_TIMEOUT).into_future();
-            drop(running);
-            let page = match request.await {
+            let Some(seen) = seen else { break };
+            let request = node.system_request(&neighbour, NODES, seen.encode());
+            let page = match request.timeout(POLL_TIMEOUT).await {
                 Ok(bytes) => Page::decode(bytes).map_err(|Malformed| "malformed response".into()),
                 Err(RequestError::Stopped) => break,
                 Err(error) => Err(error.to_string()),
             };
-            let Some(running) = node.upgrade() else { break };
             match page {
                 Ok(mut page) => {
                     let all = page.nodes.len();
-                    page.nodes.retain(|(node, _)| running.may_speak_for(&neighbour, node));
+                    page.nodes.retain(|(remote, _)| node.may_speak_for(&neighbour, remote));
                     let forbidden = all - page.nodes.len();
                     let mut state = self.state.lock();
                     let too_many = state.table.offered(&neighbour, incarnation, seen, page);
-                    self.propagate(&running, &mut state);
+                    self.propagate(&node, &mut state);
                     // An alternative route to the hub may have appeared or disappeared.
                     if state.uplinks.is_some() {
                         self.work.notify_one();
@@ -307,7 +298,6 @@ impl Service {
                     }
                 }
                 Err(reason) => {
-                    drop(running);
                     tracing::debug!(%neighbour, reason, "failed to fetch routes from neighbour");
                     tokio::time::sleep(POLL_RETRY_DELAY).await;
                 }
@@ -321,12 +311,10 @@ impl Service {
     // ---- as a hub --------------------------------------------------------------------------
 
     fn handle(self: &Arc<Self>, node: &Node) -> Result<(), RegisterError> {
-        let (weak, service) = (node.downgrade(), Arc::clone(self));
+        let service = Arc::clone(self);
         let join = node.on_system(JOIN, Role::Client).concurrent(usize::MAX);
         join.request_raw(move |call| {
-            let node = weak.upgrade();
-            let answer =
-                node.ok_or_else(shutting_down).and_then(|node| service.admit(&node, &call));
+            let answer = service.admit(&call.peer.node(), &call);
             std::future::ready(answer.map(|answer| answer.encode()))
         })?;
         let service = Arc::clone(self);
@@ -389,9 +377,6 @@ impl Service {
             let mut changed = std::pin::pin!(self.changed.notified());
             // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
-            if self.has_stopped.load(Ordering::Acquire) {
-                return Err(shutting_down());
-            }
             let page = self.state.lock().table.page(call.peer.id(), seen);
             let page = page.ok_or_else(|| {
                 HandlerError::new(
@@ -406,6 +391,7 @@ impl Service {
             seen.revision = page.revision;
             tokio::select! {
                 biased;
+                () = call.peer.node().stopped() => return Err(shutting_down()),
                 () = &mut changed => {}
                 () = tokio::time::sleep_until(self.clock.instant(until)) => {}
                 () = call.peer.cancelled() => return Err(HandlerError::refused("the request was cancelled")),

@@ -22,21 +22,16 @@ const PATTERN: &str = "_mesh.*";
 
 /// Registers the default `_mesh.status` handler on a new node.
 pub(crate) fn serve_default(node: &Node, transport: Kind) -> Result<(), RegisterError> {
-    let weak = node.downgrade();
     let on = node.on_system(PATTERN, keys::Role::Client).concurrent(ANSWERS_MAX);
     on.request_raw(move |call| {
-        let subject = call.peer.subject().to_owned();
-        let answer = match weak.upgrade() {
-            Some(_) if subject != SUBJECT => {
-                Err(HandlerError::new(ErrorCode::NoHandler, format!("no handler for {subject}")))
-            }
-            Some(node) => {
-                let status = node.status();
-                let build = Build::of(&status, transport);
-                let overview = Overview::new(&node, Status::new(status, None, Vec::new(), build));
-                encode(&overview.seen_with(call.peer.rights()))
-            }
-            None => Err(shutting_down()),
+        let (node, subject) = (call.peer.node(), call.peer.subject());
+        let answer = if subject == SUBJECT {
+            let status = node.status();
+            let build = Build::of(&status, transport);
+            let overview = Overview::new(&node, Status::new(status, None, Vec::new(), build));
+            encode(&overview.seen_with(call.peer.rights()))
+        } else {
+            Err(HandlerError::new(ErrorCode::NoHandler, format!("no handler for {subject}")))
         };
         std::future::ready(answer)
     })?;
@@ -86,10 +81,6 @@ pub(super) fn encode(overview: &Overview) -> Result<Bytes, HandlerError> {
         Ok(json) => Ok(Bytes::from(json)),
         Err(error) => Err(HandlerError::failed(error.to_string())),
     }
-}
-
-pub(super) fn shutting_down() -> HandlerError {
-    HandlerError::new(ErrorCode::ShuttingDown, "the node is stopping")
 }
 
 impl Build {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::answer::{ANSWERS_MAX, encode, shutting_down};
+use super::answer::{ANSWERS_MAX, encode};
 use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status, StoreStatus};
 use crate::codec::Row;
 use crate::id::NodeId;
@@ -29,14 +29,13 @@ pub fn serve(
     log: &[replica::Replica],
     build: Build,
 ) -> Result<(), RegisterError> {
-    let (weak, replica) = (node.downgrade(), replica.map(replica::Replica::downgrade));
+    let replica = replica.map(replica::Replica::downgrade);
     let log: Arc<[_]> = log.iter().map(replica::Replica::downgrade).collect();
     node.on_system(SUBJECT, keys::Role::Client).concurrent(ANSWERS_MAX).request_raw(
         move |call| {
-            let (weak, replica, build) = (weak.clone(), replica.clone(), build.clone());
+            let (node, replica, build) = (call.peer.node(), replica.clone(), build.clone());
             let (log, rights) = (Arc::clone(&log), call.peer.rights().clone());
             async move {
-                let node = weak.upgrade().ok_or_else(shutting_down)?;
                 let replica = replica.and_then(|replica| replica.upgrade());
                 let log: Vec<_> = log.iter().filter_map(|replica| replica.upgrade()).collect();
                 encode(&Overview::of(&node, replica.as_ref(), &log, build).await.seen_with(&rights))

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use zmesh_base::feature::Feature;
 use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_base::feature::Feature;
 use zmesh_base::feature::Feature;
 
 use super::{Ends, TIMEOUT};
@@ -127,7 +127,10 @@ impl LaneRelay {
     }
 
     /// Acknowledges the jobs, and returns what their consumer groups have settled.
-    async fn acknowledge(&self, entries: Vec<(u128, LaneEntry)>) -> Result<SettledGroups, LaneFailure> {
+    async fn acknowledge(
+        &self,
+        entries: Vec<(u128, LaneEntry)>,
+    ) -> Result<SettledGroups, LaneFailure> {
         let (client, mut settled) = (self.client()?, Vec::new());
         let mut groups = BTreeMap::<GroupId, Vec<(u64, u64)>>::new();
         for (_, entry) in entries {

@@ -114,7 +114,7 @@ impl Batcher {
             // A runtime that has ended drops the task immediately, which takes the lock.
             drop(state);
             let sending = Sending { batcher: Arc::clone(self), is_done: false };
-            node.spawn(node.internal(sending.run(topic.clone())));
+            node.spawn_task(sending.run(topic.clone()));
         }
         answer
     }

@@ -286,7 +286,7 @@ impl Tail {
         let skips = matches!(self.on_lag, OnLag::DropOldest(_));
         let node = &self.source.topic.log().node;
         let fetch = self.source.clone().fetch(from, self.limits, skips);
-        self.ahead = Some(node.spawn(node.internal(fetch)));
+        self.ahead = Some(node.spawn_task(fetch));
     }
 
     fn stop(&mut self) {

@@ -14,6 +14,7 @@ use crate::node::context::Context as Inherited;
 use crate::node::core::{Core, ReplyTo};
 use crate::node::error::HandlerError;
 use crate::node::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
+use crate::node::lifecycle::panic_message;
 use crate::node::shared::{Shared, Ticket};
 use crate::node::trace::Span;
 use crate::protocol::envelope::Format;
@@ -103,16 +104,7 @@ impl Running {
 
 fn note_panic(shared: &Shared, panic: &(dyn Any + Send)) -> Outcome {
     shared.with(|core, _| core.counters_mut().handler_panics += 1);
-    Err(panicked(panic))
-}
-
-fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
-    let text = panic
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no message");
-    HandlerError::failed(format!("the handler panicked: {text}"))
+    Err(HandlerError::failed(format!("the handler panicked: {}", panic_message(panic))))
 }
 
 /// Acknowledges a flow-controlled tick once all its handlers have started.

@@ -70,7 +70,11 @@ impl Service {
         subscribing.table.charge(id, node.memory().limited());
         drop(subscribing);
         if !self.has_task.swap(true, Ordering::AcqRel) {
-            node.spawn(Task(Arc::clone(self)).run(node.events(), node.rights_changes()));
+            node.spawn_task(Task(Arc::clone(self)).run(
+                node.bare(),
+                node.events(),
+                node.rights_changes(),
+            ));
         }
         Ok(id)
     }
@@ -268,7 +272,7 @@ impl Service {
                 node.itself().system_request(&update.node, INTEREST, update.interest.encode());
             let response = request.provided(announced).timeout(INTEREST_TIMEOUT).into_future();
             let service = Arc::clone(self);
-            node.spawn(async move {
+            node.spawn_task(async move {
                 let answer = response.await.map_err(|error: RequestError| error.to_string());
                 let malformed = |_| "malformed response".to_owned();
                 let answer = answer.and_then(|bytes| Answer::decode(bytes).map_err(malformed));
@@ -307,11 +311,10 @@ impl Service {
 struct Task(Arc<Service>);
 
 impl Task {
-    async fn run(self, mut events: Events, mut rights: watch::Receiver<()>) {
+    async fn run(self, node: Node, mut events: Events, mut rights: watch::Receiver<()>) {
         let service = &self.0;
-        while let Some(node) = service.node.upgrade().filter(|node| !node.is_stopped()) {
+        loop {
             let until = service.send_updates(&node);
-            drop(node);
             let sleep = async {
                 match until {
                     Some(until) => tokio::time::sleep_until(service.clock.instant(until)).await,
@@ -320,9 +323,9 @@ impl Task {
             };
             tokio::select! {
                 biased;
-                changed = rights.changed() => match (changed, service.node.upgrade()) {
-                    (Ok(()), Some(node)) => service.end_denied(&node),
-                    _ => return,
+                changed = rights.changed() => match changed {
+                    Ok(()) => service.end_denied(&node),
+                    Err(_closed) => return,
                 },
                 event = events.next() => match event {
                     Ok(Some(event)) => service.take_event(&event),

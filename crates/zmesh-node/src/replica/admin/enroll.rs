@@ -26,15 +26,8 @@ impl Admin {
     #[doc(hidden)]
     pub fn enroll(mut self) {
         self.node.set_system_label(ENROLLS_LABEL, Some("1".to_owned()));
-        let (node, stopped) = (self.node.clone(), self.node.stopped());
-        self.node = node.weak();
-        node.spawn(async move {
-            tokio::select! {
-                biased;
-                () = stopped => {}
-                () = self.become_voter() => {}
-            }
-        });
+        self.node = self.node.weak();
+        self.node.clone().spawn_task(async move { self.become_voter().await });
     }
 
     async fn become_voter(&self) {

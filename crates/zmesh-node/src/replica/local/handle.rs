@@ -21,7 +21,7 @@ use super::state::ReplicaState;
 use super::successor::successor;
 use super::{bootstrap, service};
 use crate::id::NodeId;
-use crate::node::{Node, RegisterError, WeakNode};
+use crate::node::{Node, RegisterError};
 use crate::replica::ack::{self, Acknowledged, Acks, Applied};
 use crate::replica::client::local::{LocalFuture, LocalReplica};
 use crate::replica::operation::{OperationKind, OperationResponse};
@@ -42,7 +42,7 @@ pub struct Replica {
 pub(super) struct ReplicaOwner {
     shared: Arc<ReplicaState>,
     /// Weak, since the node keeps handlers that refer to the replica.
-    pub(super) node: WeakNode,
+    pub(super) node: Node,
     disk_gauge: Arc<DiskGauge>,
 }
 
@@ -199,7 +199,7 @@ impl Replica {
             withdraw(&of_node, name);
             running.driver.stop(stopped);
         });
-        let node = node.downgrade();
+        let node = node.bare();
         Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge }) })
     }
 

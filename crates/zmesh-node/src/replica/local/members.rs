@@ -105,11 +105,11 @@ impl Replica {
         member: &NodeId,
         timeout: Duration,
     ) -> Result<Applied, ClientError> {
-        let node = self.handle.node.upgrade();
+        let node = Some(&self.handle.node).filter(|node| !node.is_stopped());
         let node = node.ok_or(ReplicaError::Stopped)?;
         let name = Bytes::copy_from_slice(member.as_str().as_bytes());
         let operation = OperationKind::Member(verb);
-        let answer = self.handle.operate(&node, operation, name, timeout).await;
+        let answer = self.handle.operate(node, operation, name, timeout).await;
         let response = answer.map_err(|error| ClientError::answered(error.code, error.message))?;
         response.decode().ok_or_else(|| ClientError::InvalidAnswer { node: node.id().clone() })
     }

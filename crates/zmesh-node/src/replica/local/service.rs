@@ -40,7 +40,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::keys::Role;
 use crate::node::shortcut::Offer;
-use crate::node::{Call, HandlerError, Node, RegisterError, RequestError, WeakNode};
+use crate::node::{Call, HandlerError, Node, RegisterError, RequestError};
 use crate::replica::ack::{self, Acks};
 use crate::replica::caller::has_caller_left;
 use crate::replica::locator::{Locator, Locators, PROBE, kind_of};
@@ -82,12 +82,11 @@ pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), Re
     let weak = replica.clone();
     for_role(Role::Peer, &frames_subject(name))
         .tick_raw(move |call| take_frame(weak.upgrade(), call))?;
-    let (weak, own) = (replica.clone(), node.downgrade());
-    on(&stale_subject(name))
-        .request_raw(move |call| query_stale(weak.clone(), own.clone(), call))?;
-    let (weak, own) = (replica.clone(), node.downgrade());
+    let weak = replica.clone();
+    on(&stale_subject(name)).request_raw(move |call| query_stale(weak.clone(), call))?;
+    let weak = replica.clone();
     on(&OperationKind::Wait.subject(name))
-        .request_raw(move |call| query_wait(weak.clone(), own.clone(), call))?;
+        .request_raw(move |call| query_wait(weak.clone(), call))?;
     let weak = replica.clone();
     for_role(Role::Peer, &bootstrap_subject(name))
         .request_raw(move |_| serve_bootstrap(weak.upgrade()))?;
@@ -105,7 +104,7 @@ pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), Re
     })?;
     for direct in [false, true] {
         let subject = OperationKind::Command.subject(name) + if direct { ".direct" } else { "" };
-        let (node, weak) = (node.downgrade(), replica.clone());
+        let (node, weak) = (node.bare(), replica.clone());
         let service = OperationHandler { operation: OperationKind::Command, node, replica: weak };
         on(&subject).tick_raw(move |call| service.clone().take_unanswered(call, direct))?;
     }
@@ -120,7 +119,7 @@ pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), Re
         for direct in [false, true] {
             let subject = operation.subject(name) + if direct { ".direct" } else { "" };
             let replica = replica.clone();
-            let service = OperationHandler { operation, node: node.downgrade(), replica };
+            let service = OperationHandler { operation, node: node.bare(), replica };
             let fast_path = Arc::new(service.clone());
             let shortcut = Arc::new(move |offer: &mut Offer<'_>| fast_path.take(offer, direct));
             let handler = move |call: Call| service.clone().handle(call, direct);
@@ -167,31 +166,22 @@ async fn serve_status<T: serde::Serialize>(
     }
 }
 
-async fn query_stale(
-    shared: Weak<ReplicaState>,
-    node: WeakNode,
-    call: Call,
-) -> Result<Bytes, HandlerError> {
+async fn query_stale(shared: Weak<ReplicaState>, call: Call) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let (sender, admission) = (call.peer.sender(), &shared.admission);
     let query =
         admission.admit_sender(sender, OperationKind::Query, call.payload, Purpose::Run)?.bytes;
     let reply = shared.driver.operate(|reply| DriverInput::ReadStale { query, reply }).await;
     let applied = reply.map_err(|error| refusal(&error, None))?;
-    encode_when_fits(&node, &call.peer, OperationResponse::Applied(applied)).await
+    encode_when_fits(&call.peer, OperationResponse::Applied(applied)).await
 }
 
-async fn query_wait(
-    shared: Weak<ReplicaState>,
-    node: WeakNode,
-    call: Call,
-) -> Result<Bytes, HandlerError> {
+async fn query_wait(shared: Weak<ReplicaState>, call: Call) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let deadline = shared.driver.clock.now() + time_to_work(call.peer.time_left());
-    let (own, asker) =
-        (node.upgrade().ok_or_else(gone)?, Asker::Remote(call.peer.sender().clone()));
+    let (own, asker) = (call.peer.node(), Asker::Remote(call.peer.sender().clone()));
     let applied = wait(&shared, &own, &asker, call.payload, deadline).await?;
-    encode_when_fits(&node, &call.peer, OperationResponse::Applied(applied)).await
+    encode_when_fits(&call.peer, OperationResponse::Applied(applied)).await
 }
 
 /// The caller's remaining time, minus the reserve for delivering the response.
@@ -238,7 +228,7 @@ fn gone() -> HandlerError {
 #[derive(Clone)]
 struct OperationHandler {
     operation: OperationKind,
-    node: WeakNode,
+    node: Node,
     replica: Weak<ReplicaState>,
 }
 
@@ -246,11 +236,10 @@ impl OperationHandler {
     async fn handle(self, call: Call, direct: bool) -> Result<Bytes, HandlerError> {
         let (bytes, left) = (call.payload, call.peer.time_left());
         let shared = self.replica.upgrade().ok_or_else(gone)?;
-        let node = self.node.upgrade().ok_or_else(gone)?;
         let deadline = shared.driver.clock.now() + time_to_work(left);
         let asker = Asker::Remote(call.peer.sender().clone());
         let forwarder =
-            Forwarder { operation: self.operation, node: &node, shared: &shared, asker };
+            Forwarder { operation: self.operation, node: &self.node, shared: &shared, asker };
         let held = forwarder.shared.hold(bytes.len());
         let Some(_held) = held else { return Err(forwarder.refuse(&ReplicaError::ProposalsFull)) };
         let response = if direct {
@@ -264,12 +253,12 @@ impl OperationHandler {
 
     /// Handles a fire-and-forget command, and counts it if it is dropped here.
     async fn take_unanswered(self, call: Call, direct: bool) -> Result<Bytes, HandlerError> {
-        let (Some(shared), Some(node)) = (self.replica.upgrade(), self.node.upgrade()) else {
+        let Some(shared) = self.replica.upgrade() else {
             return Ok(Bytes::new());
         };
         let asker = Asker::Remote(call.peer.sender().clone());
         let forwarder =
-            Forwarder { operation: self.operation, node: &node, shared: &shared, asker };
+            Forwarder { operation: self.operation, node: &self.node, shared: &shared, asker };
         let held = shared.hold(call.payload.len());
         let taken = match held {
             Some(_) => forwarder.send_unacknowledged(call.payload, direct).await,

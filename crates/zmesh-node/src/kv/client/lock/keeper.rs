@@ -105,10 +105,10 @@ impl LeaseKeeper {
         let (kv, lease, node) = (self.claim.kv.clone(), self.lease(), self.claim.node());
         let counted = node.hold(Item::Release);
         self.claim.is_revoked.store(true, Ordering::SeqCst);
-        node.spawn(node.internal(async move {
+        node.spawn_task(async move {
             let _counted = counted;
             kv.revoke(lease).await.map(drop)
-        }))
+        })
     }
 
     pub(super) fn lease(&self) -> u64 {

@@ -51,8 +51,8 @@ pub(super) fn start(
     let node = &consumer.node;
     let (settler, requests) = mpsc::unbounded_channel();
     let alive = keep_alive(group.clone(), Arc::clone(&consumer), options);
-    let alive = node.spawn(node.internal(alive)).abort_handle();
-    let settled = node.spawn(node.internal(send_settlements(group.clone(), requests)));
+    let alive = node.spawn_task(alive).abort_handle();
+    let settled = node.spawn_task(send_settlements(group.clone(), requests));
     let group = Arc::new(group);
     FetchTask { group, name, options, prefetch, consumer, settler, settled, alive, out }.run()
 }

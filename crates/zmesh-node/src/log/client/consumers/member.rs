@@ -127,7 +127,7 @@ impl MemberBuilder {
             consumer.close();
         }
         let task = fetching::start(Arc::clone(&consumer), group, name, options, prefetch, out);
-        node.spawn(node.internal(async move { drop(leaves.send_replace(Some(task.await))) }));
+        node.spawn_task(async move { drop(leaves.send_replace(Some(task.await))) });
         Ok(Member {
             consumer,
             waits: None,

@@ -96,18 +96,18 @@ impl FastOperation {
             }
             Err(error) => error,
         };
-        let (Some(shared), Some(node)) = (service.replica.upgrade(), service.node.upgrade()) else {
+        let Some(shared) = service.replica.upgrade() else {
             return responder.send(Err(refusal(&error, None)));
         };
         let asker = Asker::Remote(sender);
-        let forwarder = Forwarder { operation, node: &node, shared: &shared, asker };
+        let forwarder = Forwarder { operation, node: &service.node, shared: &shared, asker };
         let (refusal, asker) = (forwarder.refuse(&error), forwarder.asker);
         let is_late = shared.driver.clock.now() >= deadline;
         if direct || is_late || is_gone(&error) || !should_retry(operation, &refusal) {
             return responder.send(Err(refusal));
         }
         tokio::spawn(async move {
-            let forwarder = Forwarder { operation, node: &node, shared: &shared, asker };
+            let forwarder = Forwarder { operation, node: &service.node, shared: &shared, asker };
             let response = forwarder.route(bytes, deadline).await;
             responder
                 .send(response.and_then(|it| encode_if_fits(&service.node, route, operation, it)));

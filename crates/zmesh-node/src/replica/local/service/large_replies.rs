@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::error::ErrorCode;
 use crate::memory::SMALL_BYTES_MAX;
-use crate::node::{HandlerError, Peer, WeakNode};
+use crate::node::{HandlerError, Node, Peer};
 use crate::replica::operation::{OperationKind, OperationResponse};
 use crate::transport::Route;
 
@@ -21,7 +21,7 @@ const TIME_LEFT_MIN: Duration = Duration::from_millis(50);
 /// Encodes the response to an operation. A read that does not fit is refused, so that the client
 /// can combine it with its other reads of the same value when it retries.
 pub(super) fn encode_if_fits(
-    node: &WeakNode,
+    node: &Node,
     route: Route,
     operation: OperationKind,
     response: OperationResponse,
@@ -36,11 +36,10 @@ pub(super) fn encode_if_fits(
 
 /// Encodes the response to a stale or blocking read as soon as it fits. Clients do not retry these.
 pub(super) async fn encode_when_fits(
-    node: &WeakNode,
     reader: &Peer,
     response: OperationResponse,
 ) -> Result<Bytes, HandlerError> {
-    while !fits(node, reader.route(), &response) {
+    while !fits(&reader.node(), reader.route(), &response) {
         if reader.time_left().is_none_or(|left| left < TIME_LEFT_MIN) {
             return Err(busy(&response));
         }
@@ -49,10 +48,9 @@ pub(super) async fn encode_when_fits(
     Ok(response.encode())
 }
 
-fn fits(node: &WeakNode, route: Route, response: &OperationResponse) -> bool {
+fn fits(node: &Node, route: Route, response: &OperationResponse) -> bool {
     let bytes = response.bytes();
-    bytes <= SMALL_BYTES_MAX
-        || node.upgrade().is_none_or(|node| node.has_capacity_for_reply(route, bytes))
+    bytes <= SMALL_BYTES_MAX || node.has_capacity_for_reply(route, bytes)
 }
 
 fn busy(response: &OperationResponse) -> HandlerError {
