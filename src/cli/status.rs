@@ -10,7 +10,9 @@ use zmesh::kv::LEASES_MAX;
 use zmesh::publish::Publications;
 use zmesh::replica::{CLOCK_SKEW_MAX, Divergence};
 use zmesh::site::Sites;
-use zmesh::status::{self, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus};
+use zmesh::status::{
+    self, FailingTask, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus,
+};
 use zmesh::{NodeId, Unlinked};
 
 use super::client::{self, Client, Known, Place};
@@ -49,6 +51,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             remote,
             publications,
             policy,
+            failing_tasks,
             ..
         } = overview;
         status.peers.retain(|peer| peer.node != own);
@@ -63,6 +66,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             remote,
             publications,
             policy,
+            failing_tasks,
         }
     });
     print(&rows.collect::<Vec<_>>(), context.out)
@@ -105,7 +109,10 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     let store = stores.iter().flat_map(|(_, store)| capacity_remarks(store));
     let clocks = rows.iter().filter_map(|row| clock_remark(&row.status.node, row.clock_skew_ms?));
     let nodes = rows.iter().flat_map(|row| [remarks(&row.status), messaging_remarks(row)].concat());
-    let mut remarks = store.chain(clocks).chain(policy_remarks(rows)).chain(nodes);
+    let tasks = rows
+        .iter()
+        .flat_map(|row| row.failing_tasks.iter().map(|task| task_remark(&row.status.node, task)));
+    let mut remarks = store.chain(tasks).chain(clocks).chain(policy_remarks(rows)).chain(nodes);
     remarks.try_for_each(|remark| out.text(&remark))
 }
 
@@ -159,6 +166,12 @@ fn capacity_remarks(store: &StoreStatus) -> Vec<String> {
         )
     });
     full.into_iter().chain(out_of_leases).chain(blocked).collect()
+}
+
+fn task_remark(node: &NodeId, failing: &FailingTask) -> String {
+    let FailingTask { service, task, failures, error, .. } = failing;
+    let error = error.as_deref().unwrap_or("see the node's log output");
+    format!("{node} ({service}): the task \"{task}\" is failing ({failures}x): {error}")
 }
 
 /// Returns a warning if a member's wall clock is too far from the cluster's time.
@@ -296,6 +309,8 @@ struct Row {
     publications: Publications,
     /// The access policy that the node applies; `None` if its release has none.
     policy: Option<status::PolicyStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failing_tasks: Vec<FailingTask>,
 }
 
 impl Record for Row {
@@ -417,6 +432,15 @@ mod tests {
         assert_eq!((clock_remark(&node, 500), clock_remark(&node, -500)), (None, None));
         assert!(clock_remark(&node, 501).unwrap().contains("501ms ahead of"));
         assert!(clock_remark(&node, -60_000).unwrap().contains("1m behind"));
+    }
+
+    #[test]
+    fn failing_task_is_named_with_its_count_and_error() {
+        let task = r#"{"service":"log0","task":"key scans","failures":7,"error":"no space"}"#;
+        assert_eq!(
+            task_remark(&"n1".parse().unwrap(), &serde_json::from_str(task).unwrap()),
+            r#"n1 (log0): the task "key scans" is failing (7x): no space"#
+        );
     }
 
     #[test]

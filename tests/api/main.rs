@@ -22,6 +22,7 @@ mod hostile_wire;
 mod http;
 mod join;
 mod kv;
+mod leader_tasks;
 mod lifecycle;
 mod log;
 mod members;

@@ -147,6 +147,29 @@ fn simulated_code_uses_no_randomness_of_tokio() {
     }
 }
 
+/// A task that is spawned in another way outlives its node, or runs on its caller's runtime.
+#[test]
+fn background_tasks_start_with_spawn_task() {
+    // The drivers and the handlers of a node and of its replicas must finish their work at a stop,
+    // and so must a worker and a pinned view, which have something to give back.
+    let exempt = [
+        "/src/node/",
+        "/disk/",
+        "/placement.rs",
+        "/fast_path.rs",
+        "/consumers/worker.rs",
+        "/whole/read.rs",
+    ];
+    let signs =
+        ["tokio::spawn(", "node.spawn(", "node().spawn(", "runtime.spawn(", "runtime().spawn("];
+    for (file, text) in ["crates/zmesh-node/src", "crates/zmesh-server/src"].map(sources).concat() {
+        let code: String = code(&text).split_whitespace().collect();
+        let found = signs.iter().find(|sign| code.contains(*sign));
+        let is_exempt = exempt.iter().any(|it| file.contains(it));
+        assert!(found.is_none() || is_exempt, "{file}: use `spawn_task` or a `LeaderTask`");
+    }
+}
+
 #[test]
 fn every_file_says_what_it_is_for() {
     for (file, text) in rust_files() {

@@ -6,6 +6,7 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
+pub mod __private;
 pub mod access;
 #[doc(hidden)]
 pub mod backup;

@@ -140,6 +140,24 @@ pub struct Overview {
     /// ignores the policy.
     #[serde(default)]
     pub policy: Option<PolicyStatus>,
+    /// The background tasks that keep failing on this node. The JSON omits an empty list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_tasks: Vec<FailingTask>,
+}
+
+/// A task that a leader runs in the background, and that has failed repeatedly or panicked. It is
+/// listed until it succeeds or the node stops leading.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct FailingTask {
+    /// The replicated service that the node leads, such as `kv` or `log0`.
+    pub service: String,
+    /// The task's name, such as `log maintenance`.
+    pub task: String,
+    /// The number of consecutive failures.
+    pub failures: u32,
+    /// The latest error. It may name a topic, so it is `None` for a caller whose rights are limited.
+    pub error: Option<String>,
 }
 
 /// A node of another site that is reached through a peer.

@@ -2,7 +2,7 @@
 //!
 //! Each lane has its own task, so a topic that refuses its records delays no other. The relay keeps
 //! no state: the log recognizes what it has received, and a confirmation that is repeated removes
-//! nothing more. So a deposed relay that continues for a while does no harm.
+//! nothing more. So it can be cancelled anywhere, and one that is deposed does no harm.
 //!
 //! Invariant: an entry is confirmed only after the log has committed it.
 
@@ -10,35 +10,33 @@ mod lane;
 mod sweep;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 use zmesh_base::feature::Feature;
+use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
 use crate::codec::Row;
-use crate::consensus::Role;
 use crate::kv::command::outbox::{Backlog, BacklogList, Lane};
 use crate::kv::table::ListBacklogs;
 use crate::log::{group_of, service};
 use crate::node::Node;
 use crate::replica::{Client, Replica};
 
-/// The timeout of one operation on the log or the store.
+/// The timeout of one operation on the log.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long one query waits for new entries.
-const LONG_POLL: Duration = Duration::from_secs(600);
-/// The delay before a failed query is repeated.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How often a store without the outbox is asked again.
+const LEVEL_POLL: Duration = Duration::from_millis(100);
 
 /// The running relay of one node. Dropping it stops it.
 #[derive(Debug)]
-pub(crate) struct Relay(AbortHandle);
+pub(crate) struct Relay([AbortHandle; 2]);
 
-/// The two ends of the relay.
+/// The relay's ways to the log.
 #[derive(Clone, Debug)]
-struct Ends {
+struct RelayClients {
     node: Node,
-    store: Replica,
     log: Vec<LogGroup>,
 }
 
@@ -59,20 +57,14 @@ impl Relay {
             remote: Client::new(node, service(group)).with_timeout(TIMEOUT),
         };
         let log = (0..).zip(log).map(group).collect();
-        let ends = Ends { node: node.clone(), store: store.clone(), log };
-        let task = node.spawn(async move {
-            tokio::select! {
-                biased;
-                _ = ends.store.stopped() => {}
-                () = ends.node.stopped() => {}
-                () = while_leading(&ends) => {}
-            }
-        });
-        Self(task.abort_handle())
+        let clients = RelayClients { node: node.clone(), log };
+        let sweep = sweep::OutboxSweep(clients.clone());
+        let lanes = spawn_leader_task(store, move || LaneDispatcher::new(clients.clone()));
+        Self([lanes, spawn_leader_task(store, move || sweep.clone())])
     }
 }
 
-impl Ends {
+impl RelayClients {
     /// The client of a topic's Raft group, if the cluster has a log.
     fn log_of(&self, topic: &[u8]) -> Option<&Client> {
         let groups = u16::try_from(self.log.len()).ok().filter(|groups| *groups > 0)?;
@@ -87,63 +79,59 @@ impl Ends {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.0.abort();
+        self.0.iter().for_each(AbortHandle::abort);
     }
 }
 
-async fn while_leading(ends: &Ends) {
-    let mut leadership = ends.store.leadership_in_order();
-    loop {
-        if leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_err() {
-            return;
-        }
-        tokio::select! {
-            biased;
-            _ = leadership.wait_for(|now| now.role != Some(Role::Leader)) => {}
-            () = dispatch(ends) => {}
-            () = sweep::run(ends) => {}
+/// Keeps a subtask running for every lane that has entries.
+struct LaneDispatcher {
+    clients: RelayClients,
+    /// Each running lane, and whether it has grown since its subtask started.
+    running: BTreeMap<Lane, bool>,
+    subtasks: JoinSet<Lane>,
+    /// The revision of the store up to which the backlogs are known.
+    seen: u64,
+}
+
+impl LaneDispatcher {
+    fn new(clients: RelayClients) -> Self {
+        Self { clients, running: BTreeMap::new(), subtasks: JoinSet::new(), seen: 0 }
+    }
+
+    fn start(&mut self, store: &Leader, lane: Lane) {
+        let is_running = self.running.contains_key(&lane);
+        self.running.insert(lane.clone(), is_running);
+        if !is_running {
+            self.subtasks.spawn(lane::drain(store.clone(), self.clients.clone(), lane));
         }
     }
 }
 
-/// Keeps a task running for every lane that has entries.
-async fn dispatch(ends: &Ends) {
-    // Each running lane, and whether it has grown since its task started.
-    let mut running = BTreeMap::<Lane, bool>::new();
-    let mut tasks = JoinSet::new();
-    let mut news = Box::pin(backlogs(&ends.store, 0));
-    loop {
-        let lanes = tokio::select! {
-            biased;
-            Some(Ok(lane)) = tasks.join_next() => {
-                Vec::from_iter((running.remove(&lane) == Some(true)).then_some(lane))
-            }
-            (revision, found) = &mut news => {
-                news.set(backlogs(&ends.store, revision));
-                found.into_iter().flat_map(lanes).collect()
+impl LeaderTask for LaneDispatcher {
+    const NAME: &'static str = "outbox relay";
+
+    /// Waits for topics that got work, and meanwhile restarts the lanes that grew as they finished.
+    async fn step(&mut self, store: &Leader) -> Result<(), TaskError> {
+        let mut news = pin!(store.wait(ListBacklogs { after: self.seen }.request()?));
+        let response = loop {
+            tokio::select! {
+                biased;
+                Some(Ok(lane)) = self.subtasks.join_next() => {
+                    if self.running.remove(&lane) == Some(true) {
+                        self.start(store, lane);
+                    }
+                }
+                response = &mut news => break response?,
             }
         };
-        for lane in lanes {
-            running.entry(lane.clone()).and_modify(|has_grown| *has_grown = true).or_insert_with(
-                || {
-                    tasks.spawn_on(lane::drain(ends.clone(), lane), ends.node.runtime());
-                    false
-                },
-            );
+        if let Some(BacklogList { revision, backlogs }) = ListBacklogs::response(&response) {
+            self.seen = revision;
+            backlogs.into_iter().flat_map(lanes).for_each(|lane| self.start(store, lane));
+        } else {
+            // A store without the outbox does not know the query, which is no failure.
+            tokio::time::sleep(LEVEL_POLL).await;
         }
-    }
-}
-
-/// Waits for topics that got work after a revision, and returns them with the store's revision.
-async fn backlogs(store: &Replica, after: u64) -> (u64, Vec<Backlog>) {
-    loop {
-        let answer = store
-            .wait(ListBacklogs { after }.request().expect("the query has no limits"), LONG_POLL)
-            .await;
-        match answer.map(|applied| ListBacklogs::response(&applied.response)) {
-            Ok(Some(BacklogList { revision, backlogs })) => return (revision, backlogs),
-            Ok(_) | Err(_) => tokio::time::sleep(RETRY_DELAY).await,
-        }
+        Ok(())
     }
 }
 

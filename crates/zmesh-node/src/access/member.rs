@@ -14,18 +14,17 @@ use crate::kv::Kv;
 use crate::kv::command::policy::{PolicyCommand, PolicyTable};
 use crate::log::Log;
 use crate::node::Node;
-use crate::replica::{Replica, Role};
+use crate::replica::Replica;
+use crate::replica::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
 /// How often a replica that is opening its directory is asked for its cluster.
 const CLUSTER_POLL: Duration = Duration::from_millis(5);
-/// The delay before a failed append is repeated.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The link between a node's replicas and its policy. Dropping it ends that.
 #[derive(Debug)]
 pub struct Membership {
     follower: Arc<PolicyFollower>,
-    task: AbortHandle,
+    tasks: Vec<AbortHandle>,
 }
 
 impl Membership {
@@ -40,22 +39,23 @@ impl Membership {
         let log = (!log.is_empty()).then(|| Log::local(&weak, log.to_vec()));
         let member = LocalReplicas { store: store.clone(), log: log.clone(), applied: None };
         follower.update_member(|own| *own = Some(member));
+        let audit = log.map(|log| ChangeAudit { kv, log, tables: tables.clone() });
+        let audit = audit.map(|audit| spawn_leader_task(store, move || audit.clone()));
         let (store, shared) = (store.clone(), Arc::clone(&follower));
-        let task = node.spawn(node.internal(async move {
+        let offering = node.spawn_task(async move {
             tokio::select! {
                 biased;
                 _ = store.stopped() => {}
-                () = offer(&shared, &store, tables.clone()) => {}
-                () = audit_changes(&store, &kv, log.as_ref(), tables.clone()) => {}
+                () = offer(&shared, &store, tables) => {}
             }
-        }));
-        Self { follower, task: task.abort_handle() }
+        });
+        Self { follower, tasks: audit.into_iter().chain([offering.abort_handle()]).collect() }
     }
 }
 
 impl Drop for Membership {
     fn drop(&mut self) {
-        self.task.abort();
+        self.tasks.iter().for_each(AbortHandle::abort);
         let mut member = None;
         // It may hold the last handles of the replicas, which must not stop under a lock.
         self.follower.update_member(|own| member = own.take());
@@ -84,27 +84,26 @@ async fn offer(
     }
 }
 
-async fn audit_changes(
-    store: &Replica,
-    kv: &Kv,
-    log: Option<&Log>,
-    mut tables: watch::Receiver<Arc<PolicyTable>>,
-) {
-    let Some(log) = log else { return std::future::pending().await };
-    let mut leadership = store.leadership_in_order();
-    loop {
-        if tables.wait_for(|table| !table.journal.is_empty()).await.is_err()
-            || leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_err()
-        {
-            return;
-        }
-        let table = Arc::clone(&tables.borrow());
-        let journal = Vec::from_iter(table.journal.iter().cloned());
-        let audited = PolicyCommand::Audited(table.definition.revision);
-        if audit::append_changes(log, &journal).await.is_err()
-            || kv.change_policy(&audited).await.is_err()
-        {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+/// Moves the journal to the audit topic. The append skips the changes that the topic has, so a step
+/// can be cancelled anywhere.
+#[derive(Clone)]
+struct ChangeAudit {
+    kv: Kv,
+    log: Log,
+    tables: watch::Receiver<Arc<PolicyTable>>,
+}
+
+impl LeaderTask for ChangeAudit {
+    const NAME: &'static str = "policy audit";
+
+    async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
+        let changed = self.tables.wait_for(|table| !table.journal.is_empty());
+        let table = match tokio::time::timeout(leader.idle_max(), changed).await {
+            Ok(table) => Arc::clone(&*table?),
+            Err(_idle) => return Ok(()),
+        };
+        audit::append_changes(&self.log, &Vec::from_iter(table.journal.iter().cloned())).await?;
+        self.kv.change_policy(&PolicyCommand::Audited(table.definition.revision)).await??;
+        Ok(())
     }
 }

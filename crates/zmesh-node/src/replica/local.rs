@@ -6,6 +6,7 @@ mod admission;
 mod bootstrap;
 mod disk_gauge;
 mod handle;
+pub(crate) mod leader_task;
 mod members;
 mod mesh;
 mod placement;
@@ -13,6 +14,7 @@ mod rejoin;
 mod service;
 mod state;
 mod successor;
+mod task_failures;
 
 pub use bootstrap::new_raft_id;
 #[doc(hidden)]

@@ -53,17 +53,22 @@ impl Overview {
             served: node.served_patterns(SERVED_MAX),
             handler_errors: node.handler_errors(),
             disk_free_bytes: None,
+            failing_tasks: Vec::new(),
         };
         overview.count("handler", &node.handled());
         overview
     }
 
-    /// Removes the served patterns that have no subject which `rights` allow in some way.
+    /// Removes the served patterns that have no subject which `rights` allow in some way, and
+    /// the errors of tasks unless the rights are unrestricted.
     #[doc(hidden)]
     #[must_use]
     pub fn seen_with(mut self, rights: &Rights) -> Self {
         let verbs = [Verb::Call, Verb::Publish, Verb::Serve, Verb::Subscribe];
         self.served.retain(|pattern| verbs.iter().any(|verb| rights.overlaps(*verb, pattern)));
+        if !rights.is_unrestricted() {
+            self.failing_tasks.iter_mut().for_each(|task| task.error = None);
+        }
         self
     }
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::answer::{ANSWERS_MAX, encode};
-use super::{Build, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status, StoreStatus};
+use super::{
+    Build, FailingTask, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status, StoreStatus,
+};
 use crate::codec::Row;
 use crate::id::NodeId;
 use crate::keys;
@@ -46,8 +48,8 @@ pub fn serve(
 }
 
 impl Overview {
-    /// Collects [`Status::of`], the unlinked addresses, the latencies, the store's usage and the clock
-    /// skew.
+    /// Collects [`Status::of`], the unlinked addresses, the latencies, the store's usage, the
+    /// clock skew and the failing tasks.
     #[doc(hidden)]
     pub async fn of(
         node: &Node,
@@ -56,7 +58,15 @@ impl Overview {
         build: Build,
     ) -> Self {
         let mut overview = Self::new(node, Status::of(node, replica, log, build).await);
-        for [commits, syncs, _] in replica.into_iter().chain(log).map(replica::Replica::durations) {
+        for replica in replica.into_iter().chain(log) {
+            let ([commits, syncs, _], (service, failures)) =
+                (replica.durations(), replica.task_failures());
+            overview.failing_tasks.extend(failures.iter().map(|failure| FailingTask {
+                service: service.to_owned(),
+                task: failure.task.to_owned(),
+                failures: failure.failures,
+                error: Some(failure.error.clone()),
+            }));
             overview.count("commit", &commits);
             overview.count("sync", &syncs);
         }

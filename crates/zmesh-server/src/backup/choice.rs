@@ -52,10 +52,10 @@ pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> RestoreChoice<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::Name;
+    use crate::backup::BackupName;
 
     fn backup(cluster: u128, started_ms: u64, revision: u64, keys: u64) -> Backup {
-        let name = Name { started_ms, cluster: Uuid::from_u128(cluster), random: 0 };
+        let name = BackupName { started_ms, cluster: Uuid::from_u128(cluster), random: 0 };
         Backup {
             name,
             member: "n1".to_owned(),

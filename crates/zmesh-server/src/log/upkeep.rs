@@ -14,16 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
 use super::command::Command;
 use super::command::answer::Answer;
 use super::command::query::Query;
 use super::index::key_offsets::{KEYS_MAX, Latest};
 use super::machine::LogMachine;
-use crate::consensus::Role;
 use crate::log::placement::service;
 use crate::node::{Node, RegisterError};
-use crate::replica::{Replica, ReplicaError, ReplicaSettings, WeakReplica};
+use crate::replica::{Replica, ReplicaError, ReplicaSettings};
 use crate::wal::{Disk, RealDisk};
 use cleaner::{Cleaner, CleanerStep, RoundError};
 
@@ -34,8 +34,6 @@ const ROUNDS_MAX: usize = 1_000;
 const BUDGET_BYTES_PER_KEY: usize = 1_024;
 /// Pause between maintenance commands, which leaves the quorum free for client writes.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The timeout of one maintenance command.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Settings for the leader's log maintenance.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -103,75 +101,79 @@ pub fn try_start_on(
 /// dropped. The task appends scheduled records, reads keys for ordered consumer groups, compacts
 /// topics, and relocates old retained records that keep the Raft log from being truncated; see
 /// [`Command::Carry`]. [`start`] already calls this function.
-///
-/// # Panics
-///
-/// Outside a tokio runtime.
 pub fn keep(replica: &Replica, upkeep: Upkeep) {
     maintain(replica, upkeep, KEYS_MAX);
 }
 
 fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
-    tokio::spawn(key_scans::run(replica));
-    tokio::spawn(releaser::run(replica.downgrade(), replica.leadership_in_order()));
-    let (weak, mut leadership) = (replica.downgrade(), replica.leadership_in_order());
-    tokio::spawn(async move {
-        loop {
-            if leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_err() {
-                return;
-            }
-            tokio::time::sleep(upkeep.every).await;
-            if let Err(error) = pager::run(&weak).await {
-                tracing::debug!(%error, "index paging failed");
-            }
-            // Compact first, because dropped records need no relocation.
-            if let Err(error) = compact(&weak, keys_max).await {
-                tracing::debug!(%error, "compaction failed");
-            }
-            if let Err(error) = relocate(&weak, upkeep.slack_bytes).await {
-                tracing::debug!(%error, "record relocation failed");
-            }
-        }
-    });
+    spawn_leader_task(replica, key_scans::KeyScanner::default);
+    spawn_leader_task(replica, releaser::Releaser::default);
+    spawn_leader_task(replica, move || Maintenance { upkeep, keys_max });
+}
+
+/// Paging, compaction and relocation. Each command is complete in itself, and the [`cleaner`] of the
+/// next leader finishes an interrupted round, so a step can be cancelled anywhere.
+struct Maintenance {
+    upkeep: Upkeep,
+    keys_max: usize,
+}
+
+impl LeaderTask for Maintenance {
+    const NAME: &'static str = "log maintenance";
+
+    async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
+        tokio::time::sleep(self.upkeep.every).await;
+        // Each of these frees space, so one that fails does not skip the others.
+        let paged = pager::run(leader).await;
+        // Compact first, because dropped records need no relocation.
+        let compacted = compact(leader, self.keys_max).await;
+        let relocated = relocate(leader, self.upkeep.slack_bytes).await;
+        paged.map_err(|error| format!("index paging failed: {error}"))?;
+        compacted.map_err(|error| format!("compaction failed: {error}"))?;
+        Ok(relocated.map_err(|error| format!("record relocation failed: {error}"))?)
+    }
 }
 
 /// Runs one compaction round for every topic that is due.
-async fn compact(replica: &WeakReplica, keys_max: usize) -> Result<(), ReplicaError> {
-    let mut after = Bytes::new();
+async fn compact(leader: &Leader, keys_max: usize) -> Result<(), TaskError> {
+    let (mut after, mut result) = (Bytes::new(), Ok(()));
     loop {
         let Some(Answer::Dirty(Some(dirty))) =
-            query_replica(replica, &Query::Dirty { after }).await?
+            query_replica(leader, &Query::Dirty { after }).await?
         else {
-            return Ok(());
+            return result;
         };
         after = dirty.topic.clone();
         let topic = String::from_utf8_lossy(&after).into_owned();
         let hashes = [RandomState::new(), RandomState::new()];
         let mut cleaner = Cleaner::new(dirty, Latest::new(hashes, keys_max));
-        match clean(replica, &mut cleaner).await? {
+        match clean(leader, &mut cleaner).await? {
             Ok(()) => {
                 let (before, left) = cleaner.bytes;
                 tracing::debug!(topic, before, left, "topic compacted");
             }
-            // This usually means that the topic was trimmed or deleted, or that leadership changed.
-            // If the topic is still due, the next pass retries.
-            Err(error) => tracing::info!(topic, %error, "topic compaction aborted"),
+            // This usually means that the topic was trimmed or deleted. If it is still due, the
+            // next pass retries.
+            Err(error) => {
+                tracing::info!(topic, %error, "topic compaction aborted");
+                result = Err(format!("topic {topic}: {error}").into());
+            }
         }
     }
 }
 
 /// Runs the steps of a cleaner, with a pause after each.
 async fn clean(
-    replica: &WeakReplica,
+    leader: &Leader,
     cleaner: &mut Cleaner<RandomState>,
 ) -> Result<Result<(), RoundError>, ReplicaError> {
     loop {
         let (index, answer) = match cleaner.step() {
             CleanerStep::Over => return Ok(Ok(())),
-            CleanerStep::Query(query) => (0, query_replica(replica, &query).await?),
+            CleanerStep::Query(query) => (0, query_replica(leader, &query).await?),
             CleanerStep::Propose(command) => {
                 let command = command.encode().expect("names from the state machine are valid");
-                let applied = upgrade(replica)?.propose(command, TIMEOUT).await?;
+                let applied = leader.propose(command).await?;
                 (applied.index, Answer::decode(&applied.response).ok())
             }
         };
@@ -185,41 +187,29 @@ async fn clean(
     }
 }
 
-/// Upgrades the handle for one step only, so that dropping the replica does not wait for a whole
-/// round.
-fn upgrade(replica: &WeakReplica) -> Result<Replica, ReplicaError> {
-    replica.upgrade().ok_or(ReplicaError::Stopped)
-}
-
-/// Queries this replica, which must be the leader.
-async fn query_replica(
-    replica: &WeakReplica,
-    query: &Query,
-) -> Result<Option<Answer>, ReplicaError> {
+/// Queries the leader's applied state.
+async fn query_replica(leader: &Leader, query: &Query) -> Result<Option<Answer>, ReplicaError> {
     if matches!(query, Query::Spare { .. } | Query::Sweep { .. }) {
         // A sweep stops at points that are paged out.
-        pager::run(replica).await?;
+        pager::run(leader).await?;
     }
     let query = query.encode().expect("names from the state machine are valid");
-    Ok(Answer::decode(&upgrade(replica)?.read_stale(query).await?.response).ok())
+    Ok(Answer::decode(&leader.query(query).await?).ok())
 }
 
-async fn relocate(replica: &WeakReplica, slack_bytes: u64) -> Result<(), ReplicaError> {
+/// Relocates the records that the state machine asks for.
+async fn relocate(leader: &Leader, slack_bytes: u64) -> Result<(), TaskError> {
     let slack = slack_bytes.max(1024 * 1024);
     for _ in 0..ROUNDS_MAX {
-        let answer = query_replica(replica, &Query::Spare { slack }).await?;
-        let Some(command) = answer.and_then(command) else { return Ok(()) };
-        upgrade(replica)?.propose(command, TIMEOUT).await?;
+        let parts = match query_replica(leader, &Query::Spare { slack }).await? {
+            Some(Answer::Spare(parts)) if !parts.is_empty() => parts,
+            Some(Answer::Refused(refusal)) => {
+                return Err(format!("the Raft log cannot be truncated: {refusal}").into());
+            }
+            Some(_) | None => break,
+        };
+        leader.propose(Command::Carry(parts).encode()?).await?;
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
-}
-
-/// The relocation command that the state machine requests, if any.
-fn command(answer: Answer) -> Option<Bytes> {
-    if let Answer::Refused(refusal) = answer {
-        tracing::warn!(%refusal, "cannot relocate records: the Raft log cannot be truncated past them");
-    }
-    let Answer::Spare(parts) = answer else { return None };
-    if parts.is_empty() { None } else { Command::Carry(parts).encode().ok() }
 }

@@ -54,7 +54,7 @@ pub(super) struct MirrorCheckpoint {
     /// The time until the next report is due, in milliseconds.
     #[serde(default = "former_interval_ms")]
     pub(super) interval_ms: u64,
-    #[serde(default, skip_serializing_if = "Outbox::is_empty")]
+    #[serde(default, skip_serializing_if = "OutboxCheckpoint::is_empty")]
     pub(super) outbox: OutboxCheckpoint,
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Promoted {
     /// Whether an undo ended the mirror, and may therefore be repeated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_undo: bool,
-    #[serde(default, skip_serializing_if = "Outbox::is_empty")]
+    #[serde(default, skip_serializing_if = "OutboxCheckpoint::is_empty")]
     pub(super) outbox: OutboxCheckpoint,
 }
 

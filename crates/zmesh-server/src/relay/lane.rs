@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::feature::Feature;
-use zmesh_base::feature::Feature;
+use zmesh_node::__private::{Leader, LeaderTask, TaskError};
 
-use super::{Ends, TIMEOUT};
+use super::RelayClients;
 use crate::codec::Row;
 use crate::error::Effect;
 use crate::kv::InvalidCommand;
@@ -19,7 +19,7 @@ use crate::log::{self, Append, request};
 use crate::mutant::relay_trims_unconfirmed;
 use crate::replica::{Client, ReplicaError};
 
-/// The delay before a failed step is repeated.
+/// The delay before a step that the log has failed is repeated.
 const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(20, 1_000);
 
 type SettledGroups = Vec<(GroupId, Vec<Run>)>;
@@ -37,43 +37,65 @@ enum LaneFailure {
     Store(#[from] ReplicaError),
 }
 
+#[derive(Clone)]
 struct LaneRelay {
-    ends: Ends,
+    clients: RelayClients,
     lane: Lane,
     /// Whether the log refused the last append. The next is then checked first, so that refused
     /// records do not fill the Raft log.
     was_refused: bool,
+    /// The number of consecutive steps that the log has failed.
+    retries: u32,
     /// The reason that the store has for the lane, or nothing.
     reason: String,
+    is_empty: bool,
 }
 
 /// Relays a lane until it is empty, however long that takes, and returns it.
-pub(super) async fn drain(ends: Ends, lane: Lane) -> Lane {
-    let mut sender = LaneRelay { ends, lane, was_refused: false, reason: String::new() };
-    let mut retries = 0_u32;
-    loop {
-        match sender.step().await {
-            Ok(false) => return sender.lane,
-            Ok(true) => retries = 0,
+pub(super) async fn drain(store: Leader, clients: RelayClients, lane: Lane) -> Lane {
+    let new = LaneRelay {
+        clients,
+        lane,
+        was_refused: false,
+        retries: 0,
+        reason: String::new(),
+        is_empty: false,
+    };
+    store.run(|| new.clone()).await;
+    new.lane
+}
+
+impl LeaderTask for LaneRelay {
+    const NAME: &'static str = "outbox lane";
+
+    /// A lane that the log blocks is no failure of the task: the store records it for all members.
+    async fn step(&mut self, store: &Leader) -> Result<(), TaskError> {
+        match self.relay(store).await {
+            Ok(has_relayed) => (self.is_empty, self.retries) = (!has_relayed, 0),
+            Err(LaneFailure::Store(error)) => return Err(error.into()),
             Err(failure) => {
                 // A first failure may be a leader change, or be caused by a later record.
-                if retries > 0 {
-                    sender.report(&failure).await;
+                if self.retries > 0 {
+                    self.report(store, &failure).await;
                 }
-                tokio::time::sleep(BACKOFF.delay(retries, fastrand::f64())).await;
-                retries = retries.saturating_add(1);
+                tokio::time::sleep(BACKOFF.delay(self.retries, fastrand::f64())).await;
+                self.retries = self.retries.saturating_add(1);
             }
         }
+        Ok(())
+    }
+
+    fn is_done(&self) -> bool {
+        self.is_empty
     }
 }
 
 impl LaneRelay {
     /// Relays the first entries. Returns false if there is nothing to do.
-    async fn step(&mut self) -> Result<bool, LaneFailure> {
-        let query = ReadLane { lane: self.lane.clone(), after: 0 }
-            .request()
-            .expect("the query has no limits");
-        let found = ReadLane::response(&self.ends.store.read_stale(query).await?.response);
+    async fn relay(&mut self, store: &Leader) -> Result<bool, LaneFailure> {
+        let query = ReadLane { lane: self.lane.clone(), after: 0 }.request();
+        let found =
+            ReadLane::response(&store.query(query.expect("the query has no limits")).await?);
         let Some(LanePage { source, is_copying, reason, entries }) = found else {
             return Ok(false);
         };
@@ -83,25 +105,30 @@ impl LaneRelay {
             None => return Ok(false),
             Some(last) if self.lane.is_acks => {
                 let settled = self.acknowledge(entries).await?;
-                self.confirm(last, settled).await?;
+                self.confirm(store, last, settled).await?;
             }
             Some(last) => {
                 if relay_trims_unconfirmed::is_planted() {
-                    self.confirm(last, Vec::new()).await?;
+                    self.confirm(store, last, Vec::new()).await?;
                 }
                 let through = self.append(source, &entries).await?;
-                self.confirm(through, Vec::new()).await?;
+                self.confirm(store, through, Vec::new()).await?;
             }
         }
         // One step per append: the copy neither outruns the topic nor starves behind other changes.
         if is_copying {
-            self.propose(&CopyKeys { topic: self.lane.topic.clone() }).await?;
+            propose(store, &CopyKeys { topic: self.lane.topic.clone() }).await?;
         }
         Ok(true)
     }
 
-    async fn confirm(&self, through: u128, settled: SettledGroups) -> Result<(), LaneFailure> {
-        self.propose(&ConfirmEntries { lane: self.lane.clone(), through, settled }).await
+    async fn confirm(
+        &self,
+        store: &Leader,
+        through: u128,
+        settled: SettledGroups,
+    ) -> Result<(), LaneFailure> {
+        propose(store, &ConfirmEntries { lane: self.lane.clone(), through, settled }).await
     }
 
     /// Appends some of the entries, and returns the last sequence number that the topic has.
@@ -119,7 +146,7 @@ impl LaneRelay {
             }
             entries = accepted(&intake, entries).map_err(log::Error::from)?;
         }
-        let timestamp = self.ends.node.wall().unix_ms();
+        let timestamp = self.clients.node.wall().unix_ms();
         let appended =
             request::command(&client, batch(&self.lane, source, timestamp, entries)).await;
         self.was_refused = matches!(appended, Err(log::Error::Refused(_)));
@@ -148,16 +175,18 @@ impl LaneRelay {
     }
 
     /// Stores the reason why the lane is blocked, where every member can report it.
-    async fn report(&self, failure: &LaneFailure) {
+    async fn report(&self, store: &Leader, failure: &LaneFailure) {
         let mut reason = match failure {
-            LaneFailure::Store(_) => return,
             // The text of these varies with every attempt.
             LaneFailure::Log(log::Error::Client(error))
                 if error.is_retryable() || error.effect() == Effect::Unknown =>
             {
                 "the topic's Raft group is unavailable".to_owned()
             }
-            LaneFailure::Log(_) | LaneFailure::NoLog | LaneFailure::Outdated => failure.to_string(),
+            LaneFailure::Log(_)
+            | LaneFailure::NoLog
+            | LaneFailure::Outdated
+            | LaneFailure::Store(_) => failure.to_string(),
         };
         while reason.len() > REASON_BYTES_MAX {
             reason.pop();
@@ -166,26 +195,26 @@ impl LaneRelay {
             let topic = self.lane.topic.escape_ascii();
             tracing::warn!(%topic, reason, "the outbox cannot deliver: see `zmesh kv outbox`");
             // The next failure repeats this.
-            drop(self.propose(&BlockLane { lane: self.lane.clone(), reason }).await);
+            drop(propose(store, &BlockLane { lane: self.lane.clone(), reason }).await);
         }
     }
 
     /// The client of the topic's Raft group, once that is ready for the relay's commands.
     fn client(&self) -> Result<Client, LaneFailure> {
-        let client = self.ends.log_of(&self.lane.topic).ok_or(LaneFailure::NoLog)?;
+        let client = self.clients.log_of(&self.lane.topic).ok_or(LaneFailure::NoLog)?;
         // Asking for the level binds a remote client to its cluster.
         let is_ready =
             Feature::Outbox.is_enabled_at(client.agreed_level()) && client.cluster().is_some();
         is_ready.then(|| client.clone()).ok_or(LaneFailure::Outdated)
     }
+}
 
-    async fn propose(
-        &self,
-        command: &(impl Row<Error = InvalidCommand> + Sync),
-    ) -> Result<(), LaneFailure> {
-        let command = command.request().expect("names from the state machine are valid");
-        Ok(self.ends.store.propose(command, TIMEOUT).await.map(drop)?)
-    }
+async fn propose(
+    store: &Leader,
+    command: &(impl Row<Error = InvalidCommand> + Sync),
+) -> Result<(), LaneFailure> {
+    let command = command.request().expect("names from the state machine are valid");
+    Ok(store.propose(command).await.map(drop)?)
 }
 
 /// The entries before the first that the topic would refuse, or why it refuses the very first.

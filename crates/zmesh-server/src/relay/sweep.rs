@@ -1,11 +1,13 @@
 //! Shell: Has the store forget what deleted consumer groups have processed.
 //!
-//! Invariant: a consumer group is forgotten only after a linearizable read has not found it. Any
-//! failure leaves it to the next sweep.
+//! Invariant: a consumer group is forgotten only after a linearizable read has not found it. A
+//! failure or a cancellation leaves it to the next sweep.
 
 use std::time::Duration;
 
-use super::{Ends, TIMEOUT};
+use zmesh_node::__private::{Leader, LeaderTask, TaskError};
+
+use super::RelayClients;
 use crate::codec::Row;
 use crate::kv::command::outbox::GroupId;
 use crate::kv::table::{ForgetGroup, ListProcessors};
@@ -15,36 +17,43 @@ use crate::log::table::FindGroup;
 /// The time between two sweeps.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Sweeps until it is dropped.
-pub(super) async fn run(ends: &Ends) {
-    loop {
+#[derive(Clone)]
+pub(super) struct OutboxSweep(pub(super) RelayClients);
+
+impl LeaderTask for OutboxSweep {
+    const NAME: &'static str = "outbox sweep";
+
+    async fn step(&mut self, store: &Leader) -> Result<(), TaskError> {
         tokio::time::sleep(INTERVAL).await;
-        let Ok(found) = ends
-            .store
-            .read_stale(ListProcessors {}.request().expect("the query has no limits"))
-            .await
-        else {
-            continue;
+        let found = store.query(ListProcessors {}.request()?).await?;
+        // A store without the outbox does not know the query.
+        let Some(groups) = ListProcessors::response(&found) else {
+            return Ok(());
         };
-        let Some(groups) = ListProcessors::response(&found.response) else {
-            continue;
-        };
+        // One Raft group of the log that is unavailable must not hold up the others.
+        let mut result = Ok(());
         for group in groups {
-            if is_deleted(ends, &group).await == Some(true) {
-                while let Some(1..) = forget(ends, &group).await {}
-            }
+            let swept = self.sweep(store, group).await;
+            result = result.and(swept);
         }
+        result
     }
 }
 
-async fn is_deleted(ends: &Ends, GroupId { topic, name, id }: &GroupId) -> Option<bool> {
-    let query = FindGroup { topic: topic.clone().try_into().ok()?, group: name.clone(), id: *id };
-    Some(request::query(ends.log_of(topic)?, query).await.ok()?.is_none())
-}
-
-/// Returns the number of rows that were removed.
-async fn forget(ends: &Ends, group: &GroupId) -> Option<u64> {
-    let command = ForgetGroup { group: group.clone() }.request().ok()?;
-    let applied = ends.store.propose(command, TIMEOUT).await.ok()?;
-    Some(ForgetGroup::response(&applied.response)?.removed)
+impl OutboxSweep {
+    async fn sweep(&self, store: &Leader, group: GroupId) -> Result<(), TaskError> {
+        let Some(log) = self.0.log_of(&group.topic) else { return Ok(()) };
+        let GroupId { topic, name, id } = group.clone();
+        let query = FindGroup { topic: topic.try_into()?, group: name, id };
+        if request::query(log, query).await?.is_some() {
+            return Ok(());
+        }
+        let command = ForgetGroup { group }.request()?;
+        loop {
+            let response = store.propose(command.clone()).await?.response;
+            if ForgetGroup::response(&response).is_none_or(|it| it.removed == 0) {
+                return Ok(());
+            }
+        }
+    }
 }

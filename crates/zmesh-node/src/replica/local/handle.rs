@@ -19,6 +19,7 @@ use super::mesh::{NodeMesh, withdraw};
 use super::rejoin::Rejoining;
 use super::state::ReplicaState;
 use super::successor::successor;
+use super::task_failures::{TaskFailure, TaskFailures};
 use super::{bootstrap, service};
 use crate::id::NodeId;
 use crate::node::{Node, RegisterError};
@@ -40,10 +41,11 @@ pub struct Replica {
 
 /// Keeps a replica running.
 pub(super) struct ReplicaOwner {
-    shared: Arc<ReplicaState>,
+    pub(super) shared: Arc<ReplicaState>,
     /// Weak, since the node keeps handlers that refer to the replica.
     pub(super) node: Node,
     disk_gauge: Arc<DiskGauge>,
+    pub(super) task_failures: TaskFailures,
 }
 
 impl Drop for ReplicaOwner {
@@ -199,8 +201,8 @@ impl Replica {
             withdraw(&of_node, name);
             running.driver.stop(stopped);
         });
-        let node = node.bare();
-        Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge }) })
+        let (node, task_failures) = (node.bare(), TaskFailures::default());
+        Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge, task_failures }) })
     }
 
     /// Watches the current leader.
@@ -253,7 +255,7 @@ impl Replica {
         known.ok().flatten().ok_or_else(|| self.why_not_ready())
     }
 
-    fn is_stopped(&self) -> bool {
+    pub(super) fn is_stopped(&self) -> bool {
         matches!(&*self.handle.shared.driver.progress.lock(), ReplicaPhase::Stopped(_))
     }
 
@@ -419,6 +421,11 @@ impl Replica {
     /// The free bytes of the disk, as measured after the previous call.
     pub(crate) fn disk_free_bytes(&self, node: &Node) -> Option<u64> {
         self.handle.disk_gauge.bytes(node)
+    }
+
+    /// The service's name, and its leader tasks that keep failing.
+    pub(crate) fn task_failures(&self) -> (&'static str, Vec<Arc<TaskFailure>>) {
+        (self.handle.shared.name, self.handle.task_failures.current())
     }
 
     /// The replica as its node's clients use it.

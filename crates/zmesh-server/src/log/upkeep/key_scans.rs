@@ -1,45 +1,29 @@
-//! Shell: Proposes the [key scans](crate::log::machine::key_scans) of ordered consumer groups.
+//! Proposes the [key scans](crate::log::machine::key_scans) of ordered consumer groups.
 
-use std::time::Duration;
+use zmesh_node::__private::{Leader, LeaderTask, TaskError};
 
-use super::{TIMEOUT, upgrade};
-use crate::consensus::Role;
 use crate::log::machine::key_scans::KeyScan;
-use crate::replica::{Replica, ReplicaError, WeakReplica};
 
-/// How long one query waits for work.
-const WAIT: Duration = Duration::from_secs(60);
-/// Pause after a failure.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Runs whenever the replica is the leader, until the replica is dropped.
-pub(super) fn run(replica: &Replica) -> impl Future<Output = ()> + use<> {
-    let (replica, mut leadership) = (replica.downgrade(), replica.leadership_in_order());
-    async move {
-        let (mut last, mut is_warned) = (KeyScan::default(), false);
-        while leadership.wait_for(|now| now.role == Some(Role::Leader)).await.is_ok() {
-            match scan(&replica, &mut last).await {
-                Ok(true) => continue,
-                Ok(false) if std::mem::replace(&mut is_warned, true) => {}
-                Ok(false) => tracing::warn!(
-                    topic = %last.topic.escape_ascii(),
-                    "an ordered consumer group stalls: this leader cannot read its records"
-                ),
-                Err(ReplicaError::Stopped) => return,
-                Err(error) => tracing::debug!(%error, "key scan failed"),
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-    }
+/// A scan that is proposed twice changes nothing, so a step can be cancelled anywhere.
+#[derive(Default)]
+pub(super) struct KeyScanner {
+    /// The consumer groups take turns after this scan, whether or not it succeeded.
+    last: KeyScan,
 }
 
-/// Waits for the scan after `last` and proposes it. Returns false if its records are unreadable.
-async fn scan(replica: &WeakReplica, last: &mut KeyScan) -> Result<bool, ReplicaError> {
-    let command = replica.wait(last.next_query(), WAIT).await?.response;
-    let Some(scan) = KeyScan::peek(&command) else { return Ok(true) };
-    *last = scan;
-    if last.is_empty() {
-        return Ok(false);
+impl LeaderTask for KeyScanner {
+    const NAME: &'static str = "key scans";
+
+    async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
+        let command = leader.wait(self.last.next_query()).await?;
+        let Some(scan) = KeyScan::peek(&command) else { return Ok(()) };
+        self.last = scan;
+        if self.last.is_empty() {
+            let topic = self.last.topic.escape_ascii();
+            let error = "an ordered consumer group stalls: this leader cannot read its records";
+            return Err(format!("{error} in {topic}").into());
+        }
+        leader.propose(command).await?;
+        Ok(())
     }
-    upgrade(replica)?.propose(command, TIMEOUT).await.map(|_| true)
 }

@@ -4,24 +4,23 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_node::__private::Leader;
 
-use super::{PAUSE, ROUNDS_MAX, TIMEOUT, upgrade};
+use super::{PAUSE, ROUNDS_MAX};
 use crate::log::command::answer::Answer;
 use crate::log::machine::paging;
-use crate::replica::{Replica, ReplicaError, WeakReplica};
+use crate::replica::ReplicaError;
 
 /// Pages index points in and out until nothing is due.
-pub(super) async fn run(replica: &WeakReplica) -> Result<(), ReplicaError> {
+pub(super) async fn run(leader: &Leader) -> Result<(), ReplicaError> {
     for _ in 0..ROUNDS_MAX {
-        let strong = upgrade(replica)?;
-        if !Feature::IndexPaging.is_enabled_at(strong.agreed_level()) {
+        if !Feature::IndexPaging.is_enabled_at(leader.replica()?.agreed_level()) {
             break;
         }
-        let due = strong.read_stale(Bytes::from_static(paging::QUERY)).await?.response;
-        if !propose_all(&strong, paging::commands(due).collect()).await? {
+        let due = leader.query(Bytes::from_static(paging::QUERY)).await?;
+        if !propose_all(leader, paging::commands(due).collect()).await? {
             break;
         }
-        drop(strong);
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
@@ -29,10 +28,10 @@ pub(super) async fn run(replica: &WeakReplica) -> Result<(), ReplicaError> {
 
 /// Proposes commands in order but concurrently, so that paging keeps up with pipelined appends.
 /// Returns whether any was accepted.
-async fn propose_all(replica: &Replica, commands: Vec<Bytes>) -> Result<bool, ReplicaError> {
+async fn propose_all(leader: &Leader, commands: Vec<Bytes>) -> Result<bool, ReplicaError> {
     let mut pending = Vec::with_capacity(commands.len());
     for command in commands {
-        pending.push(Box::pin(replica.propose(command, TIMEOUT)));
+        pending.push(Box::pin(leader.propose(command)));
     }
     let mut is_accepted = false;
     std::future::poll_fn(|context| {
