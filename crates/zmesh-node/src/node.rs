@@ -1,60 +1,29 @@
 //! Shell: A node is a participant in the mesh. It sends requests and ticks (one-way messages) to
 //! its peers, and handles the ones that they send.
 //!
-//! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine; `driver`
-//! and `dispatch` are the shell around it.
+//! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine, which
+//! `shared` puts behind a lock. A message leaves through `send`, `driver` moves it between the core
+//! and the transport, and `dispatch` passes it to its `handler`.
 
-mod admission;
-mod allowed;
-mod any;
-mod body;
 mod builder;
-mod burst;
-mod busy_poll;
-mod by_subject;
-mod calls;
-mod closing;
-pub(crate) mod context;
 mod core;
 mod dispatch;
 mod drain;
 mod driver;
-mod drop_log;
-mod drops;
 mod error;
 mod event;
-mod event_stream;
-mod failover;
-mod failure;
-mod forward;
 mod handler;
-mod handler_queue;
-pub(crate) mod journal;
+mod hooks;
 pub(crate) mod lifecycle;
-pub(crate) mod mark;
 mod memory;
 mod peers;
-pub(crate) mod reach;
-mod register;
-mod registry;
-mod remote;
-mod rights;
+mod permissions;
 pub mod route;
-mod sender;
-mod sending;
-pub(crate) mod served;
+mod send;
 mod shared;
-pub(crate) mod shortcut;
 mod status;
-mod tally;
-mod tick_wait;
 #[doc(hidden)]
 pub mod trace;
-mod unfinished;
-mod unlinked;
-pub(crate) mod watched;
-mod window;
-mod worker;
 
 use std::any::Any as AnyType;
 use std::fmt;
@@ -64,36 +33,39 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use zmesh_base::watch;
 
-pub use self::any::Any;
-pub(crate) use self::body::{Body, Encoded};
 pub(crate) use self::builder::SiteSettings;
 pub use self::builder::{Builder, IntoAddress};
-pub(crate) use self::burst::Burst;
-pub use self::calls::{Request, RequestAll, Response, Undecoded};
+pub(crate) use self::core::for_other_sites;
+pub(crate) use self::core::forward_wire::HOPS_MAX;
 pub use self::error::{
     HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError, WaitError,
 };
+pub use self::event::stream::{Events, Lagged};
+pub use self::event::unlinked::Unlinked;
 pub use self::event::{Direction, Event, Source};
-pub use self::event_stream::{Events, Lagged};
-pub(crate) use self::failover::may_fail_over;
-pub(crate) use self::forward::HOPS_MAX;
+pub use self::handler::queue::Keep;
+pub(crate) use self::handler::register::SERVED_MAX;
+pub use self::handler::register::{HandlerId, On, RegisterError};
 pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
 pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as encode_reply};
-pub use self::handler_queue::Keep;
+pub(crate) use self::handler::{context, journal, served, shortcut};
+pub(crate) use self::hooks::{distance as reach, stalls as watched};
+pub(crate) use self::lifecycle::pending_count::Counted;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
     HUB_POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL,
     UPLINK_LABEL, VISITOR_LABEL,
 };
-pub(crate) use self::register::SERVED_MAX;
-pub use self::register::{HandlerId, On, RegisterError};
-pub(crate) use self::remote::for_other_sites;
-pub(crate) use self::sender::{Behalf, OwnRights, Sender};
+pub(crate) use self::permissions::{Behalf, OwnRights, Sender};
+pub use self::send::any_peer::Any;
+pub(crate) use self::send::body::{Body, Encoded};
+pub(crate) use self::send::failover::may_fail_over;
+pub use self::send::flow_control::TickWait;
+pub use self::send::request::{Request, RequestAll, Response, Undecoded};
 pub(crate) use self::shared::InFlight;
+pub(crate) use self::shared::burst::Burst;
+pub(crate) use self::shared::request_mark as mark;
 pub use self::status::{Counters, NodeStatus};
-pub(crate) use self::tally::Counted;
-pub use self::tick_wait::TickWait;
-pub use self::unlinked::Unlinked;
 
 use self::core::Message;
 use self::memory::Memory;

@@ -15,14 +15,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_protocol::access::{Denied, Policy};
 
-use super::drop_log::RefuseLog;
+use self::drop_log::RefuseLog;
 use super::error::{HandlerError, RequestError, TickError};
+use super::event::unlinked::Failures;
 use super::event::{Event, Source};
 use super::peers::Peers;
+use super::permissions::{Behalf, Sender};
 use super::route::Chooser;
-use super::sender::{Behalf, Sender};
 use super::status::Counters;
-use super::unlinked::Failures;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId, RequestId};
 use crate::keys::{AllowList, PublicKey};
@@ -193,6 +193,8 @@ use names::NameConflicts;
 mod admission;
 mod authorization;
 mod discoverable;
+mod drop_log;
+pub(super) mod forward_wire;
 mod forwarding;
 mod incoming;
 mod isolation;
@@ -732,6 +734,9 @@ impl<T> Core<T> {
 /// The subject of the tick that cancels a request; its payload is the id, as 8 bytes,
 /// little-endian.
 pub(crate) const CANCEL_SUBJECT: &str = "_cancel";
+
+/// The subject of a request that wraps an addressed call.
+pub(crate) const CALL_SUBJECT: &str = "_call";
 
 /// The subject prefix of a flow-controlled tick, which is sent as a request.
 pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";

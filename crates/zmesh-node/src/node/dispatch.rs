@@ -1,4 +1,4 @@
-//! Shell: Dispatches messages to handlers, as their [queues](super::handler_queue) permit.
+//! Shell: Dispatches messages to handlers, as their [queues](super::handler::queue) permit.
 //!
 //! A handler's future is polled once when its message arrives, and becomes a task only if it has to
 //! wait. Most handlers complete immediately, and so need no task. A handler that panics fails only
@@ -6,6 +6,7 @@
 //! a [lane] and not in the driver.
 
 mod addressed;
+mod dropped_ticks;
 mod handoff;
 mod job;
 mod lane;
@@ -20,24 +21,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_protocol::access::{self, Policy};
 
+use self::dropped_ticks::{DROPPED_SUBJECT, Drops};
 use self::handoff::Handoff;
 use self::job::{Job, Receipt, Running, finish, reply};
 use super::Node;
-use super::allowed::{Allowed, Slot};
-use super::core::{CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, ReplyTo};
-use super::drops::{self, DROPPED_SUBJECT, Drops};
+use super::core::{CALL_SUBJECT, CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, ReplyTo};
 use super::error::HandlerError;
+use super::handler::queue::{HandlerQueue, Held, Limits, Payloads, Pushed, Waiting};
+use super::handler::registry::{Handler, Order, SHARED_QUEUE};
+use super::handler::shortcut::{self, Finish};
+use super::handler::unfinished::Hold;
 use super::handler::{Call, Middleware, Outcome};
-use super::handler_queue::{HandlerQueue, Held, Limits, Payloads, Pushed, Waiting};
-use super::registry::{Handler, Order, SHARED_QUEUE};
-use super::sender::Sender;
-use super::served::CALL_SUBJECT;
+use super::permissions::Sender;
+use super::permissions::cache::{Allowed, Slot};
+use super::send::flow_control::FLOW_CONTROL_SUBJECT;
+use super::shared::blocked_worker::{self, Requeue};
 use super::shared::{Shared, Ticket};
-use super::shortcut::{self, Finish};
-use super::tick_wait::FLOW_CONTROL_SUBJECT;
 use super::trace::Span;
-use super::unfinished::Hold;
-use super::worker::{self, Requeue};
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
 use crate::link::send_queue::QueueLimits;
@@ -221,7 +221,8 @@ impl Dispatcher {
                 }
             }
             DROPPED_SUBJECT => {
-                if let Some(event) = drops::decode_report(delivery.peer.clone(), &delivery.payload)
+                if let Some(event) =
+                    dropped_ticks::decode_report(delivery.peer.clone(), &delivery.payload)
                 {
                     drop(self.shared.events.send(event));
                 }
@@ -494,7 +495,7 @@ async fn complete(
     let polled = poll_fn(|cx| {
         if may_block {
             ready!(requeue.poll(cx));
-            worker::in_handler(|| future.poll(shared, cx))
+            blocked_worker::in_handler(|| future.poll(shared, cx))
         } else {
             future.poll(shared, cx)
         }

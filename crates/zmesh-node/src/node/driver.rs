@@ -4,6 +4,9 @@
 //! dedicated thread would cost two wake-ups for every message. The driver works in turns of limited
 //! size and yields between them, so that a flood of messages does not starve other tasks.
 
+mod busy_poll;
+mod closing;
+
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
@@ -16,14 +19,14 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Sleep;
 use zmesh_base::watch;
 
+use self::busy_poll::BusyPoll;
+use self::closing::{Closing, Transit};
 use super::Node;
-use super::busy_poll::BusyPoll;
-use super::closing::{self, Closing, Transit};
 use super::core::Output;
 use super::dispatch::Dispatcher;
 use super::event::Event;
+use super::lifecycle::pending_count::Counted;
 use super::shared::{Shared, Ticket};
-use super::tally::Counted;
 use crate::link::send_queue::QueueLimits;
 use crate::time::Time;
 use crate::transport::{self, Route, Transport};

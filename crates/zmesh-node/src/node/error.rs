@@ -1,5 +1,7 @@
 //! Errors of starting and of using a node.
 
+mod conversions;
+
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;

@@ -1,6 +1,9 @@
 //! The events that a node reports about itself and its peers.
 
-use super::unlinked::Unlinked;
+pub(super) mod stream;
+pub(super) mod unlinked;
+
+use self::unlinked::Unlinked;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 pub use crate::link::Direction;

@@ -1,5 +1,14 @@
 //! Shell: What a handler receives and returns, and how functions become handlers.
 
+pub(crate) mod context;
+pub(crate) mod journal;
+pub(super) mod queue;
+pub(super) mod register;
+pub(super) mod registry;
+pub(crate) mod served;
+pub(crate) mod shortcut;
+pub(super) mod unfinished;
+
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -11,10 +20,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_protocol::access::{Identity, Rights};
 
-use super::context::Context;
+use self::context::Context;
 use super::core::Delivery;
 use super::error::HandlerError;
-use super::sender::Sender;
+use super::permissions::Sender;
 use super::{Handle, Node};
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};

@@ -7,6 +7,8 @@
 //!
 //! Invariant: the phase only advances, and it reaches `Stopped` even if the runtime ends first.
 
+pub(super) mod pending_count;
+
 use std::any::Any;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -18,8 +20,8 @@ use tokio::runtime;
 use tokio::task::JoinHandle;
 use zmesh_base::watch;
 
+use self::pending_count::{Counted, Tally};
 use super::Node;
-use super::tally::{Counted, Tally};
 use crate::id::NodeId;
 
 tokio::task_local! {

@@ -1,6 +1,11 @@
 //! Shell: The state shared by a node's handles and its [driver](super::driver): the core behind a
 //! lock, and the driver's waker.
 
+pub(super) mod blocked_worker;
+pub(super) mod burst;
+pub(super) mod flow_window;
+pub(crate) mod request_mark;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
@@ -11,17 +16,16 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
 use zmesh_base::watch;
 
-use super::burst::{BURST_BYTES_MAX, Burst};
+use self::burst::{BURST_BYTES_MAX, Burst};
+use self::flow_window::Windows;
+use self::request_mark::Mark;
 use super::core::{Core, Message, Reply};
 use super::error::RequestError;
 use super::event::Event;
+use super::handler::registry::Registry;
+use super::handler::unfinished::Unfinished;
 use super::lifecycle::{Lifecycle, Phase};
-use super::mark::Mark;
-use super::registry::Registry;
 use super::route::{Choice, Filter};
-use super::unfinished::Unfinished;
-use super::window::Windows;
-use super::worker;
 use crate::guard::Guard;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::handlers::Verb;
@@ -222,7 +226,7 @@ impl Shared {
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
-            worker::wake_driver(waker, &self.lifecycle.runtime);
+            blocked_worker::wake_driver(waker, &self.lifecycle.runtime);
         }
         true
     }
@@ -251,7 +255,7 @@ impl Shared {
         let waker = if state.waker.is_some() && state.is_due() { state.waker.take() } else { None };
         drop(state);
         if let Some(waker) = waker {
-            worker::wake_driver(waker, &self.lifecycle.runtime);
+            blocked_worker::wake_driver(waker, &self.lifecycle.runtime);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::error::ErrorCode;
 use crate::keys::{AllowList, PublicKey};
 use crate::link::rate::Rate;
 use crate::link::trust::Trust;
-use crate::node::sender::Sender;
+use crate::node::permissions::Sender;
 use crate::protocol::envelope::{Envelope, Kind, Limits};
 use crate::protocol::headers::Headers;
 use crate::time::Time;

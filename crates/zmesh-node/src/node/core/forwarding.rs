@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::forward_wire::{
+    self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, Receiver, SPREAD_SUBJECT, Spread,
+};
 use super::senders::without_behalf;
 use super::{Caller, Core, Delivery, Duration, Message, Output, ReplyTo, Waiting};
 use crate::error::{Effect, ErrorCode};
 use crate::id::{NodeId, RequestId};
 use crate::node::error::{HandlerError, InvalidMessage, RequestError};
 use crate::node::event::Event;
-use crate::node::forward::{
-    self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, Receiver, SPREAD_SUBJECT, Spread,
-};
 use crate::node::peers::{Remote, RemoteChange};
 use crate::protocol::envelope::{Envelope, Format, Kind, Subject};
 use crate::protocol::headers::Headers;

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
+use super::forward_wire::{self, FORWARD_SUBJECT, SPREAD_SUBJECT};
 use super::{
-    CANCEL_SUBJECT, Caller, Core, Delivery, Duration, FLOW_CONTROL_PREFIX, Message, Output, Reply,
-    Waiting,
+    CALL_SUBJECT, CANCEL_SUBJECT, Caller, Core, Delivery, Duration, FLOW_CONTROL_PREFIX, Message,
+    Output, Reply, Waiting,
 };
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, RequestId};
@@ -14,8 +15,6 @@ use crate::link::dialer;
 use crate::link::listener;
 use crate::link::send_queue::Queued;
 use crate::node::error::{InvalidMessage, RequestError};
-use crate::node::forward::{self, FORWARD_SUBJECT, SPREAD_SUBJECT};
-use crate::node::served::CALL_SUBJECT;
 use crate::protocol::envelope::{
     Envelope, HEADER_BYTES, Kind, Limits, Outgoing, SUBJECT_BYTES_MAX, Subject,
 };
@@ -365,7 +364,7 @@ impl<T> Core<T> {
             let message = String::from_utf8_lossy(&envelope.payload).into_owned();
             let answers = self.queues.peek(route).and_then(|link| link.peer.as_ref());
             let (peer, message) = match answers.filter(|answers| **answers != peer) {
-                Some(relay) => forward::refused_by(relay, &message),
+                Some(relay) => forward_wire::refused_by(relay, &message),
                 None => (peer, message),
             };
             Err(RequestError::Handler { peer, code, message })

@@ -17,9 +17,11 @@ use super::{Core, Message, Output};
 use crate::id::NodeId;
 use crate::keys::{PublicKey, Role};
 use crate::link::trust::Trust;
-use crate::node::allowed::{Allowed, Slot};
 use crate::node::error::InvalidMessage;
-use crate::node::sender::{BEHALF_HEADER, Behalf, Origin, OwnRights, Sender, current, unknown};
+use crate::node::permissions::cache::{Allowed, Slot};
+use crate::node::permissions::{
+    BEHALF_HEADER, Behalf, Origin, OwnRights, Sender, current, unknown,
+};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;

@@ -5,7 +5,7 @@ use super::Core;
 use crate::id::NodeId;
 use crate::link::dialer::DialerEvent;
 use crate::node::event::Event;
-use crate::node::unlinked::Unlinked;
+use crate::node::event::unlinked::Unlinked;
 use crate::protocol::system::RefuseReason;
 use crate::time::Time;
 use crate::transport::{Address, Report, Route};

@@ -6,8 +6,8 @@ use crate::error::ErrorCode;
 use crate::node::core::Delivery;
 use crate::node::error::HandlerError;
 use crate::node::handler::Call;
-use crate::node::registry::Handler;
-use crate::node::served::Addressee;
+use crate::node::handler::registry::Handler;
+use crate::node::handler::served::Addressee;
 use crate::protocol::handlers::Verb;
 
 impl Dispatcher {

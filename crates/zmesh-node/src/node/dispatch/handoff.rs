@@ -12,8 +12,8 @@ use std::task::{Context, Poll};
 
 use super::lane::{Arrivals, Lane, weight};
 use super::{Backlog, QueueId, Queued};
-use crate::node::handler_queue::HandlerQueue;
-use crate::node::registry::Order;
+use crate::node::handler::queue::HandlerQueue;
+use crate::node::handler::registry::Order;
 
 /// The lanes of a node.
 pub(super) struct Handoff {

@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use crate::error::ErrorCode;
 use crate::id::RequestId;
-use crate::node::context::Context as Inherited;
 use crate::node::core::{Core, ReplyTo};
 use crate::node::error::HandlerError;
+use crate::node::handler::context::Context as Inherited;
 use crate::node::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
 use crate::node::lifecycle::panic_message;
 use crate::node::shared::{Shared, Ticket};

@@ -24,9 +24,9 @@ use parking_lot::Mutex;
 
 use super::{Backlog, Hold, Outcome, Queued, ReplyTo, Started, complete, reply, start_next};
 use crate::id::RequestId;
-use crate::node::handler_queue::HandlerQueue;
-use crate::node::registry::{Order, SHARED_QUEUE};
-use crate::node::worker;
+use crate::node::handler::queue::HandlerQueue;
+use crate::node::handler::registry::{Order, SHARED_QUEUE};
+use crate::node::shared::blocked_worker;
 use crate::time::Time;
 
 /// The longest time that a handler blocks its lane before another task takes over.
@@ -137,7 +137,7 @@ impl Lane {
         while let Some(message) = self.take() {
             self.flush();
             // The tasks that this worker has woken must not wait for a handler.
-            worker::requeue().await;
+            blocked_worker::requeue().await;
             let has_slot = self.queue.enter();
             while !has_slot && self.must_wait(&message) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -204,7 +204,7 @@ impl Lane {
                     waiting.await.map(Rest::Waiting)
                 }
                 Rest::Waiting(message) => {
-                    worker::requeue().await;
+                    blocked_worker::requeue().await;
                     let rest = self.start(message, None);
                     self.flush();
                     rest
@@ -226,7 +226,7 @@ impl Lane {
                 queue.continues(subject.clone());
                 last_subject = Some(subject.clone());
             }
-            let (started, poll) = worker::in_handler(|| {
+            let (started, poll) = blocked_worker::in_handler(|| {
                 let mut started = start_next(shared, queue, message)?;
                 let poll = started.future.poll(shared, &mut Context::from_waker(Waker::noop()));
                 Some((started, poll))

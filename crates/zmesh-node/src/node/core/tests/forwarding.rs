@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::error::{Effect, ErrorCode};
-use crate::node::forward::{FORWARD_SUBJECT, HOPS_MAX, Header};
+use crate::node::core::forward_wire::{FORWARD_SUBJECT, HOPS_MAX, Header};
 use crate::node::peers::Remote;
 
 fn chain() -> World {

@@ -8,13 +8,13 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::core::{Core, Message};
-use super::peers::RequiredLabel;
 use crate::id::NodeId;
+use crate::node::core::{Core, Message};
+use crate::node::peers::RequiredLabel;
 use crate::time::Time;
 
 /// Maximum size of the payload part that all peers share.
-pub(super) const BURST_BYTES_MAX: usize = 48 << 10;
+pub(crate) const BURST_BYTES_MAX: usize = 48 << 10;
 
 /// A tick to several peers that has not been queued yet.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Burst {
 
 impl Burst {
     /// Whether every peer is linked and has queue capacity for a burst of the maximum size.
-    pub(super) fn fits<T>(&self, core: &Core<T>) -> bool {
+    pub(crate) fn fits<T>(&self, core: &Core<T>) -> bool {
         self.heads.iter().all(|(peer, announced, head)| {
             let bytes = self.subject.len() + head.len() + BURST_BYTES_MAX;
             core.peers().announces(peer.as_str(), announced) == Some(true)
@@ -37,7 +37,7 @@ impl Burst {
         })
     }
 
-    pub(super) fn send<T>(self, core: &mut Core<T>, now: Time) {
+    pub(crate) fn send<T>(self, core: &mut Core<T>, now: Time) {
         for (peer, _, head) in &self.heads {
             let payload = [&head[..], &self.tail].concat();
             let sent = core.tick(now, peer.as_str(), Message::of_system(self.subject, &payload));

@@ -2,6 +2,8 @@
 //!
 //! Pure. Invariant: naming an identity on whose behalf a message is sent never adds a right.
 
+pub(super) mod cache;
+
 use std::sync::Arc;
 
 use zmesh_protocol::access::{Identity, Policy, Rights};

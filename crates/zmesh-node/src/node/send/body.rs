@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::core::Message;
-use super::error::InvalidMessage;
-use super::sender::Behalf;
+use crate::node::core::Message;
+use crate::node::error::InvalidMessage;
+use crate::node::permissions::Behalf;
 use crate::protocol::envelope::Format;
 use crate::protocol::headers::Headers;
 use crate::protocol::payload;
@@ -84,4 +84,4 @@ macro_rules! header_methods {
     };
 }
 
-pub(super) use header_methods;
+pub(crate) use header_methods;

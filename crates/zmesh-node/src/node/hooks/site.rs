@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 
-use super::peers::{FarView, Linked, Remote, RequiredLabel};
-use super::{Node, TickError, core};
 use crate::id::NodeId;
 use crate::link::trust::NotDialed;
+use crate::node::peers::{FarView, Linked, Remote, RequiredLabel};
+use crate::node::{Node, TickError};
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
-use crate::protocol::system::Labels;
 use crate::transport::Address;
 
 impl Node {
@@ -80,9 +79,4 @@ impl Node {
             core.peers().revision()
         })
     }
-}
-
-/// The labels that are advertised to other sites.
-pub(crate) fn for_other_sites(labels: &Labels) -> Labels {
-    core::for_other_sites(labels)
 }

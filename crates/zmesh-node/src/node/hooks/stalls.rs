@@ -4,11 +4,11 @@
 //! The watcher inspects the node's table of requests, so a watched request needs no timer or lock
 //! of its own.
 
-use super::Node;
-use super::core::Core;
-use super::mark::{Kind, Mark};
-use super::shared::Ticket;
 use crate::id::{NodeId, RequestId};
+use crate::node::Node;
+use crate::node::core::Core;
+use crate::node::shared::Ticket;
+use crate::node::shared::request_mark::{Kind, Mark};
 use crate::protocol::system::Labels;
 use crate::time::Time;
 

@@ -18,7 +18,7 @@ thread_local! {
 }
 
 /// Runs application code, which may block this worker. `run` must not unwind.
-pub(super) fn in_handler<T>(run: impl FnOnce() -> T) -> T {
+pub(crate) fn in_handler<T>(run: impl FnOnce() -> T) -> T {
     let before = IN_HANDLER.replace(true);
     let result = run();
     IN_HANDLER.set(before);
@@ -26,7 +26,7 @@ pub(super) fn in_handler<T>(run: impl FnOnce() -> T) -> T {
 }
 
 /// Wakes a node's driver so that it runs even if the calling handler blocks afterwards.
-pub(super) fn wake_driver(driver: Waker, runtime: &runtime::Handle) {
+pub(crate) fn wake_driver(driver: Waker, runtime: &runtime::Handle) {
     driver.wake();
     if IN_HANDLER.get() {
         // The new task moves the driver from the LIFO slot to the run queue.
@@ -36,13 +36,13 @@ pub(super) fn wake_driver(driver: Waker, runtime: &runtime::Handle) {
 
 /// Sends a task through its worker's run queue before it runs application code.
 #[derive(Debug, Default)]
-pub(super) struct Requeue {
+pub(crate) struct Requeue {
     is_queued: bool,
 }
 
 impl Requeue {
     /// Returns `Pending` and `Ready` alternately.
-    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
         self.is_queued = !self.is_queued;
         if !self.is_queued {
             return Poll::Ready(());
@@ -53,7 +53,7 @@ impl Requeue {
 }
 
 /// Sends the current task through its worker's run queue once.
-pub(super) async fn requeue() {
+pub(crate) async fn requeue() {
     let mut requeue = Requeue::default();
     poll_fn(|cx| requeue.poll(cx)).await;
 }

@@ -2,7 +2,7 @@
 
 use zmesh_protocol::join::Contact;
 
-use super::Node;
+use crate::node::Node;
 
 impl Node {
     /// Lets the keys of the policy's join tokens connect, and passes their applications on.

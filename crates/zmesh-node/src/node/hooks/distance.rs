@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::Node;
-use super::core::DRAINING_LABEL;
-use super::peers::{CALLS_WORD, PUBLISH_LABEL, UPLINK_LABEL};
-use super::route::ZONE_LABEL;
-use super::sender::Sender;
 use crate::id::{Incarnation, NodeId};
+use crate::node::Node;
+use crate::node::core::DRAINING_LABEL;
+use crate::node::peers::{CALLS_WORD, PUBLISH_LABEL, UPLINK_LABEL};
+use crate::node::permissions::Sender;
+use crate::node::route::ZONE_LABEL;
 use crate::protocol::system::Labels;
 
 /// How far another node is from this one; nearer sorts first.

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::calls::{self, Target};
-use super::route::{Choice, Filter};
-use super::{Node, Request, TickError};
+use super::request::{self, Target};
 use crate::id::NodeId;
+use crate::node::route::{Choice, Filter};
+use crate::node::{Node, Request, TickError};
 
 /// Addresses one of the peers that match a filter; created by [`Node::any`]. A peer is chosen for
 /// each message.
@@ -33,7 +33,7 @@ pub struct Any {
 }
 
 impl Any {
-    pub(super) fn new(node: Node, filter: Filter) -> Self {
+    pub(crate) fn new(node: Node, filter: Filter) -> Self {
         Self { node, filter, choice: Choice::default() }
     }
 
@@ -57,7 +57,7 @@ impl Any {
     /// Like [`request`](Self::request), with a payload of raw bytes.
     pub fn request_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Request<Bytes> {
         let target = Target::Any(self.filter.clone(), self.choice.clone());
-        self.node.new_request(target, subject, self.node.raw(payload), calls::bytes)
+        self.node.new_request(target, subject, self.node.raw(payload), request::bytes)
     }
 
     /// Sends a one-way message to the chosen peer, and returns its id; see [`Node::tick_any`].

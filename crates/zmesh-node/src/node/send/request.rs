@@ -12,15 +12,15 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::body::{Body, Encoded, header_methods};
-use super::core::Reply;
-use super::error::RequestError;
 use super::failover::Failover;
-use super::mark::Mark;
-use super::peers::RequiredLabel;
-use super::route::{Choice, Filter};
-use super::shared::{InFlight, Shared, Ticket};
-use super::trace::Span;
 use crate::id::NodeId;
+use crate::node::core::Reply;
+use crate::node::error::RequestError;
+use crate::node::peers::RequiredLabel;
+use crate::node::route::{Choice, Filter};
+use crate::node::shared::request_mark::Mark;
+use crate::node::shared::{InFlight, Shared, Ticket};
+use crate::node::trace::Span;
 use crate::protocol::envelope::Format;
 use crate::protocol::value;
 
@@ -30,7 +30,7 @@ pub(crate) enum Target {
     Node(Box<str>),
 }
 
-/// A request that is sent when it is awaited. See [`Node::request`](super::Node::request).
+/// A request that is sent when it is awaited. See [`Node::request`](crate::node::Node::request).
 #[must_use = "a request is sent when it is awaited"]
 pub struct Request<R> {
     pub(crate) shared: Arc<Shared>,
@@ -258,7 +258,7 @@ pub(crate) fn bytes(reply: Reply) -> Result<Bytes, RequestError> {
 }
 
 /// A request to every matching peer; awaiting it returns one result per peer, in the order of their
-/// ids. See [`Node::request_all`](super::Node::request_all).
+/// ids. See [`Node::request_all`](crate::node::Node::request_all).
 #[must_use = "requests are sent when they are awaited"]
 pub struct RequestAll<R> {
     pub(crate) requests: Vec<(NodeId, Request<R>)>,

@@ -14,11 +14,12 @@ tokio::task_local! {
     static CURRENT: Context;
 }
 
-/// What a [call](super::Node::call) inherits from the handler that awaits it: its deadline, and its
-/// headers `traceparent` and `tracestate`.
+/// What a [call](crate::node::Node::call) inherits from the handler that awaits it: its deadline,
+/// and its headers `traceparent` and `tracestate`.
 ///
 /// The call ends at the handler's deadline at the latest. If that has passed, it is not sent.
-/// [Requests](super::Node::request) and operations of the store and the log keep their own timeouts.
+/// [Requests](crate::node::Node::request) and operations of the store and the log keep their own
+/// timeouts.
 ///
 /// A task that a handler spawns inherits nothing, unless it runs in the handler's
 /// [`scope`](Self::scope).
@@ -51,7 +52,7 @@ impl Context {
         CURRENT.try_with(Self::clone).unwrap_or_default()
     }
 
-    pub(super) fn of(clock: Clock, deadline: Option<Time>, headers: Headers) -> Self {
+    pub(crate) fn of(clock: Clock, deadline: Option<Time>, headers: Headers) -> Self {
         Self { deadline: deadline.map(|deadline| (clock, deadline)), headers }
     }
 
@@ -68,7 +69,7 @@ impl Context {
 
     /// Calls a function with the context, if there is one.
     #[inline(always)]
-    pub(super) fn enter<T>(context: Option<&Self>, call: impl FnOnce() -> T) -> T {
+    pub(crate) fn enter<T>(context: Option<&Self>, call: impl FnOnce() -> T) -> T {
         match context {
             Some(context) => CURRENT.sync_scope(context.clone(), call),
             None => call(),

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::core::{Delivery, ReplyTo};
-use super::error::HandlerError;
-use super::handler::Outcome;
-use super::sender::Sender;
+use super::Outcome;
+use crate::node::core::{Delivery, ReplyTo};
+use crate::node::error::HandlerError;
+use crate::node::permissions::Sender;
 use crate::protocol::envelope::Format;
 use crate::time::Time;
 use crate::transport::Route;
@@ -21,7 +21,7 @@ use crate::transport::Route;
 pub(crate) type Shortcut = Arc<dyn Fn(&mut Offer<'_>) + Send + Sync>;
 
 /// Sends the outcome of a request.
-pub(super) type Finish = Arc<dyn Fn(ReplyTo, Outcome) + Send + Sync>;
+pub(crate) type Finish = Arc<dyn Fn(ReplyTo, Outcome) + Send + Sync>;
 
 /// A request that has just arrived.
 pub(crate) struct Offer<'a> {
@@ -37,7 +37,7 @@ pub(crate) struct Responder {
 }
 
 /// Offers a request to a shortcut, and returns whether it was taken.
-pub(super) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Delivery) -> bool {
+pub(crate) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Delivery) -> bool {
     let mut offer = Offer { finish, delivery, is_taken: false };
     shortcut(&mut offer);
     offer.is_taken

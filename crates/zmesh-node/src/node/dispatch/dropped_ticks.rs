@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::core::Message;
-use super::event::Event;
-use super::shared::Shared;
 use crate::id::NodeId;
+use crate::node::core::Message;
+use crate::node::event::Event;
+use crate::node::shared::Shared;
 use crate::protocol::envelope::Subject;
 
 /// The subject of the tick that notifies a sender of dropped ticks. The payload is the number of

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 /// A number of unfinished items.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     count: AtomicUsize,
     is_awaited: AtomicBool,
     idle: Notify,
@@ -17,29 +17,29 @@ pub(super) struct Tally {
 
 impl Tally {
     /// Counts one item until the result is dropped.
-    pub(super) fn hold(self: &Arc<Self>) -> Counted {
+    pub(crate) fn hold(self: &Arc<Self>) -> Counted {
         self.enter();
         Counted(Arc::clone(self))
     }
 
     /// Counts one item until [`leave`](Self::leave) is called.
-    pub(super) fn enter(&self) {
+    pub(crate) fn enter(&self) {
         self.count.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(super) fn leave(&self) {
+    pub(crate) fn leave(&self) {
         if self.count.fetch_sub(1, Ordering::SeqCst) == 1 && self.is_awaited.load(Ordering::SeqCst)
         {
             self.idle.notify_waiters();
         }
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::SeqCst)
     }
 
     /// Waits until the count is zero.
-    pub(super) async fn idle(&self) {
+    pub(crate) async fn idle(&self) {
         self.is_awaited.store(true, Ordering::SeqCst);
         loop {
             let mut idle = std::pin::pin!(self.idle.notified());

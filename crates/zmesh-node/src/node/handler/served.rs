@@ -14,13 +14,11 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::id::Incarnation;
 use crate::protocol::envelope::Subject;
 
-/// The subject of a request that wraps an addressed call.
-pub(super) const CALL_SUBJECT: &str = "_call";
 /// The maximum encoded size of a node's servers, so that the full list fits into one message.
 const LIST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The servers of a node by id; `H` is the handler of an addressed one.
-pub(super) struct Served<H> {
+pub(crate) struct Served<H> {
     servers: BTreeMap<u64, (Entry, Option<H>)>,
     journal: Journal,
     bytes: usize,
@@ -55,7 +53,7 @@ pub(crate) struct Update {
 
 impl<H> Served<H> {
     /// Adds a server and returns its id, or returns the limit that it exceeds.
-    pub(super) fn add(&mut self, entry: Entry, handler: Option<H>) -> Result<u64, &'static str> {
+    pub(crate) fn add(&mut self, entry: Entry, handler: Option<H>) -> Result<u64, &'static str> {
         if entry.terms.tag.len() > usize::from(u8::MAX) {
             return Err("a tag has at most 255 bytes");
         }
@@ -69,29 +67,29 @@ impl<H> Served<H> {
     }
 
     /// Removes a server, and returns its handler.
-    pub(super) fn remove(&mut self, id: u64) -> Option<H> {
+    pub(crate) fn remove(&mut self, id: u64) -> Option<H> {
         let (entry, handler) = self.servers.remove(&id)?;
         self.bytes -= entry.bytes();
         self.journal.remove(id, self.servers.len());
         handler
     }
 
-    pub(super) fn handler(&self, id: u64) -> Option<&H> {
+    pub(crate) fn handler(&self, id: u64) -> Option<&H> {
         self.servers.get(&id)?.1.as_ref()
     }
 
     /// The patterns of the oldest `limit` servers, sorted and without duplicates.
-    pub(super) fn patterns(&self, limit: usize) -> Vec<String> {
+    pub(crate) fn patterns(&self, limit: usize) -> Vec<String> {
         let patterns = self.servers.values().take(limit).map(|(entry, _)| &*entry.pattern);
         BTreeSet::from_iter(patterns).into_iter().map(str::to_owned).collect()
     }
 
-    pub(super) fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.journal.revision()
     }
 
     /// The update for a node that has the revision `known`. It is never larger than the limit.
-    pub(super) fn since(&self, origin: Incarnation, known: u64) -> Update {
+    pub(crate) fn since(&self, origin: Incarnation, known: u64) -> Update {
         let (mut base, mut removed) = self.journal.since(known);
         removed.retain(|id| *id <= base);
         if self.bytes + 8 * removed.len() > LIST_BYTES_MAX {

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::Node;
-use super::body::Body;
-use super::error::RequestError;
-use super::handler::Middleware;
-use super::served::{Addressee, CALL_SUBJECT, Update};
-use super::shared::{InFlight, Ticket};
 use crate::id::NodeId;
+use crate::node::Node;
+use crate::node::core::CALL_SUBJECT;
+use crate::node::error::RequestError;
+use crate::node::handler::Middleware;
+use crate::node::handler::served::{Addressee, Update};
+use crate::node::send::body::Body;
+use crate::node::shared::{InFlight, Ticket};
 use crate::time::Time;
 
 impl Node {

@@ -1,6 +1,6 @@
 //! Shell: Conversions that let handlers use `?` on errors of the standard library and tokio.
 
-use super::error::{HandlerError, RequestError, TickError};
+use super::{HandlerError, RequestError, TickError};
 use crate::protocol::payload::PayloadError;
 
 /// Implements `From` for each listed error. A blanket conversion is impossible, because

@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::body::Body;
-use super::error::RequestError;
-use super::route::{Choice, Filter};
-use super::shared::{InFlight, Shared, Ticket};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
+use crate::node::error::RequestError;
+use crate::node::route::{Choice, Filter};
+use crate::node::shared::{InFlight, Shared, Ticket};
 use crate::protocol::handlers::Verb;
 use crate::time::Time;
 

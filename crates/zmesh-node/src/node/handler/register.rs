@@ -9,15 +9,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_protocol::access::{self, Denied};
 
-use super::Node;
-use super::error::HandlerError;
-use super::handler::HandlerFn;
-use super::handler::{self, Call, Middleware, Outcome, Peer};
-use super::handler_queue::Keep;
+use super::queue::Keep;
 use super::registry::{Handler, Order, SHARED_QUEUE};
 use super::served::{Entry, Terms};
 use super::shortcut::Shortcut;
 use crate::keys::Role;
+use crate::node::Node;
+use crate::node::error::HandlerError;
+use crate::node::handler::{self, Call, HandlerFn, Middleware, Outcome, Peer};
 pub use crate::protocol::handlers::HandlerId;
 use crate::protocol::handlers::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
 
@@ -30,9 +29,9 @@ impl Node {
     ///
     /// Requests are handled concurrently, up to 1,024 at a time. Further requests are queued, and
     /// their senders are served round-robin. A sender that exceeds the limits of
-    /// [`Builder::queue`](super::Builder::queue) is refused with `BUSY`, and an expired request is
-    /// not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers of raw
-    /// bytes.
+    /// [`Builder::queue`](crate::node::Builder::queue) is refused with `BUSY`, and an expired
+    /// request is not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers
+    /// of raw bytes.
     ///
     /// On a multi-thread runtime, a handler may compute or call `block_in_place` without stalling
     /// the node or other handlers. On a current-thread runtime, that blocks the whole node.
@@ -104,8 +103,8 @@ impl Node {
     /// [`on_request`](Self::on_request). Every matching handler gets the tick.
     ///
     /// If the handlers are too slow and the queue is full, ticks are dropped. This is reported by
-    /// an [event](super::Event) and in log output, here and at the sender. [`On::backlog`] and
-    /// [`On::keep`] set the queue length and which ticks are kept; [`Node::tick_wait`] applies
+    /// an [event](crate::node::Event) and in log output, here and at the sender. [`On::backlog`]
+    /// and [`On::keep`] set the queue length and which ticks are kept; [`Node::tick_wait`] applies
     /// backpressure instead.
     ///
     /// # Errors
@@ -217,8 +216,8 @@ impl On<'_> {
 
     /// Sets how many messages of one peer may be queued for this handler
     /// [default: none with [`concurrent`](Self::concurrent), otherwise the node's limit]. The
-    /// node's limit, [`Builder::queue`](super::Builder::queue), always applies. Setting a backlog
-    /// gives the handler its own queue, so it runs independently of other handlers.
+    /// node's limit, [`Builder::queue`](crate::node::Builder::queue), always applies. Setting a
+    /// backlog gives the handler its own queue, so it runs independently of other handlers.
     pub fn backlog(mut self, messages: usize) -> Self {
         self.has_own_queue = true;
         self.backlog = Some(messages);

@@ -1,20 +1,26 @@
 //! Shell: The methods with which a node sends requests and ticks.
 
+pub(super) mod any_peer;
+pub(super) mod body;
+pub(super) mod failover;
+pub(super) mod flow_control;
+pub(super) mod request;
+
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::any_peer::Any;
+use self::body::{Body, Encoded};
+use self::request::{Request, RequestAll, Target};
 use super::Node;
-use super::any::Any;
-use super::body::{Body, Encoded};
-use super::burst::Burst;
-use super::calls::{self, Request, RequestAll, Target};
 use super::core::{Message, Reply};
 use super::error::{RequestError, TickError};
 use super::peers::RequiredLabel;
 use super::route::{Choice, Filter};
+use super::shared::burst::Burst;
 use crate::id::NodeId;
 use crate::protocol::handlers::Verb;
 use crate::protocol::headers::Headers;
@@ -42,7 +48,7 @@ impl Node {
         R: DeserializeOwned,
     {
         let target = Target::Node(to.as_ref().into());
-        self.new_request(target, subject, self.message_pack(payload), calls::typed)
+        self.new_request(target, subject, self.message_pack(payload), request::typed)
     }
 
     /// Like [`request`](Self::request), with a payload of raw bytes.
@@ -53,7 +59,7 @@ impl Node {
         payload: impl Into<Bytes>,
     ) -> Request<Bytes> {
         let target = Target::Node(to.as_ref().into());
-        self.new_request(target, subject, self.raw(payload), calls::bytes)
+        self.new_request(target, subject, self.raw(payload), request::bytes)
     }
 
     /// Returns a handle that sends each request or tick to one matching peer. [`Any::choose`] sets
@@ -79,7 +85,7 @@ impl Node {
         R: DeserializeOwned,
     {
         let target = Target::Any(filter.clone(), Choice::default());
-        self.new_request(target, subject, self.message_pack(payload), calls::typed)
+        self.new_request(target, subject, self.message_pack(payload), request::typed)
     }
 
     /// Sends a request to every matching peer, and waits for all of them. This node is excluded,
@@ -122,7 +128,7 @@ impl Node {
     ) -> Request<Bytes> {
         let target = Target::Node(to.as_ref().into());
         let body = Ok(Body::raw(payload, headers, self.behalf.clone()));
-        Request { system: true, ..self.new_request(target, subject, body, calls::bytes) }
+        Request { system: true, ..self.new_request(target, subject, body, request::bytes) }
     }
 
     /// Encodes a payload as MessagePack and adds this handle's headers.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::handler::{HandlerFn, Middleware};
-use super::handler_queue::Keep;
-use super::sender::Behalf;
+use super::queue::Keep;
 use super::served::Served;
 use super::shortcut::Shortcut;
+use super::{HandlerFn, Middleware};
 use crate::keys::Role;
+use crate::node::permissions::Behalf;
 use crate::protocol::handlers::{HandlerId, Handlers, Pattern};
 
 /// The handlers of a node and the middlewares around them.
@@ -18,9 +18,9 @@ pub(crate) struct Registry {
     /// Handlers of subjects that start with `_`, which an application's `>` must not match.
     pub(crate) system: Handlers<Handler>,
     /// What the node announces to callers.
-    pub(super) served: Served<(Pattern, Handler)>,
+    pub(crate) served: Served<(Pattern, Handler)>,
     /// The id in `served` of each request handler.
-    pub(super) announced: BTreeMap<HandlerId, u64>,
+    pub(crate) announced: BTreeMap<HandlerId, u64>,
     pub(crate) middleware: Arc<[Arc<dyn Middleware>]>,
     /// The number of dedicated queues assigned so far.
     pub(crate) queues: u64,

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Node;
+use crate::node::Node;
 use crate::time::Time;
 use crate::transport::Address;
 
@@ -34,7 +34,7 @@ pub struct Unlinked {
 }
 
 impl Unlinked {
-    pub(super) fn new(cause: Option<&str>, address: Address) -> Self {
+    pub(crate) fn new(cause: Option<&str>, address: Address) -> Self {
         let cause = cause.unwrap_or(UNTRIED).to_owned();
         Self { address, cause }
     }
@@ -47,8 +47,8 @@ impl Unlinked {
 }
 
 impl Node {
-    /// The configured addresses ([`Builder::connect`](super::Builder::connect)) that have no link,
-    /// with the reasons. The node keeps retrying them. Its own addresses are omitted.
+    /// The configured addresses ([`Builder::connect`](crate::node::Builder::connect)) that have no
+    /// link, with the reasons. The node keeps retrying them. Its own addresses are omitted.
     pub fn unlinked(&self) -> Vec<Unlinked> {
         self.handle.shared.with(|core, now| core.unlinked(now))
     }
@@ -56,7 +56,7 @@ impl Node {
 
 /// The current failures of several links, by key.
 #[derive(Debug)]
-pub(super) struct Failures<K> {
+pub(crate) struct Failures<K> {
     open: BTreeMap<K, Failure>,
     /// The start of the current minute, and the number of warnings in it.
     minute: Time,
@@ -80,7 +80,7 @@ impl<K> Default for Failures<K> {
 
 impl<K: Clone + Ord> Failures<K> {
     /// Records a failure; returns whether to report it now. Transient failures get a grace period.
-    pub(super) fn note(&mut self, now: Time, key: &K, cause: String, is_transient: bool) -> bool {
+    pub(crate) fn note(&mut self, now: Time, key: &K, cause: String, is_transient: bool) -> bool {
         if self.open.len() >= FAILURES_MAX && !self.open.contains_key(key) {
             self.open.retain(|_, old| now.saturating_since(old.last) < REPEAT_INTERVAL);
             if self.open.len() >= FAILURES_MAX {
@@ -110,17 +110,17 @@ impl<K: Clone + Ord> Failures<K> {
     }
 
     /// The cause of the last failure.
-    pub(super) fn cause(&self, key: &K) -> Option<&str> {
+    pub(crate) fn cause(&self, key: &K) -> Option<&str> {
         self.open.get(key).map(|failure| failure.cause.as_str())
     }
 
     /// Clears the failure of a link that has recovered.
-    pub(super) fn settled(&mut self, key: &K) {
+    pub(crate) fn settled(&mut self, key: &K) {
         self.open.remove(key);
     }
 
     /// Keeps only the failures whose key still matters.
-    pub(super) fn retain(&mut self, matters: impl Fn(&K) -> bool) {
+    pub(crate) fn retain(&mut self, matters: impl Fn(&K) -> bool) {
         self.open.retain(|key, _| matters(key));
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use zmesh_base::watch;
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 
-use super::Node;
-use super::core::Message;
-use super::error::InvalidMessage;
-use super::sender::{Behalf, OwnRights, Sender};
 use crate::keys::KeyPair;
+use crate::node::Node;
+use crate::node::core::Message;
+use crate::node::error::InvalidMessage;
+use crate::node::permissions::{Behalf, OwnRights, Sender};
 
 impl Node {
     /// Returns another handle to this node that acts on behalf of `identity`. This is for gateways
@@ -17,8 +17,9 @@ impl Node {
     ///
     /// Its requests, ticks, calls, publications, subscriptions and offers need the rights of
     /// `identity` in addition to those of this node, even if the other end is on this node.
-    /// Handlers see `identity` as the [sender](super::Peer::identity) if this node has the role
-    /// `peer` or `admin`. Clones, and the clients made from the handle, act for `identity` too.
+    /// Handlers see `identity` as the [sender](crate::node::Peer::identity) if this node has the
+    /// role `peer` or `admin`. Clones, and the clients made from the handle, act for `identity`
+    /// too.
     ///
     /// # Examples
     ///

@@ -11,18 +11,18 @@ const SLOT_BITS: u32 = 8;
 
 /// A cache of successful checks. `P` is everything but the subject that a check depends on.
 #[derive(Debug)]
-pub(super) struct Allowed<P> {
+pub(crate) struct Allowed<P> {
     /// Empty until the first insertion.
     slots: Vec<[(P, Vec<u8>); 2]>,
 }
 
 /// The place of a peer and a subject.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slot(usize);
+pub(crate) struct Slot(usize);
 
 impl Slot {
     #[inline]
-    pub(super) fn of(peer: &[u8], subject: &[u8]) -> Self {
+    pub(crate) fn of(peer: &[u8], subject: &[u8]) -> Self {
         Self(usize::try_from(hash(hash(0, peer), subject) >> (u64::BITS - SLOT_BITS)).unwrap_or(0))
     }
 }
@@ -30,7 +30,7 @@ impl Slot {
 impl<P: Default> Allowed<P> {
     /// Whether the slot has the subject with this peer. `is_peer` must reject the default peer.
     #[inline]
-    pub(super) fn contains(
+    pub(crate) fn contains(
         &self,
         slot: Slot,
         subject: &[u8],
@@ -41,7 +41,7 @@ impl<P: Default> Allowed<P> {
     }
 
     /// Puts the subject into the slot. The caller must overwrite the peer.
-    pub(super) fn insert(&mut self, slot: Slot, subject: &[u8]) -> &mut P {
+    pub(crate) fn insert(&mut self, slot: Slot, subject: &[u8]) -> &mut P {
         self.slots.resize_with(1 << SLOT_BITS, Default::default);
         self.slots[slot.0].reverse();
         let (peer, former) = &mut self.slots[slot.0][0];

@@ -10,8 +10,8 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 
-use super::tally::{Counted, Tally};
 use crate::id::RequestId;
+use crate::node::lifecycle::pending_count::{Counted, Tally};
 use crate::transport::Route;
 
 /// Identifies a request. The route is part of the key because each sender assigns its own ids, and
@@ -80,7 +80,7 @@ impl Unfinished {
 
     /// Counts messages that have arrived but are not dispatched yet, as one, until the result is
     /// dropped.
-    pub(super) fn hold_undelivered(&self) -> Counted {
+    pub(crate) fn hold_undelivered(&self) -> Counted {
         self.messages.hold()
     }
 

@@ -14,13 +14,13 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use super::Node;
 use super::body::{Body, Encoded, header_methods};
-use super::core::{FLOW_CONTROL_PREFIX, Message};
-use super::error::{RequestError, TickError};
-use super::shared::{Shared, Ticket};
-use super::window::{Window, permits_for};
 use crate::id::{Incarnation, NodeId};
+use crate::node::Node;
+use crate::node::core::{FLOW_CONTROL_PREFIX, Message};
+use crate::node::error::{RequestError, TickError};
+use crate::node::shared::flow_window::{Window, permits_for};
+use crate::node::shared::{Shared, Ticket};
 use crate::protocol::envelope::SUBJECT_BYTES_MAX;
 
 /// The subject of the probe for whether a node acknowledges flow-controlled ticks.
@@ -90,7 +90,7 @@ impl TickWait {
             if is_short && supports_acks(&shared, &window, &peer, incarnation).await {
                 send_flow_controlled(&shared, &window, &peer, message).await
             } else {
-                let send = |core: &mut super::core::Core<Ticket>, now| {
+                let send = |core: &mut crate::node::core::Core<Ticket>, now| {
                     (!core.is_full(&to, message)).then(|| core.tick(now, &to, message))
                 };
                 shared.until(send).await

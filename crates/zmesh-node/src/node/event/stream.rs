@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::sync::broadcast;
 
-use super::Event;
 use crate::link::greeting::PeerInfo;
+use crate::node::Event;
 use crate::pending::Pending;
 
 /// A stream of events with a bounded buffer.
@@ -40,7 +40,7 @@ impl futures_core::Stream for Events {
 }
 
 impl Events {
-    pub(super) fn new(receiver: broadcast::Receiver<Event>, ended: bool) -> Self {
+    pub(crate) fn new(receiver: broadcast::Receiver<Event>, ended: bool) -> Self {
         Self { receiver: Some(receiver), waiting: Pending::default(), ended }
     }
 
