@@ -555,7 +555,7 @@ impl Builder {
         rng: fastrand::Rng,
     ) -> Core<T> {
         self.queue = memory.fit(self.queue);
-        let mut core = Core::new(clock.now(), self.settings(Arc::new(identity)), rng);
+        let mut core = Core::new(clock.now(), self.settings(Arc::new(identity)), self.trust(), rng);
         core.charge_replies_to(memory.limited().cloned());
         self.await_admission(clock.now(), &mut core);
         core
@@ -572,7 +572,6 @@ impl Builder {
             peers_max: self.peers_max,
             peer_rate: self.peer_rate,
             gossip: self.gossip,
-            trust: self.trust(),
         }
     }
 }

@@ -7,36 +7,61 @@
 //!
 //! Invariant: a peer is routable exactly while at least one of its links has joined and not left.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod admission;
+mod authorization;
+mod forward_wire;
+mod forwarding;
+mod incoming;
+mod loopback;
+mod message;
+mod names;
+mod outgoing;
+mod outside;
+mod recipients;
+mod senders;
+mod state;
+mod unlinked;
+mod wiring;
+
+use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_protocol::access::{Denied, Policy};
 
-use self::drop_log::RefuseLog;
-use super::error::{HandlerError, RequestError, TickError};
-use super::event::unlinked::Failures;
+pub(crate) use self::forward_wire::HOPS_MAX;
+pub(crate) use self::message::{
+    CALL_SUBJECT, CANCEL_SUBJECT, Delivery, FLOW_CONTROL_PREFIX, Message, Reply, ReplyTo,
+};
+pub(crate) use self::outside::for_other_sites;
+pub(crate) use self::recipients::DRAINING_LABEL;
+use self::state::authority::Authority;
+use self::state::barred::BarredNodes;
+use self::state::dialers::Dialers;
+use self::state::drop_log::DropLog;
+use self::state::isolation::Isolation;
+use self::state::links::Links;
+use self::state::missing_links::MissingLinks;
+use self::state::name_conflicts::NameConflicts;
+use self::state::outputs::OutputQueue;
+use self::state::principals::Principals;
+use self::state::requests::RequestTable;
+use super::error::{HandlerError, RequestError};
 use super::event::{Event, Source};
 use super::peers::Peers;
-use super::permissions::{Behalf, Sender};
 use super::route::Chooser;
 use super::status::Counters;
-use crate::error::ErrorCode;
-use crate::id::{Incarnation, NodeId, RequestId};
-use crate::keys::{AllowList, PublicKey};
-use crate::link::dialer::{self, Dialer};
+use crate::keys::AllowList;
+use crate::link::dialer;
 use crate::link::discovery::{self, Discovery};
 use crate::link::greeting::{Heartbeat, Identity};
 use crate::link::listener::{self, Listener};
-use crate::link::send_queue::{Outbound, QueueLimits, Queued, SendQueues};
-use crate::link::tick_count::TickCounts;
+use crate::link::send_queue::{Outbound, QueueLimits, SendQueues};
 use crate::link::trust::{NotDialed, Trust};
 use crate::memory::Budget;
-use crate::protocol::envelope::{Format, Kind, Subject};
+use crate::protocol::envelope::Format;
 use crate::protocol::headers::Headers;
-use crate::protocol::requests::Requests;
 use crate::protocol::system::Labels;
 use crate::time::{Time, earliest};
 use crate::transport::{self, Address, LinkId, Route, RoutingId, SendError};
@@ -56,7 +81,6 @@ pub(crate) struct Settings {
     pub(crate) listens: bool,
     /// Whether to dial addresses learned from peers.
     pub(crate) gossip: bool,
-    pub(crate) trust: Trust,
 }
 
 /// An effect for the shell to perform.
@@ -82,92 +106,6 @@ pub(crate) enum Output<T> {
     RightsChanged(Arc<Policy>),
 }
 
-/// A request or a tick for the handlers.
-#[derive(Clone, Debug)]
-pub(crate) struct Delivery {
-    pub(crate) peer: NodeId,
-    pub(crate) sender: Sender,
-    pub(crate) route: Route,
-    /// [`RequestId::NONE`] for a tick.
-    pub(crate) request: RequestId,
-    pub(crate) subject: Subject,
-    pub(crate) format: Format,
-    pub(crate) payload: Bytes,
-    pub(crate) headers: Headers,
-    /// When the caller stops waiting for the reply.
-    pub(crate) deadline: Option<Time>,
-}
-
-impl Delivery {
-    /// Where to send the answer.
-    pub(crate) fn reply_to(&self) -> ReplyTo {
-        ReplyTo { route: self.route, request: self.request, system: self.subject.is_system() }
-    }
-}
-
-/// Where to send the answer to a request. Ticks are not answered.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReplyTo {
-    pub(crate) route: Route,
-    pub(crate) request: RequestId,
-    /// Whether it was a system request; system messages may be a little larger.
-    system: bool,
-}
-
-/// The reply of a handler on another node.
-#[derive(Clone, Debug)]
-pub(crate) struct Reply {
-    pub(crate) peer: NodeId,
-    pub(crate) format: Format,
-    pub(crate) payload: Bytes,
-}
-
-/// An outgoing message: the fields that requests and ticks share.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Message<'a> {
-    pub(crate) subject: &'a str,
-    pub(crate) format: Format,
-    pub(crate) payload: &'a [u8],
-    /// Sent only to peers that support headers.
-    pub(crate) headers: &'a Headers,
-    /// Whether the message may only be sent to peers that support headers.
-    pub(crate) needs_headers: bool,
-    /// Whether the caller is system code, which may use subjects that start with `_`.
-    pub(crate) system: bool,
-    /// The subject of the application's message that this system message carries.
-    pub(crate) wraps: Option<&'a str>,
-    pub(crate) behalf: Option<&'a Behalf>,
-}
-
-impl<'a> Message<'a> {
-    /// A system message of raw bytes, without headers.
-    pub(crate) fn of_system(subject: &'a str, payload: &'a [u8]) -> Self {
-        let (format, headers, needs_headers) = (Format::Raw, &NO_HEADERS, false);
-        Self {
-            subject,
-            format,
-            payload,
-            headers,
-            needs_headers,
-            system: true,
-            wraps: None,
-            behalf: None,
-        }
-    }
-
-    /// A system message that carries this one.
-    pub(crate) fn wrapped(self, subject: &'a str, payload: &'a [u8]) -> Self {
-        Self { subject, payload, system: true, wraps: self.application_subject(), ..self }
-    }
-
-    /// The subject that the access policy applies to.
-    fn application_subject(self) -> Option<&'a str> {
-        if self.system { self.wraps } else { Some(self.subject) }
-    }
-}
-
-static NO_HEADERS: Headers = Headers::new();
-
 /// The maximum size of a system payload. System messages wrap application payloads, and need a
 /// minimum size even if the application's limit is small.
 pub(crate) fn system_bytes_max(payload_bytes_max: usize) -> usize {
@@ -177,148 +115,63 @@ pub(crate) fn system_bytes_max(payload_bytes_max: usize) -> usize {
 const SYSTEM_BYTES_MIN: usize = 4 * 1024 * 1024;
 const SYSTEM_BYTES_EXTRA: usize = 64 * 1024;
 
-/// Maximum number of queued responses to routes that have not joined.
-const STRAY_SENDS_MAX: usize = 1_024;
-
-struct Dialed {
-    dialer: Dialer,
-    address: Address,
-    timeout: Option<Time>,
-    connected: bool,
-}
-
-use forwarding::{FirstHop, Forwarded};
-use names::NameConflicts;
-
-mod admission;
-mod authorization;
-mod discoverable;
-mod drop_log;
-pub(super) mod forward_wire;
-mod forwarding;
-mod incoming;
-mod isolation;
-mod large_replies;
-mod loopback;
-mod names;
-mod outside;
-mod recipients;
-mod senders;
-mod stalls;
-mod unlinked;
-mod wiring;
-
-pub(crate) use outside::for_other_sites;
-pub(crate) use recipients::DRAINING_LABEL;
-
-/// The I/O-free state machine of a node.
+/// The I/O-free state machine of a node. Its [parts](state) own the state; its methods, which are
+/// grouped into files by what happens, pass values between them.
 pub(crate) struct Core<T> {
     settings: Settings,
+    // How links come and go.
     listener: Listener,
-    dialers: BTreeMap<LinkId, Dialed>,
-    dialer_timeouts: BTreeSet<(Time, LinkId)>,
+    dialers: Dialers,
     discovery: Discovery,
-    queues: SendQueues,
-    reply_budget: Option<Budget>,
-    /// The authenticated keys of peers that dialed us, if the node has keys.
-    keys: BTreeMap<RoutingId, PublicKey>,
-    admission: admission::Admission,
-    discoverable: discoverable::Discoverable,
-    policy: Arc<Policy>,
-    senders: senders::Senders,
-    /// Reused for the nodes that match a filter, but may not serve the subject.
-    barred: Vec<NodeId>,
-    /// Responses to routes that have not joined: refusals and `HelloAgain`.
-    stray_sends: VecDeque<(Route, Queued)>,
-    peers: Peers,
-    loopback: loopback::Loopback,
-    isolation: isolation::Isolation,
-    tick_counts: TickCounts,
-    requests: Requests<Waiting<T>>,
-    forwarded: Forwarded,
-    chooser: Chooser,
-    outputs: VecDeque<Output<T>>,
-    counters: Counters,
-    /// Links to close once their goodbye grace period has passed.
-    hang_ups: VecDeque<(Time, LinkId)>,
-    next_link: u64,
-    refuse_log: RefuseLog,
-    /// Why there is no link to an address.
-    missing: Failures<Address>,
-    /// Why the handshakes of other nodes were refused.
-    refused_nodes: Failures<NodeId>,
     name_conflicts: NameConflicts,
-    /// When another process with our name was last gossiped, and its address.
-    name_conflict: Option<(Time, Address)>,
-    /// The listen address in the last `Hello` received, if any.
-    hello_address: Option<Address>,
-    /// The feature bits of the peer whose handshake is being processed.
-    handshake_features: u64,
-    /// The sender of the frame that is being read, once it is known to have joined.
-    frame_sender: Option<Incarnation>,
+    // Who is linked, and what is under way.
+    links: Links,
+    peers: Peers,
+    requests: RequestTable<T>,
+    outputs: OutputQueue<T>,
+    // Who may do what.
+    authority: Authority,
+    principals: Principals,
+    // The choice among the nodes that match a filter.
+    chooser: Chooser,
+    barred: BarredNodes,
+    // Diagnostics.
+    counters: Counters,
+    drop_log: DropLog,
+    isolation: Isolation,
+    missing_links: MissingLinks,
     /// The last headers that were received. A port sends the same with each message of a client.
     last_headers: Headers,
     rng: fastrand::Rng,
     stopped: bool,
 }
 
-/// A caller that waits for a reply, and the details needed to report an error.
-struct Waiting<T> {
-    caller: Caller<T>,
-    peer: NodeId,
-    timeout: Duration,
-}
-
-/// The origin of a request.
-enum Caller<T> {
-    /// A caller on this node.
-    Local(T),
-    /// Another node, whose request was forwarded.
-    Remote(ReplyTo),
-}
-
 impl<T> Core<T> {
-    pub(crate) fn new(now: Time, settings: Settings, mut rng: fastrand::Rng) -> Self {
+    pub(crate) fn new(now: Time, settings: Settings, trust: Trust, mut rng: fastrand::Rng) -> Self {
         let identity = settings.identity.clone();
         let options =
             listener::Options { peers_max: settings.peers_max, ..listener::Options::default() };
         let listener = Listener::new(now, Arc::clone(&identity), settings.heartbeat, options);
         let discovery = Discovery::new(identity.node.clone(), identity.address.clone(), rng.fork());
-        let discovery = discovery.trusting(settings.trust.clone());
+        let discovery = discovery.trusting(trust.clone());
         let discovery = if settings.gossip { discovery } else { discovery.seeds_only() };
         let mut core = Self {
             listener,
-            dialers: BTreeMap::new(),
-            dialer_timeouts: BTreeSet::new(),
+            dialers: Dialers::default(),
             discovery,
-            queues: SendQueues::default(),
-            reply_budget: None,
-            keys: BTreeMap::new(),
-            admission: admission::Admission::new(&settings.trust),
-            discoverable: BTreeMap::new(),
-            policy: Arc::default(),
-            senders: senders::Senders::default(),
-            barred: Vec::new(),
-            stray_sends: VecDeque::new(),
+            name_conflicts: NameConflicts::new(settings.heartbeat.ghost_timeout),
+            links: Links::new(identity.incarnation, settings.queue),
             peers: Peers::default(),
-            loopback: loopback::Loopback::default(),
-            isolation: isolation::Isolation::new(now),
-            tick_counts: TickCounts::default(),
-            requests: Requests::new(settings.in_flight_max, rng.u32(..)),
-            forwarded: Forwarded::default(),
+            requests: RequestTable::new(identity.node.clone(), settings.in_flight_max, rng.u32(..)),
+            outputs: OutputQueue::new(),
+            authority: Authority::new(trust),
+            principals: Principals::default(),
             chooser: Chooser::new(rng.fork()),
-            outputs: VecDeque::new(),
+            barred: BarredNodes::default(),
             counters: Counters::default(),
-            hang_ups: VecDeque::new(),
-            next_link: 1,
-            refuse_log: RefuseLog::default(),
-            missing: Failures::default(),
-            refused_nodes: Failures::default(),
-            name_conflicts: NameConflicts::default(),
-            name_conflict: None,
-            hello_address: None,
-            handshake_features: 0,
-            frame_sender: None,
+            drop_log: DropLog::default(),
+            isolation: Isolation::new(now),
+            missing_links: MissingLinks::default(),
             last_headers: Headers::new(),
             rng,
             stopped: false,
@@ -326,186 +179,23 @@ impl<T> Core<T> {
         };
         if core.settings.listens {
             core.event(Event::TransportReady(Source::Server));
-            core.listener.handle(now, listener::Input::Ready);
-            core.drain_server(now);
+            core.listener_input(now, listener::Input::Ready);
         }
         core.event(Event::Ready { address: core.settings.identity.address.clone() });
         core
     }
 
+    /// Sets the budget that large replies are charged to.
+    pub(crate) fn charge_replies_to(&mut self, budget: Option<Budget>) {
+        self.links.charge_replies_to(budget);
+    }
+
     // ---- application calls -----------------------------------------------------------------
-
-    /// Sends a request to the peer `to`.
-    pub(crate) fn request(
-        &mut self,
-        now: Time,
-        to: &str,
-        message: Message<'_>,
-        timeout: Duration,
-        ticket: T,
-    ) -> Result<RequestId, (T, RequestError)> {
-        let headers = match self.admit(to, message) {
-            Ok(headers) => headers,
-            Err(invalid) => return Err((ticket, RequestError::Invalid(invalid))),
-        };
-        let message = Message { headers: headers.as_ref().unwrap_or(message.headers), ..message };
-        if self.is_itself(to) {
-            return self.request_itself(now, message, timeout, ticket);
-        }
-        let first_hop = match self.find_first_hop(to, message) {
-            Ok(first_hop) => first_hop,
-            Err(error) => {
-                self.note_absence(now, message, matches!(error, RequestError::NoPeer { .. }));
-                return Err((ticket, error));
-            }
-        };
-        let waiting =
-            Waiting { caller: Caller::Local(ticket), peer: first_hop.peer.clone(), timeout };
-        let sent = self.enqueue_request(now, first_hop.route, first_hop.message(message), waiting);
-        sent.map_err(|(caller, error)| match caller {
-            Caller::Local(ticket) => (ticket, error),
-            Caller::Remote(_) => unreachable!("the caller is local"),
-        })
-    }
-
-    /// Logs a likely cause if an application message was addressed to a peer that has not joined.
-    fn note_absence(&mut self, now: Time, message: Message<'_>, is_absent: bool) {
-        if is_absent && !message.system {
-            self.note_no_receiver(now);
-        }
-    }
-
-    fn find_first_hop(&self, to: &str, message: Message<'_>) -> Result<FirstHop, RequestError> {
-        if self.stopped {
-            return Err(RequestError::Stopped);
-        }
-        self.check(message).map_err(RequestError::Invalid)?;
-        let no_peer = || RequestError::NoPeer { peer: to.to_owned() };
-        let first_hop =
-            self.first_hop(to, message).map_err(RequestError::Invalid)?.ok_or_else(no_peer)?;
-        if message.needs_headers && !self.supports_headers(first_hop.route) {
-            return Err(RequestError::NoHeaders { peer: first_hop.peer });
-        }
-        if self.has_capacity(first_hop.route, first_hop.message(message))
-            && self.requests.has_room()
-        {
-            Ok(first_hop)
-        } else {
-            Err(RequestError::Full { peer: first_hop.peer })
-        }
-    }
-
-    fn enqueue_request(
-        &mut self,
-        now: Time,
-        route: Route,
-        message: Message<'_>,
-        waiting: Waiting<T>,
-    ) -> Result<RequestId, (Caller<T>, RequestError)> {
-        let timeout = waiting.timeout;
-        self.peers.request_started(&waiting.peer);
-        match self.requests.insert(now + timeout, route, waiting) {
-            Ok(request) => {
-                self.enqueue(now, route, Kind::Request, request, Some(timeout), message);
-                Ok(request)
-            }
-            Err(full) => {
-                let Waiting { caller, peer, .. } = full.ticket;
-                self.peers.request_ended(&peer);
-                Err((caller, RequestError::Full { peer }))
-            }
-        }
-    }
-
-    /// Sends a tick to the peer `to`.
-    pub(crate) fn tick(
-        &mut self,
-        now: Time,
-        to: &str,
-        message: Message<'_>,
-    ) -> Result<(), TickError> {
-        if self.stopped {
-            return Err(TickError::Stopped);
-        }
-        let headers = self.admit(to, message).map_err(TickError::Invalid)?;
-        let message = Message { headers: headers.as_ref().unwrap_or(message.headers), ..message };
-        if self.is_itself(to) {
-            return self.tick_itself(message);
-        }
-        self.check(message).map_err(TickError::Invalid)?;
-        let Some(first_hop) = self.first_hop(to, message).map_err(TickError::Invalid)? else {
-            self.note_absence(now, message, true);
-            return Err(TickError::NoPeer { peer: to.to_owned() });
-        };
-        if message.needs_headers && !self.supports_headers(first_hop.route) {
-            return Err(TickError::NoHeaders { peer: first_hop.peer });
-        }
-        let message = first_hop.message(message);
-        if !self.has_capacity(first_hop.route, message) {
-            self.counters.ticks_refused_full += 1;
-            return Err(TickError::Full { peer: first_hop.peer });
-        }
-        self.enqueue(now, first_hop.route, Kind::Tick, RequestId::NONE, None, message);
-        Ok(())
-    }
-
-    /// Answers a request that was delivered.
-    pub(crate) fn reply(&mut self, now: Time, to: ReplyTo, format: Format, payload: &[u8]) {
-        let max = self.payload_bytes_max(to.system);
-        let ReplyTo { route, request, .. } = to;
-        if payload.len() > max {
-            // The handler has run, so `PayloadTooLarge`, which implies no effect, would be wrong.
-            let message = format!("reply of {} bytes is over the limit of {max}", payload.len());
-            return self.reply_error(now, route, request, ErrorCode::HandlerError, &message);
-        }
-        let message = Message { format, ..Message::of_system("", payload) };
-        self.answer(now, route, Kind::Reply, request, 0, message);
-    }
-
-    /// Refuses a request that was delivered.
-    pub(crate) fn reply_error(
-        &mut self,
-        now: Time,
-        route: Route,
-        request: RequestId,
-        code: ErrorCode,
-        message: &str,
-    ) {
-        let text = truncate(message, ERROR_MESSAGE_BYTES_MAX).as_bytes();
-        let message = Message::of_system("", text);
-        self.answer(now, route, Kind::Error, request, code.number(), message);
-    }
-
-    /// Records that a tick handler failed. The failure is only counted and logged, rate-limited.
-    pub(crate) fn tick_failed(&mut self, now: Time, route: Route, error: &HandlerError) {
-        self.counters.reject("tick_failed");
-        self.refuse_log.note(now, route, error);
-    }
-
-    /// Cancels a request and notifies the node that handles it. Builds that do not know the cancel
-    /// subject ignore it.
-    pub(crate) fn cancel(&mut self, now: Time, request: RequestId) {
-        let Some(route) = self.requests.route(request) else { return };
-        let Some(waiting) = self.requests.cancel(request) else { return };
-        self.request_ended(&waiting);
-        if let Caller::Remote(to) = waiting.caller {
-            self.forwarded.ended(to);
-        }
-        let id = request.0.to_le_bytes();
-        let message = Message::of_system(CANCEL_SUBJECT, &id);
-        if route == loopback::LOOPBACK {
-            // If the queue is full, the handler sees the cancellation at the request's deadline
-            // instead.
-            drop(self.tick_itself(message));
-        } else if self.has_capacity(route, message) {
-            self.enqueue(now, route, Kind::Tick, RequestId::NONE, None, message);
-        }
-    }
 
     /// Dials `address`, and redials whenever the link is lost.
     pub(crate) fn connect(&mut self, now: Time, address: Address) -> Result<(), NotDialed> {
         if !self.discovery.is_ours(&address) {
-            self.settings.trust.may_dial(&address)?;
+            self.authority.trust().may_dial(&address)?;
         }
         self.discovery.handle(now, discovery::Input::AddSeed { address });
         self.drain_discovery(now);
@@ -528,10 +218,9 @@ impl<T> Core<T> {
         Arc::make_mut(&mut self.settings.identity).set_labels(labels);
         self.peers.revise();
         let identity = Arc::clone(&self.settings.identity);
-        self.listener.handle(now, listener::Input::Identity(identity));
-        self.drain_server(now);
+        self.listener_input(now, listener::Input::Identity(identity));
         let links: Vec<(LinkId, Address)> =
-            self.dialers.iter().map(|(link, entry)| (*link, entry.address.clone())).collect();
+            self.dialers.iter().map(|(link, address)| (link, address.clone())).collect();
         for (link, address) in links {
             let identity = self.identity_for(&address);
             self.dialer_input(now, link, dialer::Input::Identity(identity));
@@ -545,22 +234,20 @@ impl<T> Core<T> {
         }
         // Fail the requests before the peers leave, so that the error is `Stopped` and not
         // `PeerLost`.
-        for (_, waiting) in self.requests.drain() {
-            self.resolve(waiting, Err(RequestError::Stopped));
+        for request in self.requests.drain(&mut self.peers) {
+            self.resolve(request.caller, Err(RequestError::Stopped));
         }
-        let links: Vec<LinkId> = self.dialers.keys().copied().collect();
+        let links: Vec<LinkId> = self.dialers.iter().map(|(link, _)| link).collect();
         for &link in &links {
             self.dialer_input(now, link, dialer::Input::Stop);
         }
-        self.listener.handle(now, listener::Input::Stop);
-        self.drain_server(now);
+        self.listener_input(now, listener::Input::Stop);
         for link in links {
             self.forget_link(link);
         }
         if self.settings.listens {
             let reason = "the node is stopping".to_owned();
-            self.listener.handle(now, listener::Input::Closed { reason });
-            self.drain_server(now);
+            self.listener_input(now, listener::Input::Closed { reason });
             self.event(Event::TransportClosed(Source::Server));
         }
         self.event(Event::Stopped);
@@ -580,34 +267,24 @@ impl<T> Core<T> {
             }
             transport::Event::NotReady { link } => self.transport_not_ready(now, link),
             transport::Event::Ready { link } => self.transport_ready(now, link),
-            transport::Event::Writable { route } => self.queues.writable(route),
+            transport::Event::Writable { route } => self.links.writable(route),
         }
     }
 
     /// Does all work that is due.
     pub(crate) fn handle_timeout(&mut self, now: Time) {
-        while let Some((_, waiting)) = self.requests.poll_expired(now) {
-            let after = waiting.timeout;
-            let error = RequestError::Timeout { peer: waiting.peer.clone(), after };
-            self.resolve(waiting, Err(error));
+        while let Some(request) = self.requests.poll_expired(now, &mut self.peers) {
+            let error = RequestError::Timeout { peer: request.peer, after: request.timeout };
+            self.resolve(request.caller, Err(error));
         }
         if self.listener.poll_timeout().is_some_and(|due| due <= now) {
-            self.listener.handle(now, listener::Input::Timeout);
-            self.drain_server(now);
+            self.listener_input(now, listener::Input::Timeout);
         }
-        while let Some(&(due, link)) = self.dialer_timeouts.first() {
-            if due > now {
-                break;
-            }
-            self.dialer_timeouts.pop_first();
+        while let Some(link) = self.dialers.poll_expired(now) {
             self.dialer_input(now, link, dialer::Input::Timeout);
         }
-        while self.hang_ups.front().is_some_and(|(due, _)| *due <= now) {
-            let Some((_, link)) = self.hang_ups.pop_front() else { break };
-            self.outputs.push_back(Output::HangUp(link));
-            for queued in self.queues.close(Route::Upstream(link)) {
-                self.unsent(&queued);
-            }
+        while let Some(link) = self.dialers.poll_hang_up(now) {
+            self.close_link(link);
         }
         if self.discovery.poll_timeout().is_some_and(|due| due <= now) {
             self.discovery.handle(now, discovery::Input::Timeout);
@@ -620,62 +297,60 @@ impl<T> Core<T> {
         if self.stopped {
             return None;
         }
-        let dialers = self.dialer_timeouts.first().map(|(due, _)| *due);
-        let hang_up = self.hang_ups.front().map(|(due, _)| *due);
-        let presence = earliest(earliest(self.listener.poll_timeout(), dialers), hang_up);
+        let presence = earliest(self.listener.poll_timeout(), self.dialers.poll_timeout());
         earliest(earliest(presence, self.discovery.poll_timeout()), self.requests.next_deadline())
     }
 
     /// Takes all effects by swapping in an empty queue, which avoids copying the large values.
     pub(crate) fn swap_outputs(&mut self, empty: &mut VecDeque<Output<T>>) {
-        std::mem::swap(&mut self.outputs, empty);
+        self.outputs.swap(empty);
     }
 
     /// The next effect.
     #[cfg(test)]
     pub(crate) fn poll_output(&mut self) -> Option<Output<T>> {
-        self.outputs.pop_front()
+        self.outputs.pop()
     }
 
     /// The next frame for the transport. The caller reports the result with [`sent`](Self::sent).
     pub(crate) fn poll_send(&mut self) -> Option<Outbound> {
-        if let Some((route, message)) = self.stray_sends.pop_front() {
-            return Some(Outbound::one(route, message));
-        }
-        self.queues.next_frame()
+        self.links.next_frame()
     }
 
     /// Records the result of sending a frame from [`poll_send`](Self::poll_send).
     pub(crate) fn sent(&mut self, now: Time, outbound: Outbound, result: Result<(), SendError>) {
-        let (route, messages) = (outbound.route, outbound.messages() as u64);
-        match result {
-            Ok(()) => {
-                self.counters.sent += messages;
-                self.queues.sent(&outbound);
-            }
-            Err(SendError::Full) if self.queues.peek(route).is_some() => {
-                self.queues.blocked(outbound);
-            }
-            Err(SendError::Full) => self.counters.dropped_full += messages,
-            Err(error) => {
-                for queued in self.queues.unsent(outbound) {
-                    self.unsent(&queued);
-                }
-                if error == SendError::NotConnected {
-                    self.unreachable(now, route);
-                }
-            }
+        let route = outbound.route;
+        let Some(lost) = self.links.sent(outbound, &result, &mut self.counters) else { return };
+        lost.iter().for_each(|queued| self.unsent(queued));
+        if result == Err(SendError::NotConnected) {
+            self.unreachable(now, route);
         }
+    }
+
+    /// Takes all queued frames as if the transport had accepted them.
+    pub(crate) fn take_unsent(&mut self, now: Time) -> Vec<(Route, Bytes)> {
+        self.links.all_writable();
+        let mut frames = Vec::new();
+        while let Some(outbound) = self.poll_send() {
+            frames.push((outbound.route, outbound.frame.clone()));
+            self.sent(now, outbound, Ok(()));
+        }
+        frames
+    }
+
+    /// The number of application messages that the transport has not accepted yet.
+    pub(crate) fn unsent_messages(&self) -> usize {
+        self.links.queues().application_messages()
     }
 
     /// Whether the shell has work to do immediately, apart from timers.
     pub(crate) fn has_work(&self) -> bool {
-        !self.outputs.is_empty() || !self.stray_sends.is_empty() || self.queues.has_ready()
+        !self.outputs.is_empty() || self.links.has_ready()
     }
 
     /// Whether all queued messages were passed to the transport.
     pub(crate) fn is_drained(&self) -> bool {
-        self.stray_sends.is_empty() && self.queues.is_drained()
+        self.links.is_drained()
     }
 
     /// The maximum size of an application or system payload.
@@ -700,7 +375,7 @@ impl<T> Core<T> {
     }
 
     pub(crate) fn queues(&self) -> &SendQueues {
-        &self.queues
+        self.links.queues()
     }
 
     pub(crate) fn queue_total(&self) -> usize {
@@ -713,7 +388,7 @@ impl<T> Core<T> {
 
     /// The number of requests in flight that this node forwarded for others.
     pub(crate) fn forwarded(&self) -> usize {
-        self.forwarded.len()
+        self.requests.forwarded_count()
     }
 
     pub(crate) fn counters(&self) -> Counters {
@@ -729,27 +404,6 @@ impl<T> Core<T> {
     pub(crate) fn counters_mut(&mut self) -> &mut Counters {
         &mut self.counters
     }
-}
-
-/// The subject of the tick that cancels a request; its payload is the id, as 8 bytes,
-/// little-endian.
-pub(crate) const CANCEL_SUBJECT: &str = "_cancel";
-
-/// The subject of a request that wraps an addressed call.
-pub(crate) const CALL_SUBJECT: &str = "_call";
-
-/// The subject prefix of a flow-controlled tick, which is sent as a request.
-pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
-
-/// How long a link stays open so that its goodbye can be sent.
-const GOODBYE_GRACE: Duration = Duration::from_millis(50);
-/// Maximum size of the message in an error reply.
-const ERROR_MESSAGE_BYTES_MAX: usize = 1_024;
-
-/// The longest prefix of `text` that has at most `bytes_max` bytes.
-fn truncate(text: &str, bytes_max: usize) -> &str {
-    let end = (0..=bytes_max.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
-    &text[..end.unwrap_or(0)]
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! queue, and the caller learns whether it may have had an effect.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -12,7 +13,8 @@ use super::forward_wire::{
     self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, Receiver, SPREAD_SUBJECT, Spread,
 };
 use super::senders::without_behalf;
-use super::{Caller, Core, Delivery, Duration, Message, Output, ReplyTo, Waiting};
+use super::state::requests::{OpenRequest, RequestOrigin};
+use super::{Core, Delivery, Message, Output, ReplyTo};
 use crate::error::{Effect, ErrorCode};
 use crate::id::{NodeId, RequestId};
 use crate::node::error::{HandlerError, InvalidMessage, RequestError};
@@ -22,50 +24,6 @@ use crate::protocol::envelope::{Envelope, Format, Kind, Subject};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;
-
-/// Maximum number of forwarded requests in flight per inbound link. A site that calls a slow site
-/// must leave capacity for the others.
-const BY_LINK_MAX: usize = 4_096;
-/// Maximum number of forwarded requests in flight on all links together.
-const TOTAL_MAX: usize = 16_384;
-
-/// Forwarded requests in flight: maps the inbound route and request id to the local request id.
-#[derive(Debug, Default)]
-pub(super) struct Forwarded {
-    by_link: BTreeMap<Route, BTreeMap<RequestId, RequestId>>,
-    total: usize,
-}
-
-impl Forwarded {
-    fn has_capacity(&self, route: Route) -> bool {
-        let of_link = self.by_link.get(&route).map_or(0, BTreeMap::len);
-        of_link < BY_LINK_MAX && self.total < TOTAL_MAX
-    }
-
-    fn insert(&mut self, to: ReplyTo, here: RequestId) {
-        let former = self.by_link.entry(to.route).or_default().insert(to.request, here);
-        self.total += usize::from(former.is_none());
-    }
-
-    pub(super) fn ended(&mut self, to: ReplyTo) -> Option<RequestId> {
-        let of_link = self.by_link.get_mut(&to.route)?;
-        let here = of_link.remove(&to.request)?;
-        self.total -= 1;
-        if of_link.is_empty() {
-            self.by_link.remove(&to.route);
-        }
-        Some(here)
-    }
-
-    /// The local ids of the requests that arrived on a route.
-    fn of(&self, route: Route) -> Vec<RequestId> {
-        self.by_link.get(&route).into_iter().flat_map(BTreeMap::values).copied().collect()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.total
-    }
-}
 
 /// The first hop of a message, and its wrapped payload if the destination is remote.
 pub(super) struct FirstHop {
@@ -86,7 +44,7 @@ impl FirstHop {
 impl<T> Core<T> {
     /// Updates the routes to remote nodes; `None` removes a route.
     pub(crate) fn set_remote(&mut self, changes: Vec<(NodeId, Option<Remote>)>) {
-        if self.policy.is_enforced() {
+        if self.authority.policy().is_enforced() {
             // The identity of a remote node depends on the neighbour that speaks for it.
             self.peers.revise();
         }
@@ -190,7 +148,7 @@ impl<T> Core<T> {
             return self.not_forwarded(now, to, Some(&forward), code, &message);
         }
         let sender = self.sender(route, Some(&forward.from), &mut headers);
-        self.outputs.push_back(Output::Deliver(Delivery {
+        self.outputs.push(Output::Deliver(Delivery {
             peer: forward.from,
             sender,
             route,
@@ -233,26 +191,24 @@ impl<T> Core<T> {
         let payload =
             Header { hops: forward.hops - 1, ..forward.header() }.encode(&forward.payload);
         let message = Message { payload: &payload, ..message };
-        if !self.has_capacity(route, message) {
+        if !self.links.has_capacity(route, message) {
             return Err((ErrorCode::Busy, format!("the send queue for {name} is full")));
         }
         if kind == Kind::Tick {
-            self.enqueue(now, route, kind, RequestId::NONE, None, message);
+            self.links.push_tick(now, route, message, &self.peers);
             return Ok(());
         }
-        if !self.forwarded.has_capacity(to.route) {
+        if !self.requests.may_forward_from(to.route) {
             let message = format!("too many forwarded requests in flight to forward one to {name}");
             return Err((ErrorCode::Busy, message));
         }
         let timeout = deadline.map_or(FORWARD_TIMEOUT, |deadline| deadline.saturating_since(now));
-        let waiting = Waiting { caller: Caller::Remote(to), peer, timeout };
-        match self.enqueue_request(now, route, message, waiting) {
-            Ok(here) => {
-                self.forwarded.insert(to, here);
-                Ok(())
-            }
-            Err((_, error)) => Err((ErrorCode::Busy, error.to_string())),
-        }
+        let request = OpenRequest { caller: RequestOrigin::Remote(to), peer, timeout };
+        let started = self.requests.start(now, route, request, &mut self.peers);
+        let busy = |peer| (ErrorCode::Busy, RequestError::Full { peer }.to_string());
+        let request = started.map_err(|full| busy(full.peer))?;
+        self.links.push_request(now, route, request, timeout, message, &self.peers);
+        Ok(())
     }
 
     /// Sends a system tick to several nodes. Each payload is a per-node head followed by the shared
@@ -322,11 +278,11 @@ impl<T> Core<T> {
                 _ => (SPREAD_SUBJECT, part.encode()),
             };
             let message = Message { headers, ..Message::of_system(subject, &payload) };
-            if self.check(message).is_err() || !self.has_capacity(route, message) {
+            if self.check(message).is_err() || !self.links.has_capacity(route, message) {
                 full.extend(part.to.iter().map(|receiver| receiver.node.clone()));
                 continue;
             }
-            self.enqueue(now, route, Kind::Tick, RequestId::NONE, None, message);
+            self.links.push_tick(now, route, message, &self.peers);
         }
         full
     }
@@ -352,7 +308,7 @@ impl<T> Core<T> {
             }
             let mut headers = headers.clone();
             let sender = self.sender(route, Some(&spread.from), &mut headers);
-            self.outputs.push_back(Output::Deliver(Delivery {
+            self.outputs.push(Output::Deliver(Delivery {
                 peer: spread.from.clone(),
                 sender,
                 route,
@@ -416,7 +372,7 @@ impl<T> Core<T> {
 
     /// Cancels the forwarded requests that arrived on a lost link.
     pub(super) fn cancel_forwarded_from(&mut self, now: Time, route: Route) {
-        for request in self.forwarded.of(route) {
+        for request in self.requests.forwarded_from(route) {
             self.cancel(now, request);
         }
     }
@@ -424,8 +380,7 @@ impl<T> Core<T> {
     /// Cancels a request if this node forwarded it; returns whether it did.
     pub(super) fn cancel_forwarded(&mut self, now: Time, route: Route, request: &[u8]) -> bool {
         let Ok(id) = <[u8; 8]>::try_from(request) else { return false };
-        let to = ReplyTo { route, request: RequestId(u64::from_le_bytes(id)), system: true };
-        let here = self.forwarded.ended(to);
+        let here = self.requests.forwarded_as(route, RequestId(u64::from_le_bytes(id)));
         if let Some(here) = here {
             self.cancel(now, here);
         }
@@ -434,7 +389,7 @@ impl<T> Core<T> {
 
     /// Whether a linked node may relay messages from and to another node.
     pub(crate) fn may_speak_for(&self, neighbour: &NodeId, from: &NodeId) -> bool {
-        neighbour == from || self.settings.trust.may_speak_for(neighbour, from)
+        neighbour == from || self.authority.trust().may_speak_for(neighbour, from)
     }
 
     /// Whether `node` is linked directly, or the current allow-list still permits its relay to

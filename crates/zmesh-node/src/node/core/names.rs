@@ -6,45 +6,12 @@
 //! this by gossip, and the process with the greater incarnation then owns the name everywhere. The
 //! rule is arbitrary, but each node can apply it without coordination.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use super::Core;
-use crate::id::{Incarnation, NodeId};
+use super::wiring::Handshake;
+use crate::id::NodeId;
 use crate::protocol::system::{Greeting, KnownPeer, KnownPeers, RefuseReason, System};
 use crate::time::Time;
-use crate::transport::{Address, Route};
-
-/// How long a gossip mention of a conflicting process stays valid.
-const MENTION_TTL: Duration = Duration::from_secs(90);
-
-/// Conflicting processes reported by gossip. The reporter is linked to the process, or has not yet
-/// noticed its exit.
-#[derive(Debug, Default)]
-pub(super) struct NameConflicts {
-    mentioned: BTreeMap<NodeId, Mention>,
-}
-
-#[derive(Debug)]
-struct Mention {
-    incarnation: Incarnation,
-    first: Time,
-    last: Time,
-}
-
-impl NameConflicts {
-    /// Records a mention; returns whether this process has been mentioned for `at_least` or longer.
-    fn mention(&mut self, now: Time, peer: &KnownPeer, at_least: Duration) -> bool {
-        self.mentioned.retain(|_, old| now.saturating_since(old.last) < MENTION_TTL);
-        let new = || Mention { incarnation: peer.incarnation, first: now, last: now };
-        let mention = self.mentioned.entry(peer.node.clone()).or_insert_with(new);
-        if mention.incarnation != peer.incarnation {
-            *mention = new();
-        }
-        mention.last = now;
-        now.saturating_since(mention.first) >= at_least
-    }
-}
+use crate::transport::Route;
 
 impl<T> Core<T> {
     /// Checks a handshake for a name conflict, and returns `None` if the handshake is refused.
@@ -54,6 +21,7 @@ impl<T> Core<T> {
         now: Time,
         route: Route,
         message: System,
+        handshake: &Handshake,
     ) -> Option<System> {
         let (System::Hello(greeting) | System::Welcome(greeting)) = &message else {
             return Some(message);
@@ -80,12 +48,19 @@ impl<T> Core<T> {
                 address,
             });
             for other in others {
-                self.evict(now, other, &greeting.node, RefuseReason::Stale, successor.clone());
+                self.evict(
+                    now,
+                    other,
+                    &greeting.node,
+                    RefuseReason::Stale,
+                    successor.clone(),
+                    handshake,
+                );
             }
             return Some(message);
         };
         let holder = self.discovery.known(&greeting.node).cloned();
-        self.evict(now, route, &greeting.node, reason, holder);
+        self.evict(now, route, &greeting.node, reason, holder, handshake);
         if let Some(address) = self.dialed_address(route) {
             let cause = format!(
                 "the process at this address uses the name {}, which another process holds",
@@ -106,9 +81,7 @@ impl<T> Core<T> {
         }
         match route {
             Route::Downstream(route) => !self.listener.is_silent(now, route),
-            Route::Upstream(link) => {
-                self.dialers.get(&link).is_some_and(|entry| !entry.dialer.is_silent(now))
-            }
+            Route::Upstream(link) => self.dialers.is_active(now, link),
         }
     }
 
@@ -120,9 +93,10 @@ impl<T> Core<T> {
         node: &NodeId,
         reason: RefuseReason,
         holder: Option<KnownPeer>,
+        handshake: &Handshake,
     ) {
         if matches!(route, Route::Downstream(_)) {
-            return self.refuse(now, route, node.clone(), reason);
+            return self.refuse(now, route, node.clone(), reason, handshake);
         }
         // We dialed this link, and the listener has accepted us. A dialer cannot refuse a
         // handshake, but it can report which process holds the name.
@@ -131,7 +105,7 @@ impl<T> Core<T> {
         }
         self.send_system(now, route, &System::Goodbye);
         // Treat the eviction as a lasting refusal, so that the dialer backs off.
-        self.refuse(now, route, node.clone(), RefuseReason::Stale);
+        self.refuse(now, route, node.clone(), RefuseReason::Stale, handshake);
     }
 
     /// Checks gossip for names that other nodes associate with a different process than we do.
@@ -141,13 +115,14 @@ impl<T> Core<T> {
                 self.own_name(now, peer);
             } else if let Some(ours) = self.peers.reached(&peer.node)
                 && ours < peer.incarnation
-                && self.settings.trust.may_be(peer.address.key().as_ref(), &peer.node)
-                && self.name_conflicts.mention(now, peer, self.settings.heartbeat.ghost_timeout)
+                && self.authority.trust().may_be(peer.address.key().as_ref(), &peer.node)
+                && self.name_conflicts.mention(now, peer)
             {
                 tracing::warn!(node = %peer.node, address = %peer.address, "two processes use this node name");
                 self.listener.forgive(&peer.node, peer.incarnation);
                 for route in self.peers.others(&peer.node, peer.incarnation) {
-                    self.evict(now, route, &peer.node, RefuseReason::Stale, Some(peer.clone()));
+                    let (reason, holder) = (RefuseReason::Stale, Some(peer.clone()));
+                    self.evict(now, route, &peer.node, reason, holder, &Handshake::NONE);
                 }
             }
         }
@@ -158,20 +133,12 @@ impl<T> Core<T> {
     fn own_name(&mut self, now: Time, peer: &KnownPeer) {
         let is_other = peer.incarnation != self.settings.identity.incarnation
             && !self.discovery.is_ours(&peer.address);
-        if is_other && self.name_conflicts.mention(now, peer, self.settings.heartbeat.ghost_timeout)
-        {
-            self.name_conflict = Some((now, peer.address.clone()));
+        if is_other && self.name_conflicts.mention_namesake(now, peer) {
             let node = &self.settings.identity.node;
             let cause = format!(
                 "the process at this address has the name of this node, {node}, and other nodes are linked to it"
             );
             self.report_unlinked(now, &peer.address, cause, false);
         }
-    }
-
-    /// The address of another process with our name, if one was gossiped recently.
-    pub(super) fn name_conflict(&self, now: Time) -> Option<&Address> {
-        let (at, address) = self.name_conflict.as_ref()?;
-        (now.saturating_since(*at) < MENTION_TTL).then_some(address)
     }
 }

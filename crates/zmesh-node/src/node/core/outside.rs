@@ -17,7 +17,7 @@ impl<T> Core<T> {
     /// Dials a node of another site, and redials whenever the link is lost.
     pub(crate) fn connect_outside(&mut self, now: Time, address: Address) -> Result<(), NotDialed> {
         if !self.discovery.is_ours(&address) {
-            self.settings.trust.may_dial_outside(&address)?;
+            self.authority.trust().may_dial_outside(&address)?;
         }
         self.discovery.handle(now, discovery::Input::AddOutside { address });
         self.drain_discovery(now);
@@ -28,17 +28,16 @@ impl<T> Core<T> {
     pub(crate) fn neighbours(&self) -> impl Iterator<Item = Linked<'_>> {
         self.peers.linked().map(|(node, incarnation, labels)| {
             let dialed = match self.peers.route(node.as_str()) {
-                Some((_, Route::Upstream(link))) => self.dialers.get(&link),
+                Some((_, Route::Upstream(link))) => self.dialers.address(link),
                 Some((_, Route::Downstream(_))) | None => None,
             };
-            let uplink = dialed.map(|entry| &entry.address);
-            let uplink = uplink.filter(|address| self.discovery.is_outside(address));
+            let uplink = dialed.filter(|address| self.discovery.is_outside(address));
             Linked { node, incarnation, labels, uplink, address: self.peers.address(node) }
         })
     }
 
     pub(super) fn leads_outside(&self, link: LinkId) -> bool {
-        self.dialers.get(&link).is_some_and(|entry| self.discovery.is_outside(&entry.address))
+        self.dialers.address(link).is_some_and(|address| self.discovery.is_outside(address))
     }
 
     /// Whether a link leads to another site, in either direction.
@@ -46,8 +45,7 @@ impl<T> Core<T> {
         match route {
             Route::Upstream(link) => self.leads_outside(link),
             Route::Downstream(_) => {
-                let peer = self.queues.peek(route).and_then(|link| link.peer.as_ref());
-                peer.is_some_and(|peer| self.peers.has_label(peer, UPLINK_LABEL))
+                self.links.peer(route).is_some_and(|peer| self.peers.has_label(peer, UPLINK_LABEL))
             }
         }
     }

@@ -39,13 +39,13 @@ impl<T> Core<T> {
             labels: &identity.labels,
             up: false,
             down: false,
-            in_flight: self.loopback.in_flight,
+            in_flight: self.requests.loopback_count(),
         };
         let itself = Some(itself)
             .filter(|itself| with_self && !is_draining(itself.labels) && filter.accepts(itself));
         let candidates = || {
             let peers = self.peers.matching(filter).filter(|peer| !is_draining(peer.labels));
-            let peers = peers.filter(|peer| self.barred.binary_search(peer.node).is_err());
+            let peers = peers.filter(|peer| !self.barred.contains(peer.node));
             peers.chain(itself).filter(|candidate| !tried.contains(candidate.node))
         };
         let zone = identity.labels.get(ZONE_LABEL);
@@ -66,7 +66,7 @@ impl<T> Core<T> {
         if chosen.is_some() || !tried.is_empty() {
             return chosen;
         }
-        if self.barred.is_empty() {
+        if self.barred.first().is_none() {
             self.report_no_match(now);
         }
         self.barred.first().cloned()
@@ -83,7 +83,7 @@ impl<T> Core<T> {
     ) -> Vec<NodeId> {
         self.find_barred(filter, subject);
         let peers = self.peers.matching(filter).filter(|peer| !is_draining(peer.labels));
-        let peers = peers.filter(|peer| self.barred.binary_search(peer.node).is_err());
+        let peers = peers.filter(|peer| !self.barred.contains(peer.node));
         let mut chosen: Vec<NodeId> = peers.map(|peer| peer.node.clone()).collect();
         let identity = &self.settings.identity;
         let (node, labels) = (&identity.node, &identity.labels);
@@ -103,16 +103,15 @@ impl<T> Core<T> {
 
     /// Sets `barred` to the matching nodes that may not serve the subject, in the order of their ids.
     fn find_barred(&mut self, filter: &Filter, subject: &str) {
-        self.barred.clear();
-        if !self.policy.is_enforced() {
-            return;
+        if !self.authority.policy().is_enforced() {
+            return self.barred.clear();
         }
         let mut barred = std::mem::take(&mut self.barred);
         let is_barred = |node: &&NodeId| {
             let restricted = self.restricted(node.as_str());
             restricted.is_some_and(|it| !it.rights().allows(Verb::Serve, subject))
         };
-        barred.extend(self.peers.matching(filter).map(|peer| peer.node).filter(is_barred).cloned());
+        barred.refill(self.peers.matching(filter).map(|peer| peer.node).filter(is_barred));
         self.barred = barred;
     }
 
@@ -146,7 +145,9 @@ impl<T> Core<T> {
 
     /// Whether the send queue to `to` has no capacity for this tick.
     pub(crate) fn is_full(&self, to: &str, message: Message<'_>) -> bool {
-        self.peers.first_hop(to).is_some_and(|(_, route, _)| !self.has_capacity(route, message))
+        self.peers
+            .first_hop(to)
+            .is_some_and(|(_, route, _)| !self.links.has_capacity(route, message))
     }
 
     fn report_no_match(&mut self, now: Time) {

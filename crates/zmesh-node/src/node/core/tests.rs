@@ -1,15 +1,21 @@
 //! Tests of nodes in virtual time: when peers join and leave, and what happens to their requests.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use proptest::prelude::*;
 
+use super::state::links::STRAY_SENDS_MAX;
 use super::*;
-use crate::id::Incarnation;
+use crate::error::ErrorCode;
+use crate::id::{Incarnation, NodeId, RequestId};
+use crate::keys::PublicKey;
 use crate::link::dialer::DialerEvent;
 use crate::link::listener::ListenerEvent;
-use crate::node::error::InvalidMessage;
+use crate::node::error::{InvalidMessage, TickError};
 use crate::node::event::Direction;
 use crate::node::route::{Choice, Filter};
-use crate::protocol::envelope::Outgoing;
+use crate::protocol::envelope::{Kind, Outgoing};
 use crate::protocol::system::{Greeting, Ping, RefuseReason, System};
 
 mod admission;

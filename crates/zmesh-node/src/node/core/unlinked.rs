@@ -2,11 +2,10 @@
 //! status.
 
 use super::Core;
-use crate::id::NodeId;
+use super::state::missing_links::is_transient;
 use crate::link::dialer::DialerEvent;
 use crate::node::event::Event;
 use crate::node::event::unlinked::Unlinked;
-use crate::protocol::system::RefuseReason;
 use crate::time::Time;
 use crate::transport::{Address, Report, Route};
 
@@ -16,8 +15,8 @@ impl<T> Core<T> {
         match report {
             Report::Arriving { route } => self.arriving(now, route),
             Report::DialFailed { link, reason } => {
-                if let Some(entry) = self.dialers.get(&link) {
-                    self.not_linked(now, &entry.address.clone(), reason, true);
+                if let Some(address) = self.dialers.address(link).cloned() {
+                    self.not_linked(now, &address, reason, true);
                 }
             }
             Report::Disconnected { peer } => self.unreachable(now, Route::Downstream(peer)),
@@ -28,9 +27,23 @@ impl<T> Core<T> {
 
     /// The addresses that should be linked and are not.
     pub(crate) fn unlinked(&self, now: Time) -> Vec<Unlinked> {
-        let unlinked =
-            self.discovery.unlinked().into_iter().chain(self.name_conflict(now).cloned());
-        unlinked.map(|address| Unlinked::new(self.missing.cause(&address), address)).collect()
+        let namesake = self.name_conflicts.namesake(now).cloned();
+        let unlinked = self.discovery.unlinked().into_iter().chain(namesake);
+        unlinked.map(|address| self.missing_links.describe(address)).collect()
+    }
+
+    /// Until when the node's first links may still be coming up; `None` if that time is over.
+    pub(crate) fn linking_until(&self, now: Time) -> Option<Time> {
+        self.isolation.linking_until(now, &self.discovery)
+    }
+
+    /// Records that an application message found no receiver.
+    pub(super) fn note_no_receiver(&mut self, now: Time) {
+        if !self.stopped {
+            let (listens, address) =
+                (self.settings.listens, self.settings.identity.address.as_ref());
+            self.isolation.no_receiver(now, self.peers.len(), listens, address, &self.discovery);
+        }
     }
 
     /// Records the cause if a dialer event leaves its address without a link.
@@ -74,38 +87,8 @@ impl<T> Core<T> {
         cause: String,
         is_transient: bool,
     ) {
-        if self.missing.note(now, address, cause, is_transient) {
-            let unlinked = Unlinked::new(self.missing.cause(address), address.clone());
-            tracing::warn!(%address, cause = unlinked.cause, "no link to this address");
+        if let Some(unlinked) = self.missing_links.failed(now, address, cause, is_transient) {
             self.event(Event::Unlinked(unlinked));
         }
     }
-
-    /// Clears the recorded failures that a new link resolves.
-    pub(super) fn linked(&mut self, dialed: Option<&Address>, node: &NodeId) {
-        self.refused_nodes.settled(node);
-        if let Some(address) = dialed {
-            self.missing.settled(address);
-        }
-        let mut unlinked = self.discovery.unlinked();
-        unlinked.extend(self.name_conflict.iter().map(|(_, address)| address.clone()));
-        self.missing.retain(|address| unlinked.contains(address));
-    }
-
-    /// Records and logs a refused handshake, with the address that the node announced.
-    pub(super) fn refused_handshake(&mut self, now: Time, node: &NodeId, reason: RefuseReason) {
-        // It is normal for a node to find its own address in its peer list.
-        if reason == RefuseReason::Itself {
-            return;
-        }
-        if self.refused_nodes.note(now, node, reason.to_string(), is_transient(reason)) {
-            let address = self.hello_address.as_ref().map(tracing::field::display);
-            tracing::warn!(%node, address, %reason, "refused a node");
-        }
-    }
-}
-
-/// Whether a refusal is usually transient, such as after a restart.
-fn is_transient(reason: RefuseReason) -> bool {
-    matches!(reason, RefuseReason::DuplicateId | RefuseReason::Itself | RefuseReason::Stopping)
 }

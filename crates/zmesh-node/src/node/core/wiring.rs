@@ -1,150 +1,151 @@
 //! Connects the dialers, the listener and discovery within a node: their outputs become messages,
 //! entries of the peer table and events.
 
-use std::collections::VecDeque;
-
-use super::{Core, Dialed, Output};
+use super::state::links::{Departure, direction};
+use super::{Core, Output};
 use crate::error::ErrorCode;
-use crate::id::NodeId;
 use crate::link::dialer::{self, Dialer, DialerEvent};
 use crate::link::discovery;
 use crate::link::greeting::{LeaveReason, PeerInfo};
 use crate::link::listener::{self, ListenerEvent};
 use crate::node::error::RequestError;
-use crate::node::event::{Direction, Event, Source};
-use crate::protocol::part::PARTS_LABEL;
-use crate::protocol::system::{HEADERS_FEATURE, KnownPeers, RefuseReason, System};
+use crate::node::event::{Event, Source};
+use crate::protocol::system::{self, KnownPeers, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::{Address, LinkId, Route, RoutingId};
+
+/// What the outputs of a dialer or the listener do not repeat of the handshake that caused them.
+pub(super) struct Handshake {
+    features: u64,
+    /// The listen address in a `Hello`.
+    address: Option<Address>,
+}
+
+impl Handshake {
+    /// For outputs that have another cause.
+    pub(super) const NONE: Self = Self { features: 0, address: None };
+
+    /// The handshake in a system message, which was decoded from `payload`.
+    pub(super) fn of(message: &System, payload: &[u8]) -> Self {
+        let (System::Hello(greeting) | System::Welcome(greeting)) = message else {
+            return Self::NONE;
+        };
+        let is_hello = matches!(message, System::Hello(_));
+        let address = greeting.address.as_ref().filter(|_| is_hello).cloned();
+        Self { features: system::features(payload), address }
+    }
+}
 
 impl<T> Core<T> {
     /// Reports an event to the subscribers, unless the node has stopped.
     pub(super) fn event(&mut self, event: Event) {
         if !self.stopped {
-            self.outputs.push_back(Output::Event(event));
+            self.outputs.push(Output::Event(event));
         }
     }
 
     // ---- dialers ---------------------------------------------------------------------------
 
     fn dial(&mut self, now: Time, address: Address) {
-        let link = LinkId(self.next_link);
-        self.next_link += 1;
+        let dialer =
+            Dialer::new(self.identity_for(&address), self.settings.heartbeat, self.rng.fork());
+        let link = self.dialers.insert(address.clone(), dialer);
         let routing_id = RoutingId::new(self.settings.identity.incarnation, link.0);
-        let rng = self.rng.fork();
-        let identity = self.identity_for(&address);
-        let dialer = Dialer::new(identity, self.settings.heartbeat, rng);
-        let entry = Dialed { dialer, address: address.clone(), timeout: None, connected: false };
-        self.dialers.insert(link, entry);
-        self.queues.open(Route::Upstream(link));
+        self.links.open(Route::Upstream(link));
         let is_uplink = self.leads_outside(link);
-        self.outputs.push_back(Output::Dial { link, address, routing_id, is_uplink });
-        self.drain_client(now, link);
+        self.outputs.push(Output::Dial { link, address, routing_id, is_uplink });
+        self.drain_dialer(now, link, &Handshake::NONE);
     }
 
     /// Redials with a new routing id. A listener that has not noticed the end of the previous
     /// connection may accept a new connection with the same id and never read from it.
     fn redial(&mut self, now: Time, link: LinkId) {
-        let Some(entry) = self.dialers.get(&link) else { return };
-        let address = entry.address.clone();
-        self.outputs.push_back(Output::HangUp(link));
-        for queued in self.queues.close(Route::Upstream(link)) {
-            self.unsent(&queued);
-        }
+        let Some(address) = self.dialers.address(link).cloned() else { return };
+        self.close_link(link);
         self.forget_link(link);
         self.dial(now, address);
     }
 
     fn hang_up(&mut self, now: Time, address: &Address) {
-        let found = self.dialers.iter().find(|(_, entry)| entry.address == *address);
-        let Some(link) = found.map(|(link, _)| *link) else { return };
+        let Some((link, _)) = self.dialers.iter().find(|(_, it)| *it == address) else { return };
         self.dialer_input(now, link, dialer::Input::Stop);
-        self.hang_ups.push_back((now + super::GOODBYE_GRACE, link));
+        self.dialers.hang_up_soon(now, link);
         self.forget_link(link);
     }
 
+    /// Closes a dialed link, and fails the requests that were still queued on it.
+    pub(super) fn close_link(&mut self, link: LinkId) {
+        self.outputs.push(Output::HangUp(link));
+        for queued in self.links.close(Route::Upstream(link)) {
+            self.unsent(&queued);
+        }
+    }
+
     pub(super) fn forget_link(&mut self, link: LinkId) {
-        if let Some(entry) = self.dialers.remove(&link) {
-            if let Some(timeout) = entry.timeout {
-                self.dialer_timeouts.remove(&(timeout, link));
-            }
-            self.event(Event::TransportClosed(Source::Client(entry.address)));
+        if let Some(address) = self.dialers.remove(link) {
+            self.event(Event::TransportClosed(Source::Client(address)));
         }
     }
 
     pub(super) fn transport_ready(&mut self, now: Time, link: LinkId) {
-        let Some(entry) = self.dialers.get_mut(&link) else { return };
-        entry.connected = true;
-        let source = Source::Client(entry.address.clone());
-        self.event(Event::TransportReady(source));
+        let Some(address) = self.dialers.address(link).cloned() else { return };
+        self.dialers.set_connected(link, true);
+        self.event(Event::TransportReady(Source::Client(address)));
         self.dialer_input(now, link, dialer::Input::Ready);
     }
 
     pub(super) fn transport_not_ready(&mut self, now: Time, link: LinkId) {
-        let Some(entry) = self.dialers.get_mut(&link) else { return };
-        if std::mem::take(&mut entry.connected) {
-            let source = Source::Client(entry.address.clone());
-            self.event(Event::TransportNotReady(source));
+        let Some(address) = self.dialers.address(link).cloned() else { return };
+        if self.dialers.set_connected(link, false) {
+            self.event(Event::TransportNotReady(Source::Client(address)));
         }
         self.dialer_input(now, link, dialer::Input::NotReady);
-        for queued in self.queues.reset(Route::Upstream(link)) {
+        for queued in self.links.reset(Route::Upstream(link)) {
             self.unsent(&queued);
         }
     }
 
     pub(super) fn transport_closed(&mut self, now: Time, link: LinkId, reason: String) {
-        let Some(entry) = self.dialers.get(&link) else { return };
-        let address = entry.address.clone();
+        let Some(address) = self.dialers.address(link).cloned() else { return };
         let source = Source::Client(address.clone());
         let code = ErrorCode::Refused;
         self.event(Event::Error { source, code, message: reason.clone() });
         self.dialer_input(now, link, dialer::Input::Closed { reason });
-        self.queues.close(Route::Upstream(link));
+        self.links.close(Route::Upstream(link));
         self.forget_link(link);
         self.discovery.handle(now, discovery::Input::GaveUp { address, reason: None });
         self.drain_discovery(now);
     }
 
     pub(super) fn dialer_input(&mut self, now: Time, link: LinkId, input: dialer::Input) {
-        let Some(entry) = self.dialers.get_mut(&link) else { return };
-        entry.dialer.handle(now, input);
-        self.drain_client(now, link);
+        self.dialers.handle(now, link, input);
+        self.drain_dialer(now, link, &Handshake::NONE);
     }
 
-    fn drain_client(&mut self, now: Time, link: LinkId) {
-        while let Some(output) = self.poll_dialer(link) {
+    pub(super) fn drain_dialer(&mut self, now: Time, link: LinkId, handshake: &Handshake) {
+        while let Some(output) = self.dialers.poll_output(link) {
             // Events are reported from the lowest layer up. The dialer emits its own event after a
             // join or leave, so handle that event first, before the node's.
             if matches!(output, dialer::Output::Joined(_) | dialer::Output::Left(_))
-                && let Some(report) = self.poll_dialer(link)
+                && let Some(report) = self.dialers.poll_output(link)
             {
-                self.dialer_output(now, link, report);
+                self.dialer_output(now, link, report, handshake);
             }
-            self.dialer_output(now, link, output);
-        }
-        let Some(entry) = self.dialers.get_mut(&link) else { return };
-        let timeout = entry.dialer.poll_timeout();
-        if timeout != entry.timeout {
-            let old = std::mem::replace(&mut entry.timeout, timeout);
-            if let Some(old) = old {
-                self.dialer_timeouts.remove(&(old, link));
-            }
-            if let Some(new) = timeout {
-                self.dialer_timeouts.insert((new, link));
-            }
+            self.dialer_output(now, link, output, handshake);
         }
     }
 
-    fn poll_dialer(&mut self, link: LinkId) -> Option<dialer::Output> {
-        self.dialers.get_mut(&link)?.dialer.poll_output()
-    }
-
-    fn dialer_output(&mut self, now: Time, link: LinkId, output: dialer::Output) {
+    fn dialer_output(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        output: dialer::Output,
+        handshake: &Handshake,
+    ) {
         let route = Route::Upstream(link);
         match output {
             dialer::Output::Event(event) => {
-                let Some(entry) = self.dialers.get(&link) else { return };
-                let address = entry.address.clone();
+                let Some(address) = self.dialers.address(link).cloned() else { return };
                 let unanswered = event == DialerEvent::HandshakeTimeout;
                 self.note_dialer(now, &address, &event);
                 self.event(Event::Client { address, event });
@@ -155,7 +156,7 @@ impl<T> Core<T> {
             dialer::Output::GiveUp(reason) => self.give_up(now, link, reason),
             dialer::Output::Joined(info) => {
                 let info = self.seen_by(link, info);
-                self.joined(now, route, info);
+                self.joined(now, route, info, handshake.features);
             }
             dialer::Output::Labels(peer) => {
                 let peer = self.seen_by(link, peer);
@@ -170,15 +171,14 @@ impl<T> Core<T> {
     }
 
     fn give_up(&mut self, now: Time, link: LinkId, reason: RefuseReason) {
-        let Some(entry) = self.dialers.get(&link) else { return };
-        let address = entry.address.clone();
+        let Some(address) = self.dialers.address(link).cloned() else { return };
         self.event(Event::Error {
             source: Source::Client(address.clone()),
             code: ErrorCode::Refused,
             message: reason.to_string(),
         });
-        self.outputs.push_back(Output::HangUp(link));
-        self.queues.close(Route::Upstream(link));
+        self.outputs.push(Output::HangUp(link));
+        self.links.close(Route::Upstream(link));
         self.forget_link(link);
         self.discovery.handle(now, discovery::Input::GaveUp { address, reason: Some(reason) });
         self.drain_discovery(now);
@@ -186,28 +186,33 @@ impl<T> Core<T> {
 
     // ---- listener ----------------------------------------------------------------------------
 
-    pub(super) fn drain_server(&mut self, now: Time) {
+    pub(super) fn listener_input(&mut self, now: Time, input: listener::Input) {
+        self.listener.handle(now, input);
+        self.drain_listener(now, &Handshake::NONE);
+    }
+
+    pub(super) fn drain_listener(&mut self, now: Time, handshake: &Handshake) {
         while let Some(output) = self.listener.poll_output() {
-            // As in `drain_client`, report the listener's own event before the node's.
+            // As in `drain_dialer`, report the listener's own event before the node's.
             if matches!(output, listener::Output::Joined { .. } | listener::Output::Left { .. })
                 && let Some(report) = self.listener.poll_output()
             {
-                self.listener_output(now, report);
+                self.listener_output(now, report, handshake);
             }
-            self.listener_output(now, output);
+            self.listener_output(now, output, handshake);
         }
     }
 
-    fn listener_output(&mut self, now: Time, output: listener::Output) {
+    fn listener_output(&mut self, now: Time, output: listener::Output, handshake: &Handshake) {
         match output {
             listener::Output::Event(event) => {
                 if let ListenerEvent::ClientRefused { node, reason } = &event {
-                    self.refused_handshake(now, node, *reason);
+                    self.missing_links.refused(now, node, handshake.address.as_ref(), *reason);
                 }
                 self.event(Event::Server(event));
             }
             listener::Output::Joined { route, peer } => {
-                self.joined(now, Route::Downstream(route), peer);
+                self.joined(now, Route::Downstream(route), peer, handshake.features);
             }
             listener::Output::Labels { peer, .. } => self.relabeled(now, peer),
             listener::Output::Left { route, reason, .. } => {
@@ -224,8 +229,7 @@ impl<T> Core<T> {
     /// about to reconnect. Outbound links report their own disconnects.
     pub(super) fn unreachable(&mut self, now: Time, route: Route) {
         if let Route::Downstream(route) = route {
-            self.listener.handle(now, listener::Input::Unreachable { route });
-            self.drain_server(now);
+            self.listener_input(now, listener::Input::Unreachable { route });
         }
     }
 
@@ -264,25 +268,21 @@ impl<T> Core<T> {
 
     // ---- the peer table --------------------------------------------------------------------
 
-    fn joined(&mut self, now: Time, route: Route, info: PeerInfo) {
+    fn joined(&mut self, now: Time, route: Route, info: PeerInfo, features: u64) {
         let direction = direction(route);
         let dialed = self.dialed_address(route);
         self.discovery.handle(now, discovery::Input::Joined { dialed, peer: info.clone() });
-        self.linked(self.dialed_address(route).as_ref(), &info.node);
+        let mut unlinked = self.discovery.unlinked();
+        unlinked.extend(self.name_conflicts.last_namesake().cloned());
+        self.missing_links.linked(&info.node, self.dialed_address(route).as_ref(), &unlinked);
         let effects: Vec<_> = std::iter::from_fn(|| self.discovery.poll_output()).collect();
         // If we dialed the same node twice, the new link replaces the old one. Hang up first, so
         // that the old link leaves before the new one joins.
         let is_hang_up = |effect: &_| matches!(effect, discovery::Output::HangUp { .. });
         let (hang_ups, others): (Vec<_>, Vec<_>) = effects.into_iter().partition(is_hang_up);
         hang_ups.into_iter().for_each(|effect| self.discovery_output(now, effect));
-        let (node, incarnation) = (info.node.clone(), info.incarnation);
-        self.listener.began(&node, incarnation);
-        let tick_count = self.tick_counts.take(&(node.clone(), direction), incarnation);
-        let link = self.queues.open(route);
-        (link.peer, link.tick_count) = (Some(node), tick_count);
-        link.supports_parts = info.labels.contains_key(PARTS_LABEL);
-        link.supports_headers = self.handshake_features & HEADERS_FEATURE != 0;
-        self.peers.joined(route, info.clone());
+        self.listener.began(&info.node, info.incarnation);
+        self.links.join(route, info.clone(), features, &mut self.peers);
         self.isolation.joined(now);
         tracing::info!(peer = %info.node, ?direction, "peer joined");
         self.event(Event::PeerJoined { peer: info, direction });
@@ -291,7 +291,7 @@ impl<T> Core<T> {
 
     pub(super) fn dialed_address(&self, route: Route) -> Option<Address> {
         match route {
-            Route::Upstream(link) => self.dialers.get(&link).map(|entry| entry.address.clone()),
+            Route::Upstream(link) => self.dialers.address(link).cloned(),
             Route::Downstream(_) => None,
         }
     }
@@ -306,28 +306,26 @@ impl<T> Core<T> {
     }
 
     fn left(&mut self, now: Time, route: Route, reason: LeaveReason) {
-        let Some(link) = self.queues.link(route) else { return };
-        let Some(peer) = link.peer.take() else { return };
-        let (direction, tick_count) = (direction(route), link.end_tick_count());
+        let departure = self.links.leave(route, reason, &mut self.peers);
+        let Some(Departure { peer, incarnation, unsent }) = departure else { return };
         if let Route::Downstream(route) = route {
-            self.keys.remove(&route);
+            self.authority.forget_key(route);
         }
-        let incarnation = self.peers.left(&peer, route);
-        self.tick_counts.keep((peer.clone(), direction), incarnation, tick_count);
+        let direction = direction(route);
         tracing::info!(%peer, ?direction, %reason, "peer left");
-        let waiting = match (reason, route) {
-            // On a local stop, keep the queue: messages that were already accepted are still sent,
-            // followed by the goodbye.
-            (LeaveReason::Stopped, _) => VecDeque::new(),
-            (_, Route::Downstream(_)) => self.queues.close(route),
-            (_, Route::Upstream(_)) => self.queues.reset(route),
-        };
-        for queued in waiting {
-            if queued.is_system() { self.send_stray(route, queued) } else { self.unsent(&queued) }
+        for queued in unsent {
+            if queued.is_system() {
+                self.links.push_stray(route, queued, &mut self.counters);
+            } else {
+                self.unsent(&queued);
+            }
         }
         // Requests that were still queued have failed above without effect. The rest were sent, so
-        // their effect is unknown.
-        self.lose_requests(route, &peer);
+        // their effect is unknown, and no reply can arrive.
+        for request in self.requests.fail_route(route, &mut self.peers) {
+            self.counters.requests_lost += 1;
+            self.resolve(request.caller, Err(RequestError::PeerLost { peer: peer.clone() }));
+        }
         self.cancel_forwarded_from(now, route);
         self.event(Event::PeerLeft { peer: peer.clone(), incarnation, direction, reason });
         match (self.peers.route(peer.as_str()), self.peers.via(&peer).cloned()) {
@@ -341,36 +339,5 @@ impl<T> Core<T> {
         let dialed = self.dialed_address(route);
         self.discovery.handle(now, discovery::Input::Left { dialed, node: peer });
         self.drain_discovery(now);
-    }
-
-    /// The number of application messages that the transport has not accepted yet.
-    pub(crate) fn unsent_messages(&self) -> usize {
-        self.queues.application_messages()
-    }
-
-    /// Takes all queued frames as if the transport had accepted them.
-    pub(crate) fn take_unsent(&mut self, now: Time) -> Vec<(Route, bytes::Bytes)> {
-        self.queues.all_writable();
-        let mut frames = Vec::new();
-        while let Some(outbound) = self.poll_send() {
-            frames.push((outbound.route, outbound.frame.clone()));
-            self.sent(now, outbound, Ok(()));
-        }
-        frames
-    }
-
-    /// Fails the requests in flight on a lost link immediately, since no reply can arrive.
-    fn lose_requests(&mut self, route: Route, peer: &NodeId) {
-        for (_, waiting) in self.requests.fail_route(route) {
-            self.counters.requests_lost += 1;
-            self.resolve(waiting, Err(RequestError::PeerLost { peer: peer.clone() }));
-        }
-    }
-}
-
-fn direction(route: Route) -> Direction {
-    match route {
-        Route::Downstream(_) => Direction::Downstream,
-        Route::Upstream(_) => Direction::Upstream,
     }
 }

@@ -80,9 +80,9 @@ fn file_overrides_the_policy_which_overrides_an_address() {
 #[test]
 fn discoverable_node_is_dialed_but_never_trusted_as_a_peer() {
     let mut world = keyed(2, &[(0, "a", Role::Peer), (2, "c", Role::Client)]);
-    world.add(|settings| {
+    world.add_trusting(Trust::Told, |settings| {
         dial_only(settings);
-        (settings.trust, settings.gossip) = (Trust::Told, true);
+        settings.gossip = true;
     });
     world.nodes[2].key = Some(key(2));
     let (now, leader) = (world.now, [("_kv.role".to_owned(), "leader".to_owned())]);
@@ -99,6 +99,7 @@ fn discoverable_node_is_dialed_but_never_trusted_as_a_peer() {
     }
     let entry = world.nodes[0].core.discovery.known(&name(1)).unwrap().clone();
     let known = crate::protocol::system::KnownPeers { peers: vec![entry] };
-    let released = System::decode(Kind::Peers, &world.nodes[0].core.encode_gossip(&known));
+    let released =
+        System::decode(Kind::Peers, &world.nodes[0].core.authority.encode_gossip(&known));
     assert!(matches!(released, Ok(System::Peers(known)) if known.peers.is_empty()));
 }

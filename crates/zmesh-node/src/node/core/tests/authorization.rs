@@ -23,8 +23,7 @@ const PEERS: [(usize, &str, Role); 3] =
 pub(super) fn keyed(nodes: usize, entries: &[(usize, &str, Role)]) -> World {
     let mut world = World::default();
     for number in 0..nodes {
-        world.add(|settings| {
-            settings.trust = Trust::Listed(list(entries));
+        world.add_trusting(Trust::Listed(list(entries)), |settings| {
             settings.gossip = true;
             let address = world::address(number).with_key(Some(key(number)));
             Arc::make_mut(&mut settings.identity).address = Some(address);
@@ -155,7 +154,7 @@ fn clients_get_no_peer_privileges() {
     let labels = [("_kv.role", "leader"), ("zone", "x")];
     let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     world.nodes[0].core.set_labels(now, labels);
-    world.nodes[0].core.settings.trust = Trust::Told;
+    world.nodes[0].core.authority = Authority::new(Trust::Told);
     world.connect(0, 1);
     world.run_for(5.0);
     // The client's name is "a", which is not on the list.

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 
+const OPEN: Trust = Trust::Open { insecure: true };
+
 /// One simulated node and its recorded outputs.
 pub(super) struct Sim {
     pub(super) core: Core<u32>,
@@ -18,7 +20,7 @@ pub(super) struct Sim {
     pub(super) full: bool,
     /// Answers every request with its own payload.
     pub(super) echo: bool,
-    /// The key that the node authenticates with when it dials. Its trust policy is in its settings.
+    /// The key that the node authenticates with when it dials.
     pub(super) key: Option<PublicKey>,
     /// The keys that the node's transport accepts; ignored if the node has no key.
     pub(super) allowed: Arc<AllowList>,
@@ -58,12 +60,20 @@ pub(super) struct World {
 impl World {
     /// Adds a node, named by a letter, and returns its index.
     pub(super) fn add(&mut self, change: impl FnOnce(&mut Settings)) -> usize {
+        self.add_trusting(OPEN, change)
+    }
+
+    pub(super) fn add_trusting(
+        &mut self,
+        trust: Trust,
+        change: impl FnOnce(&mut Settings),
+    ) -> usize {
         let number = self.nodes.len();
         let mut settings = self.settings(number);
         change(&mut settings);
         let address = settings.identity.address.clone().unwrap_or_else(|| address(number));
         self.nodes.push(Sim {
-            core: Core::new(self.now, settings, fastrand::Rng::with_seed(self.incarnations)),
+            core: Core::new(self.now, settings, trust, fastrand::Rng::with_seed(self.incarnations)),
             events: Vec::new(),
             deliveries: Vec::new(),
             resolved: Vec::new(),
@@ -94,7 +104,6 @@ impl World {
             peers_max: 16,
             listens: true,
             gossip: false,
-            trust: Trust::Open { insecure: true },
         }
     }
 
@@ -153,7 +162,7 @@ impl World {
     pub(super) fn restart(&mut self, node: usize, gossip: bool) {
         let settings = Settings { gossip, ..self.settings(node) };
         let sim = &mut self.nodes[node];
-        sim.core = Core::new(self.now, settings, fastrand::Rng::with_seed(self.incarnations));
+        sim.core = Core::new(self.now, settings, OPEN, fastrand::Rng::with_seed(self.incarnations));
         sim.alive = true;
         sim.events.clear();
     }

@@ -12,12 +12,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A rate limiter for drop warnings. The decision is pure; the line goes to `tracing`.
 #[derive(Debug, Default)]
-pub(crate) struct RefuseLog {
+pub(crate) struct DropLog {
     next: Time,
     unlogged: u64,
 }
 
-impl RefuseLog {
+impl DropLog {
     /// Records a dropped message. Every drop is counted elsewhere, whether it is logged or not.
     pub(crate) fn note(&mut self, now: Time, route: Route, reason: &dyn Display) {
         if let Some(unlogged) = self.line_due(now) {
@@ -43,8 +43,8 @@ mod tests {
     /// A flood produces one line per second, which includes the number of suppressed drops.
     #[test]
     fn flood_gets_one_line_a_second_that_counts_the_rest() {
-        let mut log = RefuseLog::default();
-        let lines = |log: &mut RefuseLog, from_ms: u64| -> Vec<u64> {
+        let mut log = DropLog::default();
+        let lines = |log: &mut DropLog, from_ms: u64| -> Vec<u64> {
             let at =
                 |number| Time::from_start(Duration::from_micros(from_ms * 1_000 + number * 99));
             (0_u64..10_000).filter_map(|number| log.line_due(at(number))).collect()

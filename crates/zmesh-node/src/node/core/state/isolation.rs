@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
-use super::Core;
+use crate::link::discovery::Discovery;
 use crate::time::Time;
+use crate::transport::Address;
 
 /// How long after a start or a join it is normal for peers to be missing.
 const GRACE: Duration = Duration::from_secs(4);
@@ -21,19 +22,19 @@ const LINKED_WITHIN: Duration = Duration::from_secs(2);
 
 /// When a peer last joined, and when the last warning was logged.
 #[derive(Debug)]
-pub(super) struct Isolation {
+pub(crate) struct Isolation {
     joined: Time,
     first_joined: Option<Time>,
     warned: Option<Time>,
 }
 
 impl Isolation {
-    pub(super) const fn new(now: Time) -> Self {
+    pub(crate) const fn new(now: Time) -> Self {
         Self { joined: now, first_joined: None, warned: None }
     }
 
     /// Records that a peer has joined, which restarts the grace period.
-    pub(super) fn joined(&mut self, now: Time) {
+    pub(crate) fn joined(&mut self, now: Time) {
         self.joined = now;
         self.first_joined.get_or_insert(now);
     }
@@ -46,53 +47,59 @@ impl Isolation {
         }
         is_due
     }
-}
 
-impl<T> Core<T> {
     /// Until when the node's first links may still be coming up; `None` if that time is over.
-    pub(crate) fn linking_until(&self, now: Time) -> Option<Time> {
-        let Isolation { joined, first_joined, .. } = self.isolation;
+    pub(crate) fn linking_until(&self, now: Time, discovery: &Discovery) -> Option<Time> {
+        let Self { joined, first_joined, .. } = *self;
         let end = first_joined.map_or(now + Duration::MAX, |first| first + LINKED_WITHIN);
         if now >= end {
             return None;
         }
         let quiet = if first_joined.is_some() { GOSSIP_WITHIN } else { DIALED_WITHIN };
-        let until = if self.discovery.unlinked().is_empty() { joined + quiet } else { end };
+        let until = if discovery.unlinked().is_empty() { joined + quiet } else { end };
         Some(until.min(end)).filter(|until| *until > now)
     }
 
-    /// Records that an application message found no receiver.
-    pub(super) fn note_no_receiver(&mut self, now: Time) {
-        if !self.stopped
-            && let Some((cause, next)) = self.isolation_cause()
-            && self.isolation.is_due(now)
+    /// Records that an application message found no receiver among this many `peers`.
+    pub(crate) fn no_receiver(
+        &mut self,
+        now: Time,
+        peers: usize,
+        listens: bool,
+        address: Option<&Address>,
+        discovery: &Discovery,
+    ) {
+        if let Some((cause, next)) = cause(peers, listens, discovery)
+            && self.is_due(now)
         {
-            let (peers, address) = (self.peers.len(), self.settings.identity.address.as_ref());
             let address = address.map(tracing::field::display);
             tracing::warn!(peers, address, cause, next, "a message found no receiver");
         }
     }
+}
 
-    /// Why this node may never reach its target, and how to fix that. Problems with a configured
-    /// address are [reported separately](super::unlinked).
-    fn isolation_cause(&self) -> Option<(&'static str, &'static str)> {
-        let listens = self.settings.listens;
-        match (self.peers.len(), listens) {
-            (0, _) if !self.discovery.unlinked().is_empty() => None,
-            (0, true) => Some((
-                "no other node has dialed this one",
-                "start others with its address (connect, --peer), or this one with theirs",
-            )),
-            (0, false) => Some((
-                "this node neither listens nor dials",
-                "give it an address to dial (connect) or to listen on (bind)",
-            )),
-            (_, false) => Some((
-                "this node only dials, so it cannot reach other nodes that only dial",
-                "let this node or the others listen (bind)",
-            )),
-            (_, true) => None,
-        }
+/// Why this node may never reach its target, and how to fix that. Problems with a configured
+/// address are [reported separately](super::missing_links).
+fn cause(
+    peers: usize,
+    listens: bool,
+    discovery: &Discovery,
+) -> Option<(&'static str, &'static str)> {
+    match (peers, listens) {
+        (0, _) if !discovery.unlinked().is_empty() => None,
+        (0, true) => Some((
+            "no other node has dialed this one",
+            "start others with its address (connect, --peer), or this one with theirs",
+        )),
+        (0, false) => Some((
+            "this node neither listens nor dials",
+            "give it an address to dial (connect) or to listen on (bind)",
+        )),
+        (_, false) => Some((
+            "this node only dials, so it cannot reach other nodes that only dial",
+            "let this node or the others listen (bind)",
+        )),
+        (_, true) => None,
     }
 }
 

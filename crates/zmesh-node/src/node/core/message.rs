@@ -1,0 +1,119 @@
+//! The messages that enter and leave the core, and the system subjects that it knows.
+
+use bytes::Bytes;
+
+use crate::error::ErrorCode;
+use crate::id::{NodeId, RequestId};
+use crate::node::permissions::{Behalf, Sender};
+use crate::protocol::envelope::{Format, Subject};
+use crate::protocol::headers::Headers;
+use crate::time::Time;
+use crate::transport::{LinkId, Route};
+
+/// The route of a node's messages to itself; real links are numbered from 1.
+pub(super) const LOOPBACK: Route = Route::Upstream(LinkId(0));
+
+/// The subject of the tick that cancels a request; its payload is the id, as 8 bytes,
+/// little-endian.
+pub(crate) const CANCEL_SUBJECT: &str = "_cancel";
+
+/// The subject of a request that wraps an addressed call.
+pub(crate) const CALL_SUBJECT: &str = "_call";
+
+/// The subject prefix of a flow-controlled tick, which is sent as a request.
+pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
+
+/// A request or a tick for the handlers.
+#[derive(Clone, Debug)]
+pub(crate) struct Delivery {
+    pub(crate) peer: NodeId,
+    pub(crate) sender: Sender,
+    pub(crate) route: Route,
+    /// [`RequestId::NONE`] for a tick.
+    pub(crate) request: RequestId,
+    pub(crate) subject: Subject,
+    pub(crate) format: Format,
+    pub(crate) payload: Bytes,
+    pub(crate) headers: Headers,
+    /// When the caller stops waiting for the reply.
+    pub(crate) deadline: Option<Time>,
+}
+
+impl Delivery {
+    /// Where to send the answer.
+    pub(crate) fn reply_to(&self) -> ReplyTo {
+        ReplyTo { route: self.route, request: self.request, system: self.subject.is_system() }
+    }
+}
+
+/// Where to send the answer to a request. Ticks are not answered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplyTo {
+    pub(crate) route: Route,
+    pub(crate) request: RequestId,
+    /// Whether it was a system request; system messages may be a little larger.
+    pub(super) system: bool,
+}
+
+/// The reply of a handler on another node.
+#[derive(Clone, Debug)]
+pub(crate) struct Reply {
+    pub(crate) peer: NodeId,
+    pub(crate) format: Format,
+    pub(crate) payload: Bytes,
+}
+
+/// An outgoing message: the fields that requests and ticks share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Message<'a> {
+    pub(crate) subject: &'a str,
+    pub(crate) format: Format,
+    pub(crate) payload: &'a [u8],
+    /// Sent only to peers that support headers.
+    pub(crate) headers: &'a Headers,
+    /// Whether the message may only be sent to peers that support headers.
+    pub(crate) needs_headers: bool,
+    /// Whether the caller is system code, which may use subjects that start with `_`.
+    pub(crate) system: bool,
+    /// The subject of the application's message that this system message carries.
+    pub(crate) wraps: Option<&'a str>,
+    pub(crate) behalf: Option<&'a Behalf>,
+}
+
+impl<'a> Message<'a> {
+    /// A system message of raw bytes, without headers.
+    pub(crate) fn of_system(subject: &'a str, payload: &'a [u8]) -> Self {
+        let (format, headers, needs_headers) = (Format::Raw, &NO_HEADERS, false);
+        Self {
+            subject,
+            format,
+            payload,
+            headers,
+            needs_headers,
+            system: true,
+            wraps: None,
+            behalf: None,
+        }
+    }
+
+    /// A system message that carries this one.
+    pub(crate) fn wrapped(self, subject: &'a str, payload: &'a [u8]) -> Self {
+        Self { subject, payload, system: true, wraps: self.application_subject(), ..self }
+    }
+
+    /// The subject that the access policy applies to.
+    pub(super) fn application_subject(self) -> Option<&'a str> {
+        if self.system { self.wraps } else { Some(self.subject) }
+    }
+}
+
+static NO_HEADERS: Headers = Headers::new();
+
+/// A reply, or an error whose payload is its message.
+#[derive(Clone, Copy)]
+pub(crate) struct OutgoingResponse<'a> {
+    pub(crate) request: RequestId,
+    pub(crate) error: Option<ErrorCode>,
+    pub(crate) format: Format,
+    pub(crate) payload: &'a [u8],
+}

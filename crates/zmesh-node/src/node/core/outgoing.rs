@@ -1,0 +1,290 @@
+//! Sends requests, ticks, responses and system messages, and notifies callers of their results.
+
+use std::time::Duration;
+
+use super::forwarding::FirstHop;
+use super::message::{LOOPBACK, OutgoingResponse};
+use super::state::requests::{OpenRequest, RequestOrigin};
+use super::{CANCEL_SUBJECT, Core, Message, Output, Reply, ReplyTo};
+use crate::error::ErrorCode;
+use crate::id::{NodeId, RequestId};
+use crate::link::send_queue::Queued;
+use crate::node::error::{HandlerError, InvalidMessage, RequestError, TickError};
+use crate::protocol::envelope::{Format, Kind, Subject};
+use crate::protocol::system::{Ping, System};
+use crate::time::Time;
+use crate::transport::Route;
+
+impl<T> Core<T> {
+    /// Sends a request to the peer `to`.
+    pub(crate) fn request(
+        &mut self,
+        now: Time,
+        to: &str,
+        message: Message<'_>,
+        timeout: Duration,
+        ticket: T,
+    ) -> Result<RequestId, (T, RequestError)> {
+        let headers = match self.admit(to, message) {
+            Ok(headers) => headers,
+            Err(invalid) => return Err((ticket, RequestError::Invalid(invalid))),
+        };
+        let message = Message { headers: headers.as_ref().unwrap_or(message.headers), ..message };
+        if self.is_itself(to) {
+            return self.request_itself(now, message, timeout, ticket);
+        }
+        let first_hop = match self.find_first_hop(to, message) {
+            Ok(first_hop) => first_hop,
+            Err(error) => {
+                self.note_absence(now, message, matches!(error, RequestError::NoPeer { .. }));
+                return Err((ticket, error));
+            }
+        };
+        let (route, message) = (first_hop.route, first_hop.message(message));
+        let request = self.start_request(now, route, first_hop.peer.clone(), timeout, ticket)?;
+        self.links.push_request(now, route, request, timeout, message, &self.peers);
+        Ok(request)
+    }
+
+    /// Adds a local caller's request to the table, or returns its ticket.
+    #[inline]
+    pub(super) fn start_request(
+        &mut self,
+        now: Time,
+        route: Route,
+        peer: NodeId,
+        timeout: Duration,
+        ticket: T,
+    ) -> Result<RequestId, (T, RequestError)> {
+        let request = OpenRequest { caller: RequestOrigin::Local(ticket), peer, timeout };
+        self.requests.start(now, route, request, &mut self.peers).map_err(|full| {
+            match full.caller {
+                RequestOrigin::Local(ticket) => (ticket, RequestError::Full { peer: full.peer }),
+                RequestOrigin::Remote(_) => unreachable!("the caller is local"),
+            }
+        })
+    }
+
+    /// Logs a likely cause if an application message was addressed to a peer that has not joined.
+    fn note_absence(&mut self, now: Time, message: Message<'_>, is_absent: bool) {
+        if is_absent && !message.system {
+            self.note_no_receiver(now);
+        }
+    }
+
+    fn find_first_hop(&self, to: &str, message: Message<'_>) -> Result<FirstHop, RequestError> {
+        if self.stopped {
+            return Err(RequestError::Stopped);
+        }
+        self.check(message).map_err(RequestError::Invalid)?;
+        let no_peer = || RequestError::NoPeer { peer: to.to_owned() };
+        let first_hop =
+            self.first_hop(to, message).map_err(RequestError::Invalid)?.ok_or_else(no_peer)?;
+        if message.needs_headers && !self.supports_headers(first_hop.route) {
+            return Err(RequestError::NoHeaders { peer: first_hop.peer });
+        }
+        if self.links.has_capacity(first_hop.route, first_hop.message(message))
+            && self.requests.has_capacity()
+        {
+            Ok(first_hop)
+        } else {
+            Err(RequestError::Full { peer: first_hop.peer })
+        }
+    }
+
+    /// Sends a tick to the peer `to`.
+    pub(crate) fn tick(
+        &mut self,
+        now: Time,
+        to: &str,
+        message: Message<'_>,
+    ) -> Result<(), TickError> {
+        if self.stopped {
+            return Err(TickError::Stopped);
+        }
+        let headers = self.admit(to, message).map_err(TickError::Invalid)?;
+        let message = Message { headers: headers.as_ref().unwrap_or(message.headers), ..message };
+        if self.is_itself(to) {
+            return self.tick_itself(message);
+        }
+        self.check(message).map_err(TickError::Invalid)?;
+        let Some(first_hop) = self.first_hop(to, message).map_err(TickError::Invalid)? else {
+            self.note_absence(now, message, true);
+            return Err(TickError::NoPeer { peer: to.to_owned() });
+        };
+        if message.needs_headers && !self.supports_headers(first_hop.route) {
+            return Err(TickError::NoHeaders { peer: first_hop.peer });
+        }
+        let message = first_hop.message(message);
+        if !self.links.has_capacity(first_hop.route, message) {
+            self.counters.ticks_refused_full += 1;
+            return Err(TickError::Full { peer: first_hop.peer });
+        }
+        self.links.push_tick(now, first_hop.route, message, &self.peers);
+        Ok(())
+    }
+
+    /// Answers a request that was delivered.
+    pub(crate) fn reply(&mut self, now: Time, to: ReplyTo, format: Format, payload: &[u8]) {
+        let max = self.payload_bytes_max(to.system);
+        let ReplyTo { route, request, .. } = to;
+        if payload.len() > max {
+            // The handler has run, so `PayloadTooLarge`, which implies no effect, would be wrong.
+            let message = format!("reply of {} bytes is over the limit of {max}", payload.len());
+            return self.reply_error(now, route, request, ErrorCode::HandlerError, &message);
+        }
+        self.answer(now, route, OutgoingResponse { request, error: None, format, payload });
+    }
+
+    /// Refuses a request that was delivered.
+    pub(crate) fn reply_error(
+        &mut self,
+        now: Time,
+        route: Route,
+        request: RequestId,
+        code: ErrorCode,
+        message: &str,
+    ) {
+        let payload = truncate(message, ERROR_MESSAGE_BYTES_MAX).as_bytes();
+        let response =
+            OutgoingResponse { request, error: Some(code), format: Format::Raw, payload };
+        self.answer(now, route, response);
+    }
+
+    fn answer(&mut self, now: Time, route: Route, response: OutgoingResponse<'_>) {
+        if route == LOOPBACK {
+            return self.answer_itself(response);
+        }
+        self.links.push_response(now, route, response, &self.peers, &mut self.counters);
+    }
+
+    /// Cancels a request and notifies the node that handles it. Builds that do not know the cancel
+    /// subject ignore it.
+    pub(crate) fn cancel(&mut self, now: Time, request: RequestId) {
+        let Some(route) = self.requests.route(request) else { return };
+        self.requests.cancel(request, &mut self.peers);
+        let id = request.0.to_le_bytes();
+        let message = Message::of_system(CANCEL_SUBJECT, &id);
+        if route == LOOPBACK {
+            // If the queue is full, the handler sees the cancellation at the request's deadline
+            // instead.
+            drop(self.tick_itself(message));
+        } else if self.links.has_capacity(route, message) {
+            self.links.push_tick(now, route, message, &self.peers);
+        }
+    }
+
+    /// Records that a tick handler failed. The failure is only counted and logged, rate-limited.
+    pub(crate) fn tick_failed(&mut self, now: Time, route: Route, error: &HandlerError) {
+        self.counters.reject("tick_failed");
+        self.drop_log.note(now, route, error);
+    }
+
+    pub(crate) fn check(&self, message: Message<'_>) -> Result<(), InvalidMessage> {
+        let subject = || message.subject.to_owned();
+        if Subject::check(message.subject.as_bytes()).is_err() {
+            return Err(InvalidMessage::Subject(subject()));
+        }
+        if message.subject.starts_with('_') && !message.system {
+            return Err(InvalidMessage::SystemSubject(subject()));
+        }
+        let max = self.payload_bytes_max(message.system);
+        if message.payload.len() > max {
+            Err(InvalidMessage::TooLarge { bytes: message.payload.len(), max })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether the peer on this route understands headers.
+    fn supports_headers(&self, route: Route) -> bool {
+        route == LOOPBACK || self.links.supports_headers(route)
+    }
+
+    /// Whether a linked peer has queue capacity for a tick of `bytes` bytes, if `ticks` ticks of
+    /// that size are queued together.
+    pub(crate) fn has_capacity_for_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
+        let Ok(Some(first_hop)) = self.first_hop(to, Message::of_system("_", &[])) else {
+            return false;
+        };
+        // Doubling the size allows for the envelope headers.
+        self.links.has_capacity_for_all(first_hop.route, 2 * bytes * ticks)
+            && bytes <= self.payload_bytes_max(false)
+            && !self.stopped
+            && !self.peers.has_remote()
+    }
+
+    /// Queues a system message, or drops it if the peer is not reading and too many are queued.
+    pub(super) fn send_system(&mut self, now: Time, route: Route, message: &System) {
+        let ticks_sent = self.queues().peek(route).map(|link| link.tick_count.sent);
+        let (kind, payload) = match (message, ticks_sent) {
+            (System::Peers(known), _) => (Kind::Peers, self.authority.encode_gossip(known)),
+            (System::Ping(ping), Some(ticks)) => System::Ping(Ping { ticks, ..*ping }).encode(),
+            (System::Pong(ping), Some(ticks)) => System::Pong(Ping { ticks, ..*ping }).encode(),
+            _ => message.encode(),
+        };
+        self.links.push_system(now, route, kind, &payload, &self.peers, &mut self.counters);
+    }
+
+    /// Counts a message that could not be sent, and fails its request immediately.
+    pub(super) fn unsent(&mut self, queued: &Queued) {
+        if queued.is_system() {
+            self.counters.dropped_full += 1;
+        } else {
+            self.counters.dropped_not_connected += 1;
+        }
+        if let Some(request) = self.requests.cancel(queued.request, &mut self.peers) {
+            self.resolve(request.caller, Err(RequestError::NotConnected { peer: request.peer }));
+        }
+    }
+
+    /// Passes the result of a request that has left the table to its caller.
+    pub(super) fn resolve(
+        &mut self,
+        caller: RequestOrigin<T>,
+        result: Result<Reply, RequestError>,
+    ) {
+        let output = match caller {
+            RequestOrigin::Local(ticket) => Output::Resolve(ticket, result),
+            RequestOrigin::Remote(to) => {
+                let answer = result.map(|reply| (reply.format, reply.payload));
+                Output::Answer(to, answer.map_err(|error| self.forwarding_error(error)))
+            }
+        };
+        self.outputs.push(output);
+    }
+
+    /// Whether a large reply can be queued on `route`, with space left for other traffic.
+    pub(crate) fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
+        route == LOOPBACK || self.links.has_capacity_for_reply(route, bytes)
+    }
+
+    /// This node's requests in flight, each with its recipient, its send time and its ticket.
+    pub(crate) fn own_requests(&self) -> impl Iterator<Item = (RequestId, &NodeId, Time, &T)> {
+        self.requests.local()
+    }
+
+    /// When anything last arrived on the link that carries the requests to `peer`.
+    pub(crate) fn heard(&self, peer: &NodeId) -> Time {
+        let route = self.peers.route(peer.as_str());
+        route.and_then(|(_, route)| self.queues().peek(route)).map_or(Time::ZERO, |link| link.heard)
+    }
+
+    /// Times out a request before its deadline.
+    pub(crate) fn abandon(&mut self, now: Time, request: RequestId, sent: Time) {
+        if let Some(OpenRequest { caller, peer, .. }) =
+            self.requests.cancel(request, &mut self.peers)
+        {
+            self.resolve(caller, Err(RequestError::Timeout { peer, after: now - sent }));
+        }
+    }
+}
+
+/// Maximum size of the message in an error reply.
+const ERROR_MESSAGE_BYTES_MAX: usize = 1_024;
+
+/// The longest prefix of `text` that has at most `bytes_max` bytes.
+fn truncate(text: &str, bytes_max: usize) -> &str {
+    let end = (0..=bytes_max.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
+    &text[..end.unwrap_or(0)]
+}

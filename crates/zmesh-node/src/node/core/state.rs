@@ -1,0 +1,14 @@
+//! The parts of the [`Core`](super::Core). Each owns its fields and keeps its invariant; none knows
+//! the core, which only moves values between them.
+
+pub(super) mod authority;
+pub(super) mod barred;
+pub(super) mod dialers;
+pub(super) mod drop_log;
+pub(super) mod isolation;
+pub(super) mod links;
+pub(super) mod missing_links;
+pub(super) mod name_conflicts;
+pub(super) mod outputs;
+pub(super) mod principals;
+pub(super) mod requests;

@@ -1,0 +1,70 @@
+//! The processes that gossip reports under a name that another process uses. The reporter is linked
+//! to such a process, or has not yet noticed its exit, so only a lasting report is a conflict.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::id::{Incarnation, NodeId};
+use crate::protocol::system::KnownPeer;
+use crate::time::Time;
+use crate::transport::Address;
+
+/// How long a gossip mention of a conflicting process stays valid.
+const MENTION_TTL: Duration = Duration::from_secs(90);
+
+/// The recent mentions of conflicting processes.
+#[derive(Debug)]
+pub(crate) struct NameConflicts {
+    /// For how long a process must be mentioned.
+    lasting: Duration,
+    mentioned: BTreeMap<NodeId, Mention>,
+    /// When another process with our name was last gossiped, and its address.
+    namesake: Option<(Time, Address)>,
+}
+
+#[derive(Debug)]
+struct Mention {
+    incarnation: Incarnation,
+    first: Time,
+    last: Time,
+}
+
+impl NameConflicts {
+    pub(crate) const fn new(lasting: Duration) -> Self {
+        Self { lasting, mentioned: BTreeMap::new(), namesake: None }
+    }
+
+    /// Records a mention; returns whether it has lasted long enough to be a conflict.
+    pub(crate) fn mention(&mut self, now: Time, peer: &KnownPeer) -> bool {
+        self.mentioned.retain(|_, old| now.saturating_since(old.last) < MENTION_TTL);
+        let new = || Mention { incarnation: peer.incarnation, first: now, last: now };
+        let mention = self.mentioned.entry(peer.node.clone()).or_insert_with(new);
+        if mention.incarnation != peer.incarnation {
+            *mention = new();
+        }
+        mention.last = now;
+        now.saturating_since(mention.first) >= self.lasting
+    }
+
+    /// Like [`mention`](Self::mention), for another process with our own name.
+    pub(crate) fn mention_namesake(&mut self, now: Time, peer: &KnownPeer) -> bool {
+        let is_conflict = self.mention(now, peer);
+        if is_conflict {
+            self.namesake = Some((now, peer.address.clone()));
+        }
+        is_conflict
+    }
+
+    /// The address of another process with our name, if one was gossiped recently.
+    pub(crate) fn namesake(&self, now: Time) -> Option<&Address> {
+        let (at, address) = self.namesake.as_ref()?;
+        (now.saturating_since(*at) < MENTION_TTL).then_some(address)
+    }
+
+    /// The address of the last process with our name, however long ago it was gossiped.
+    pub(crate) fn last_namesake(&self) -> Option<&Address> {
+        self.namesake.as_ref().map(|(_, address)| address)
+    }
+}
