@@ -153,7 +153,8 @@ impl Server {
             let source = io::Error::new(io::ErrorKind::PermissionDenied, reason);
             return Err(ServerError::Bind { address: host_and_port(address), source });
         }
-        let port = ZeroMq::new(node, Host::clients(host, node));
+        let (kv, log) = Host::clients(host, node);
+        let port = ZeroMq::new(node, kv, log);
         Self::start(port, node, address, &Security::default())
     }
 
@@ -184,7 +185,8 @@ impl Server {
         address: &Address,
         security: &Security,
     ) -> Result<Self, ServerError> {
-        Self::start(Redis::new(node, Host::clients(host, node)), node, address, security)
+        let (kv, log) = Host::clients(host, node);
+        Self::start(Redis::new(node, kv, log), node, address, security)
     }
 
     /// Serves NATS clients on a TCP address; see docs/guide/nats.md.

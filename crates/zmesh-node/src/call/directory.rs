@@ -270,16 +270,16 @@ impl Directory {
     ) -> impl Iterator<Item = (Rank, &'a (NodeId, u64))> {
         let patterns = self.index.by_pattern(query.subject).enumerate();
         patterns.flat_map(move |(generality, keys)| {
-            keys.iter().filter_map(move |key| Some((self.rank(query, generality, key)?, key)))
+            keys.iter()
+                .filter_map(move |key| Some((self.rank(query, generality, &key.0, key.1)?, key)))
         })
     }
 
     /// The priority of a server whose pattern matches; `None` if the call must not get there.
-    fn rank(&self, query: Query<'_>, generality: usize, key: &(NodeId, u64)) -> Option<Rank> {
-        let (node, id) = key;
+    fn rank(&self, query: Query<'_>, generality: usize, node: &NodeId, id: u64) -> Option<Rank> {
         let known = self.nodes.get(node)?;
-        let Server { entry, load, turn, shuffle } = known.servers.get(id)?;
-        let offer = entry.is_addressed.then_some(*id);
+        let Server { entry, load, turn, shuffle } = known.servers.get(&id)?;
+        let offer = entry.is_addressed.then_some(id);
         let tried = query.tried.iter().find(|it| it.offer == offer && it.node == *node);
         let is_excluded = !entry.terms.tag.is_empty() && query.except == Some(&*entry.terms.tag);
         // A draining node still accepts its own calls, which its unfinished handlers may need.

@@ -193,7 +193,7 @@ impl Service {
         state
     }
 
-    fn ask(self: &Arc<Self>, node: &Node, (to, origin, known): (NodeId, Incarnation, u64)) {
+    fn ask(self: &Arc<Self>, node: &Node, to: NodeId, origin: Incarnation, known: u64) {
         let watch = Watch { watcher: node.incarnation(), origin, known }.encode();
         let response =
             node.system_request(&to, WATCH, watch).timeout(EXCHANGE_TIMEOUT).into_future();
@@ -248,7 +248,7 @@ impl Service {
         Ok(wire::encode_update(&update))
     }
 
-    fn update(self: &Arc<Self>, node: &Node, (to, of, known): (NodeId, Incarnation, u64)) {
+    fn update(self: &Arc<Self>, node: &Node, to: NodeId, of: Incarnation, known: u64) {
         let update = wire::encode_update(&node.served_since(known));
         let response =
             node.system_request(&to, UPDATE, update).timeout(EXCHANGE_TIMEOUT).into_future();
@@ -331,8 +331,8 @@ impl Service {
         let updates = watchers.poll_updates(now, reachable, revision);
         let next = earliest(directory.poll_timeout(), watchers.poll_timeout(revision));
         drop(state);
-        asks.into_iter().for_each(|ask| self.ask(node, ask));
-        updates.into_iter().for_each(|update| self.update(node, update));
+        asks.into_iter().for_each(|(to, origin, known)| self.ask(node, to, origin, known));
+        updates.into_iter().for_each(|(to, of, known)| self.update(node, to, of, known));
         self.changed.notify_waiters();
         next
     }

@@ -430,7 +430,8 @@ impl Publisher {
     }
 
     /// The counts of a subscription after this message, if it can be sent.
-    fn next_counts(&self, (node, id): &Key, offer: &Offer) -> Option<Counts> {
+    fn next_counts(&self, key: &Key, offer: &Offer) -> Option<Counts> {
+        let (node, id) = key;
         let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
         let subscription = peer.subscriptions.get(id).filter(|it| it.is_allowed)?;
         let has_capacity =
@@ -488,7 +489,8 @@ impl Publisher {
 
     /// How long to wait for capacity at a subscription; `None` if it is non-blocking, stalled or
     /// disconnected.
-    fn block_timeout(&self, (node, id): &Key) -> Option<Duration> {
+    fn block_timeout(&self, key: &Key) -> Option<Duration> {
+        let (node, id) = key;
         let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
         let credit = peer.subscriptions.get(id).filter(|it| it.is_allowed)?.credit.as_ref()?;
         (!credit.stalled).then_some(credit.wait)

@@ -197,12 +197,13 @@ impl Channels {
             let received = match &mut self.notifications {
                 None => messages.next().await,
                 Some(notifications) => tokio::select! {
-                    received = messages.next() => received,
-                    read = Box::pin(notifications.next()) => {
-                        self.enqueue(read?);
-                        continue;
-                    }
-                },
+                                    received = messages.next() => received,
+                                    read = Box::pin(notifications.next()) => {
+                                        let (channel, payload) = read?;
+                self.enqueue(channel, payload);
+                                        continue;
+                                    }
+                                },
             };
             match received {
                 Ok(Some(message)) => {
@@ -249,7 +250,7 @@ impl Channels {
     }
 
     /// Queues a keyspace notification for the subscriptions that it matches.
-    fn enqueue(&mut self, (channel, payload): (Bytes, Bytes)) {
+    fn enqueue(&mut self, channel: Bytes, payload: Bytes) {
         let exact = self.ids.get(&(Kind::Channel, channel.clone()));
         let patterns = self.ids.range((Kind::Pattern, Bytes::new())..(Kind::Shard, Bytes::new()));
         let patterns = patterns.map(|(_, id)| id).filter(|id| self.names[*id].matches(&channel));

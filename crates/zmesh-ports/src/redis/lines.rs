@@ -32,8 +32,14 @@ const GROUP: &[u8] = b"g";
 
 /// A key, and what the clients in the line take from it.
 pub(super) type Name = (Bytes, Bytes);
-/// A client's place: the log index at which it blocked, and a number that is unique in this port.
-pub(super) type Ticket = (u64, u64);
+/// A client's place in a line; the lower comes first.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct LinePlace {
+    /// The log index at which the client blocked.
+    pub(super) index: u64,
+    /// Unique in this port.
+    pub(super) number: u64,
+}
 
 /// The lines of one port.
 #[derive(Default)]
@@ -45,7 +51,7 @@ pub(super) struct Lines {
 
 #[derive(Default)]
 struct Line {
-    clients: BTreeMap<Ticket, Arc<Notify>>,
+    clients: BTreeMap<LinePlace, Arc<Notify>>,
     /// Whether the key may have changed since the first client looked.
     is_changed: bool,
     /// The log index of the first client of each other port.
@@ -53,7 +59,7 @@ struct Line {
 }
 
 /// The lines in which a blocked command stands.
-pub(super) fn names(blocked: &Blocked, (_, number): Ticket) -> Vec<Name> {
+pub(super) fn names(blocked: &Blocked, number: u64) -> Vec<Name> {
     let command = blocked.words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
     let class = match &command[..] {
         [b'x', ..] => {
@@ -70,20 +76,20 @@ pub(super) fn names(blocked: &Blocked, (_, number): Ticket) -> Vec<Name> {
 }
 
 impl Lines {
-    pub(super) fn join(&mut self, name: &Name, ticket: Ticket, woken: &Arc<Notify>) {
+    pub(super) fn join(&mut self, name: &Name, place: LinePlace, woken: &Arc<Notify>) {
         let line = self.all.entry(name.clone()).or_default();
         let is_new = line.clients.is_empty();
-        line.clients.insert(ticket, Arc::clone(woken));
-        if line.is_first(ticket) {
+        line.clients.insert(place, Arc::clone(woken));
+        if line.is_first(place) {
             line.change();
             self.announce(name, is_new);
         }
     }
 
-    pub(super) fn leave(&mut self, name: &Name, ticket: Ticket) {
+    pub(super) fn leave(&mut self, name: &Name, place: LinePlace) {
         let Some(line) = self.all.get_mut(name) else { return };
-        let was_first = line.is_first(ticket);
-        line.clients.remove(&ticket);
+        let was_first = line.is_first(place);
+        line.clients.remove(&place);
         if was_first {
             line.change();
             if line.clients.is_empty() {
@@ -104,13 +110,13 @@ impl Lines {
     }
 
     /// Whether a client is the first of a changed line. It then has to look at the key.
-    pub(super) fn take_change(&mut self, name: &Name, ticket: Ticket) -> bool {
-        let line = self.all.get_mut(name).filter(|line| line.is_first(ticket));
+    pub(super) fn take_change(&mut self, name: &Name, place: LinePlace) -> bool {
+        let line = self.all.get_mut(name).filter(|line| line.is_first(place));
         line.is_some_and(|line| std::mem::take(&mut line.is_changed))
     }
 
     /// The log index of the oldest client of another port, if it is ahead of this one.
-    pub(super) fn ahead(&self, name: &Name, (index, _): Ticket) -> Option<u64> {
+    pub(super) fn ahead(&self, name: &Name, index: u64) -> Option<u64> {
         self.all.get(name)?.remote.values().copied().min().filter(|oldest| *oldest < index)
     }
 
@@ -126,7 +132,7 @@ impl Lines {
         let mut out = BytesMut::new();
         out.put_value(&name.0);
         out.put_value(&name.1);
-        out.put_u64_le(first.map_or(0, |((index, _), _)| *index));
+        out.put_u64_le(first.map_or(0, |(place, _)| place.index));
         out.put_u8(asks.into());
         Some(out.freeze())
     }
@@ -167,8 +173,8 @@ impl Lines {
 }
 
 impl Line {
-    fn is_first(&self, ticket: Ticket) -> bool {
-        self.clients.first_key_value().is_some_and(|(first, _)| *first == ticket)
+    fn is_first(&self, place: LinePlace) -> bool {
+        self.clients.first_key_value().is_some_and(|(first, _)| *first == place)
     }
 
     fn change(&mut self) {
@@ -187,6 +193,10 @@ mod tests {
 
     const JOBS: Name = (Bytes::from_static(b"jobs"), Bytes::from_static(b"l"));
 
+    fn at(index: u64) -> LinePlace {
+        LinePlace { index, number: 0 }
+    }
+
     fn deliver(from: &mut Lines, name: &str, to: &mut Lines) {
         while let Some(announcement) = from.announcement() {
             to.receive(name.parse().unwrap(), announcement).unwrap();
@@ -196,24 +206,24 @@ mod tests {
     #[test]
     fn change_passes_to_the_next_client_when_the_first_leaves() {
         let mut lines = Lines::default();
-        (1..4).for_each(|index| lines.join(&JOBS, (index, 0), &Arc::default()));
-        let looks = |lines: &mut Lines| [1, 2, 3].map(|index| lines.take_change(&JOBS, (index, 0)));
+        (1..4).for_each(|index| lines.join(&JOBS, at(index), &Arc::default()));
+        let looks = |lines: &mut Lines| [1, 2, 3].map(|index| lines.take_change(&JOBS, at(index)));
         assert_eq!([looks(&mut lines), looks(&mut lines)], [[true, false, false], [false; 3]]);
-        lines.leave(&JOBS, (1, 0));
+        lines.leave(&JOBS, at(1));
         assert_eq!(looks(&mut lines), [false, true, false]);
     }
 
     #[test]
     fn client_defers_to_an_older_one_of_another_port_until_it_leaves() {
         let (mut one, mut other) = (Lines::default(), Lines::default());
-        one.join(&JOBS, (5, 0), &Arc::default());
+        one.join(&JOBS, at(5), &Arc::default());
         deliver(&mut one, "one", &mut other);
-        other.join(&JOBS, (7, 0), &Arc::default());
+        other.join(&JOBS, at(7), &Arc::default());
         deliver(&mut other, "other", &mut one);
         deliver(&mut one, "one", &mut other);
-        assert_eq!((one.ahead(&JOBS, (5, 0)), other.ahead(&JOBS, (7, 0))), (None, Some(5)));
-        one.leave(&JOBS, (5, 0));
+        assert_eq!((one.ahead(&JOBS, 5), other.ahead(&JOBS, 7)), (None, Some(5)));
+        one.leave(&JOBS, at(5));
         deliver(&mut one, "one", &mut other);
-        assert_eq!(other.ahead(&JOBS, (7, 0)), None);
+        assert_eq!(other.ahead(&JOBS, 7), None);
     }
 }

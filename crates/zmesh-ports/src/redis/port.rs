@@ -18,8 +18,8 @@ use crate::port::{Connection, Port};
 pub(crate) struct Redis(Handles);
 
 impl Redis {
-    pub(crate) fn new(node: &Node, clients: (Kv, Log)) -> Self {
-        Self(Handles::new(node, clients))
+    pub(crate) fn new(node: &Node, kv: Kv, log: Log) -> Self {
+        Self(Handles::new(node, kv, log))
     }
 }
 

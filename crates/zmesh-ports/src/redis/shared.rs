@@ -33,7 +33,7 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Creates the registries, with the node's own handles.
-    fn new(node: &Node, (kv, log): (Kv, Log)) -> Self {
+    fn new(node: &Node, kv: Kv, log: Log) -> Self {
         let (node, store, topics) = (node.clone(), Store::new(kv), Topics::new(log));
         let (sources, waiters, clients, statistics, tcp_port) = Default::default();
         Self { node, store, sources, topics, waiters, clients, statistics, tcp_port }
@@ -61,8 +61,8 @@ pub(super) struct Handles {
 }
 
 impl Handles {
-    pub(super) fn new(node: &Node, clients: (Kv, Log)) -> Self {
-        Self { own: Shared::new(node, clients), of_callers: PerIdentity::default() }
+    pub(super) fn new(node: &Node, kv: Kv, log: Log) -> Self {
+        Self { own: Shared::new(node, kv, log), of_callers: PerIdentity::default() }
     }
 
     pub(super) fn of(&self, identity: &Identity) -> Arc<Shared> {

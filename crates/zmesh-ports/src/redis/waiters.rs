@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::lines::{self, Lines, Name, Ticket};
+use super::lines::{self, LinePlace, Lines, Name};
 use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;
 use crate::kv::redis::reply::Error;
@@ -43,7 +43,7 @@ pub(super) struct Waiters {
 pub(super) struct Waiter<'a> {
     all: &'a Waiters,
     names: Vec<Name>,
-    ticket: Ticket,
+    place: LinePlace,
     /// The positions in `names` of the lines whose keys it has to look at.
     changed: BTreeSet<usize>,
     /// Notified when a key or the order may have changed.
@@ -52,13 +52,14 @@ pub(super) struct Waiter<'a> {
 
 impl Waiters {
     pub(super) fn join(&self, blocked: &Blocked) -> Waiter<'_> {
-        let ticket = (blocked.index, self.numbers.fetch_add(1, Ordering::Relaxed));
-        let (names, woken) = (lines::names(blocked, ticket), Arc::default());
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        let place = LinePlace { index: blocked.index, number };
+        let (names, woken) = (lines::names(blocked, number), Arc::default());
         let mut lines = self.lines.lock();
-        names.iter().for_each(|name| lines.join(name, ticket, &woken));
+        names.iter().for_each(|name| lines.join(name, place, &woken));
         self.joined.notify_one();
         self.moved.notify_one();
-        Waiter { all: self, names, ticket, changed: BTreeSet::new(), woken }
+        Waiter { all: self, names, place, changed: BTreeSet::new(), woken }
     }
 
     /// See [`Lines::keys`].
@@ -151,7 +152,7 @@ impl Waiter<'_> {
     pub(super) fn has_change(&mut self) -> bool {
         let mut lines = self.all.lines.lock();
         let names = self.names.iter().enumerate();
-        let changed = names.filter(|(_, name)| lines.take_change(name, self.ticket));
+        let changed = names.filter(|(_, name)| lines.take_change(name, self.place));
         self.changed.extend(changed.map(|(at, _)| at));
         !self.changed.is_empty()
     }
@@ -165,7 +166,7 @@ impl Waiter<'_> {
     /// oldest for one of its changed keys.
     pub(super) fn ahead(&self) -> Option<u64> {
         let lines = self.all.lines.lock();
-        self.changed.iter().map(|at| lines.ahead(&self.names[*at], self.ticket)).min()?
+        self.changed.iter().map(|at| lines.ahead(&self.names[*at], self.place.index)).min()?
     }
 
     /// Stops deferring to the client that was [ahead](Self::ahead).
@@ -178,7 +179,7 @@ impl Waiter<'_> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut lines = self.all.lines.lock();
-        self.names.iter().for_each(|name| lines.leave(name, self.ticket));
+        self.names.iter().for_each(|name| lines.leave(name, self.place));
         self.all.moved.notify_one();
     }
 }

@@ -36,9 +36,9 @@ pub(crate) struct ZeroMq {
 }
 
 impl ZeroMq {
-    pub(crate) fn new(node: &Node, clients: (Kv, Log)) -> Self {
+    pub(crate) fn new(node: &Node, kv: Kv, log: Log) -> Self {
         let (of_callers, refusals) = Default::default();
-        Self { shared: Shared::new(node, clients), of_callers, refusals }
+        Self { shared: Shared::new(node, kv, log), of_callers, refusals }
     }
 
     async fn serve_peer(

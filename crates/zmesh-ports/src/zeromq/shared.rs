@@ -29,7 +29,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(node: &Node, (kv, log): (Kv, Log)) -> Self {
+    pub(super) fn new(node: &Node, kv: Kv, log: Log) -> Self {
         Self { node: node.clone(), kv, log, pools: Arc::default(), warnings: Arc::default() }
     }
 

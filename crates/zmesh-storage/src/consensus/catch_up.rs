@@ -83,7 +83,7 @@ impl FlowControl {
     }
 
     /// Records the follower's progress and the total size of the appended entries.
-    fn observe(&mut self, now: Time, (matched, next): (u64, u64), appended: u64) {
+    fn observe(&mut self, now: Time, matched: u64, next: u64, appended: u64) {
         let growth = appended - std::mem::replace(&mut self.appended, appended);
         self.owed = self.owed.saturating_add(growth.saturating_mul(GROWTH_FACTOR));
         // Raft moves the next index back after a loss.
@@ -130,7 +130,7 @@ impl FlowControl {
     }
 
     /// Records that the entries up to `last_index` were sent.
-    fn sent(&mut self, now: Time, (bytes, size): (u64, Size), last_index: u64) {
+    fn sent(&mut self, now: Time, bytes: u64, size: Size, last_index: u64) {
         self.owed = self.owed.saturating_sub(bytes);
         self.rounds += u64::from(self.round.is_none());
         let round =
@@ -187,11 +187,11 @@ impl<L: Log> Consensus<L> {
         }
         let appended = self.node.store().appended_bytes();
         let mut flow = flow.unwrap_or_else(|| FlowControl::new(appended));
-        flow.observe(self.now, (matched, next), appended);
+        flow.observe(self.now, matched, next, appended);
         if let Some((bytes, size)) = flow.allowance(self.now, self.options.heartbeat_interval)
             && let (bytes @ 1.., Some(next)) = (self.send_up_to(to, bytes), self.next_index(to))
         {
-            flow.sent(self.now, (bytes, size), next - 1);
+            flow.sent(self.now, bytes, size, next - 1);
         }
         Some(flow)
     }
@@ -230,10 +230,10 @@ mod tests {
         let (mut flow, mut now, mut rounds) = (FlowControl::new(0), 0, Vec::new());
         for index in 1..=200 {
             let (bytes, size) = flow.allowance(at(now), Duration::MAX).unwrap();
-            flow.sent(at(now), (bytes, size), index);
+            flow.sent(at(now), bytes, size, index);
             let took = latency + bytes / bandwidth;
             now += took;
-            flow.observe(at(now), (index, index + 1), now * load);
+            flow.observe(at(now), index, index + 1, now * load);
             rounds.push((took, bytes));
         }
         let (took, bytes): (Vec<_>, Vec<_>) = rounds[100..].iter().copied().unzip();
@@ -260,14 +260,14 @@ mod tests {
     #[test]
     fn round_is_awaited_unless_it_is_silent_or_lost_or_the_log_outgrows_it() {
         let (mut flow, now, second) = (FlowControl::new(0), Time::ZERO, Duration::from_secs(1));
-        flow.sent(now, (MIB, Size::Window), 10);
-        flow.observe(now, (9, 11), MIB);
+        flow.sent(now, MIB, Size::Window, 10);
+        flow.observe(now, 9, 11, MIB);
         assert_eq!(flow.allowance(now, second), None);
         assert!(flow.allowance(now + second, second).is_some(), "silent");
-        flow.observe(now, (9, 10), MIB);
+        flow.observe(now, 9, 10, MIB);
         assert!(flow.allowance(now, second).is_some(), "lost");
-        flow.sent(now, (MIB, Size::Window), 10);
-        flow.observe(now, (9, 11), MIB + TURN_BYTES_MAX);
+        flow.sent(now, MIB, Size::Window, 10);
+        flow.observe(now, 9, 11, MIB + TURN_BYTES_MAX);
         assert!(flow.allowance(now, second).is_some(), "outgrown");
     }
 }

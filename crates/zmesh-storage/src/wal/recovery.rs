@@ -19,7 +19,7 @@ use super::lock::DirectoryLock;
 use super::metadata::{Contents, Metadata, Tail};
 use super::read_only::ReadOnlyDisk;
 use super::record::{Step, Walk};
-use super::replay::{Replay, Trust, replay};
+use super::replay::{Replay, Replayed, Trust, replay};
 use super::rescan;
 use super::sealed::Sealed;
 use super::segment::{self, Listed, Name, START, Segment, offset_of};
@@ -57,7 +57,8 @@ pub(super) fn open(
     if created {
         segments.push(first_segment(&*disk, dir, &options, &mut metadata)?);
     }
-    let (replay, sealed, active) = replay(&*disk, &segments, metadata.contents(), trust)?;
+    let Replayed { replay, sealed, active } =
+        replay(&*disk, &segments, metadata.contents(), trust)?;
     metadata.make_durable()?;
     rewrite(&active, metadata.contents().tail.offset, replay.offset)?;
     let torn_bytes = cut(&active, &replay)?;
@@ -78,7 +79,7 @@ pub(super) fn open(
         created,
         torn_bytes,
     };
-    let wal = assemble((disk, dir, lock), options, metadata, (sealed, active), replay);
+    let wal = assemble(disk, dir, lock, options, metadata, Replayed { replay, sealed, active });
     Ok((Wal { has_space, ..wal }, recovered))
 }
 
@@ -91,17 +92,19 @@ pub(super) fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<W
     let all = list(&*disk, dir)?;
     let (files, trust) = (segment_files(&all), trust(&*disk, dir, &all, metadata.contents()));
     let segments = survey(&*disk, dir, &files, metadata.contents(), trust.first_opened())?.segments;
-    let (replay, sealed, active) = replay(&*disk, &segments, metadata.contents(), trust)?;
-    Ok(Some(assemble((disk, dir, lock), Options::default(), metadata, (sealed, active), replay)))
+    let replayed = replay(&*disk, &segments, metadata.contents(), trust)?;
+    Ok(Some(assemble(disk, dir, lock, Options::default(), metadata, replayed)))
 }
 
 fn assemble(
-    (disk, dir, lock): (Arc<dyn Disk>, &Path, DirectoryLock),
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    lock: DirectoryLock,
     options: Options,
     metadata: Metadata,
-    (sealed, active): (Sealed, Segment),
-    replay: Replay,
+    replayed: Replayed,
 ) -> Wal {
+    let Replayed { replay, sealed, active } = replayed;
     Wal {
         disk,
         dir: dir.to_path_buf(),

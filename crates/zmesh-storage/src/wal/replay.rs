@@ -44,13 +44,20 @@ pub(super) enum Trust {
     Nothing,
 }
 
-/// Replays all segments. Returns the result, the sealed segments and the active one.
+/// The result of a replay, and the segments that it has read.
+pub(super) struct Replayed {
+    pub(super) replay: Replay,
+    pub(super) sealed: Sealed,
+    pub(super) active: Segment,
+}
+
+/// Replays all segments.
 pub(super) fn replay(
     disk: &dyn Disk,
     segments: &[Listed],
     contents: &Contents,
     trust: Trust,
-) -> Result<(Replay, Sealed, Segment), WalError> {
+) -> Result<Replayed, WalError> {
     let count = segments.partition_point(|listed| listed.sequence < trust.first_opened());
     let (skipped, segments) = segments.split_at(count);
     let mut sealed = Sealed::default();
@@ -89,7 +96,7 @@ pub(super) fn replay(
     replay.segment(&segment, contents)?;
     replay.check_end(&segment, contents)?;
     replay.table.compact(contents.compaction);
-    Ok((replay, sealed, segment))
+    Ok(Replayed { replay, sealed, active: segment })
 }
 
 impl Trust {
