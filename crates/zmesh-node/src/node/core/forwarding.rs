@@ -349,7 +349,7 @@ impl<T> Core<T> {
         }
         let is_relay = forward.is_some_and(|forward| !self.is_itself(forward.to.as_str()));
         if is_relay {
-            let message = forward::refusal(&self.settings.identity.node, message);
+            let message = forward_wire::refusal(&self.settings.identity.node, message);
             self.reply_error(now, to.route, to.request, code, &message);
         } else {
             self.reply_error(now, to.route, to.request, code, message)
@@ -360,14 +360,14 @@ impl<T> Core<T> {
     pub(super) fn forwarding_error(&self, error: RequestError) -> HandlerError {
         let own = &self.settings.identity.node;
         if let RequestError::Handler { peer, code, message } = &error {
-            return HandlerError::new(*code, forward::refusal(peer, message));
+            return HandlerError::new(*code, forward_wire::refusal(peer, message));
         }
         let code = match (error.effect(), error.code().effect()) {
             // The error's own code would wrongly imply that the request had no effect.
             (Effect::Unknown, Effect::None) => ErrorCode::PeerLost,
             _ => error.code(),
         };
-        HandlerError::new(code, forward::refusal(own, &error.to_string()))
+        HandlerError::new(code, forward_wire::refusal(own, &error.to_string()))
     }
 
     /// Cancels the forwarded requests that arrived on a lost link.
