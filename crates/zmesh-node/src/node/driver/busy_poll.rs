@@ -6,7 +6,7 @@
 //! while most recent messages arrived within that limit, whether it was polling or sleeping at the
 //! time. A node that gets a thousand requests per second, or only pings, sleeps. Time that a
 //! replica spends waiting for a fast disk does not count towards the limit, but the driver polls
-//! around a write only if it is [hardly ever idle](super::saturation).
+//! around a write only if it is [hardly ever idle](Saturation).
 //!
 //! Pure: time enters as `now`.
 
